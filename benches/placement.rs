@@ -144,5 +144,7 @@ fn row(nodes: usize, partitions: u16, sets: u32) {
 fn main() {
     println!("| Nodes | Partitions | Copies | Ownerships | Join | Leave | Placement | Routing table | Table size |");
     println!("| ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |");
-    SIZES.into_iter().for_each(|(nodes, partitions, sets)| row(nodes, partitions, sets));
+    for (nodes, partitions, sets) in SIZES {
+        row(nodes, partitions, sets);
+    }
 }

@@ -62,7 +62,9 @@ impl Tracker {
     /// Creates a tracker with one swarm of `peers` leechers.
     fn with_swarm(peers: u32) -> Self {
         let mut tracker = Self::new();
-        (0..peers).for_each(|number| tracker.announce(&announce(0, number), 0, &mut Vec::new()));
+        for number in 0..peers {
+            tracker.announce(&announce(0, number), 0, &mut Vec::new());
+        }
         tracker
     }
 
@@ -125,8 +127,12 @@ fn known_peers(criterion: &mut Criterion) {
                 bencher.iter(|| {
                     let Some(batch) = batches.next() else { return };
                     if prefetch {
-                        batch.iter().for_each(|announce| tracker.prefetch(announce));
-                        batch.iter().for_each(|announce| tracker.prefetch_peers(announce));
+                        for announce in batch.iter() {
+                            tracker.prefetch(announce);
+                        }
+                        for announce in batch.iter() {
+                            tracker.prefetch_peers(announce);
+                        }
                     }
                     for announce in batch {
                         tracker.announce(announce, random.next(), &mut out);

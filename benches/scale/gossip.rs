@@ -186,7 +186,9 @@ async fn measure(nodes: usize, partitions: u16) -> String {
     cluster.nodes[nodes] = None;
     let death = cluster.until_alive(|node| node != nodes).await;
     let lost = |node: usize| node == nodes || node % REGIONS.len() == 2;
-    (0..nodes).filter(|node| lost(*node)).for_each(|node| cluster.nodes[node] = None);
+    for node in (0..nodes).filter(|node| lost(*node)) {
+        cluster.nodes[node] = None;
+    }
     let region = cluster.until_alive(|node| !lost(node)).await;
 
     let [start, change, join, leave, death, region] =

@@ -24,10 +24,14 @@ fn main() {
     let sizes = || SIZES.into_iter().filter(|(nodes, _)| chosen.is_empty() || chosen.contains(nodes));
     if wanted("gossip") {
         println!("{}", gossip::TABLE_HEADER);
-        sizes().for_each(|(nodes, partitions)| println!("{}", gossip::row(nodes, partitions)));
+        for (nodes, partitions) in sizes() {
+            println!("{}", gossip::row(nodes, partitions));
+        }
     }
     if wanted("rebalancing") {
         println!("{}", rebalancing::TABLE_HEADER);
-        sizes().for_each(|(nodes, partitions)| println!("{}", rebalancing::rows(nodes, partitions)));
+        for (nodes, partitions) in sizes() {
+            println!("{}", rebalancing::rows(nodes, partitions));
+        }
     }
 }

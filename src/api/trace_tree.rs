@@ -128,7 +128,9 @@ impl<'a> TreeBuilder<'a> {
         let start = |index: &usize| spans[*index].record.start_unix_nanos;
         // The announce comes first, regardless of other nodes' clocks.
         roots.sort_by_key(|index| (spans[*index].record.name != "announce", start(index)));
-        children.values_mut().for_each(|list| list.sort_by_key(start));
+        for list in children.values_mut() {
+            list.sort_by_key(start);
+        }
         Self { spans, trace, by_id, children, roots }
     }
 

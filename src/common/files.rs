@@ -66,7 +66,9 @@ impl Drop for Staged {
     fn drop(&mut self) {
         // Best effort: the next attempt overwrites leftovers.
         let staged = self.moves.iter().map(|(staged, _)| staged);
-        staged.chain(&self.emptied).for_each(|path| _ = remove(path));
+        for path in staged.chain(&self.emptied) {
+            let _ = remove(path);
+        }
     }
 }
 

@@ -94,7 +94,9 @@ mod tests {
     #[test]
     fn unreturned_peer_counts_as_missing() {
         let population = Population::new(&spec(1, 7, ZIPF, true));
-        (0..3).for_each(|peer| population.set_state(peer, PeerState::Seeder));
+        for peer in 0..3 {
+            population.set_state(peer, PeerState::Seeder);
+        }
         let state = CensusState::new(&population);
         let mut workload = CensusWorkload::new(&state);
         let job = workload.next(0).unwrap();

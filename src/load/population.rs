@@ -199,7 +199,9 @@ impl Population {
 
     /// Marks all peers as acknowledged, as after a fill with the same seed.
     pub(crate) fn assume_filled(&self) {
-        (0..self.peers()).for_each(|peer| self.set_state(peer, self.first_state(peer)));
+        for peer in 0..self.peers() {
+            self.set_state(peer, self.first_state(peer));
+        }
     }
 
     /// The expected number of peers in each swarm.

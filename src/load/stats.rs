@@ -63,7 +63,9 @@ impl ErrorCount {
 
     fn merge(&mut self, other: &Self) {
         self.count += other.count;
-        other.messages.iter().for_each(|text| self.keep(text));
+        for text in other.messages.iter() {
+            self.keep(text);
+        }
     }
 }
 

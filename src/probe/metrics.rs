@@ -57,7 +57,9 @@ impl ProbeResult {
     /// Aggregates all targets of a round and the replication between them.
     pub(crate) fn from_round(round: &Round<'_>) -> Self {
         let mut all = Self::empty();
-        round.probes.iter().for_each(|probe| all.add(Self::from_probe(probe)));
+        for probe in round.probes.iter() {
+            all.add(Self::from_probe(probe));
+        }
         for pair in &round.pairs {
             match &pair.outcome {
                 Ok(elapsed) => {

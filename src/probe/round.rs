@@ -50,7 +50,9 @@ impl<'a> Round<'a> {
         let trace = spec.trace.then(|| Trace::new(random));
         let mut identities = identities(spec.targets.len(), random);
         if spec.health_check {
-            identities.iter_mut().for_each(|identities| identities.use_health_check_swarm(random));
+            for identities in identities.iter_mut() {
+                identities.use_health_check_swarm(random);
+            }
         }
         let probes = spec.targets.iter().zip(identities).map(|(url, identities)| TargetProbe {
             url,

@@ -201,7 +201,9 @@ impl TorrentReport {
         let name: String = name.chars().filter(|char| !char.is_control()).collect();
         let hybrid = hybrid_info_hash.as_ref().map(|v2| format!(" (v1)\n           {v2} (v2)")).unwrap_or_default();
         let mut out = format!("Torrent    {name}\nInfo hash  {info_hash}{hybrid}\nPrivate    {private}\n");
-        warnings.iter().for_each(|warning| out += &format!("Warning    {warning}\n"));
+        for warning in warnings.iter() {
+            out += &format!("Warning    {warning}\n");
+        }
         let list = |out: &mut String, tiers: &[Vec<String>]| {
             for (number, tier) in tiers.iter().enumerate() {
                 // Writing to a string cannot fail.

@@ -93,7 +93,9 @@ fn write(out: &mut Vec<u8>, value: &Value<'_>) {
         Value::Bytes(bytes) => write_bytes(out, bytes),
         Value::List(values) => {
             out.push(b'l');
-            values.iter().for_each(|value| write(out, value));
+            for value in values.iter() {
+                write(out, value);
+            }
             out.push(b'e');
         }
         Value::Dict(entries) => {

@@ -77,7 +77,9 @@ impl Index {
                 }
                 Self::Narrow(table) => {
                     let mut wide = Table::for_len(table.len());
-                    table.positions().for_each(|position| wide.add(hash_of(position), position));
+                    for position in table.positions() {
+                        wide.add(hash_of(position), position);
+                    }
                     *node = Self::Table(wide);
                 }
                 Self::Table(table) if table.len() < MAX_TABLE || level == MAX_LEVEL => {
@@ -133,17 +135,29 @@ impl Index {
         split.len -= 1;
         if (split.len as usize) < MAX_TABLE / 4 {
             let mut table = Table::for_len(split.len as usize);
-            self.for_each(&mut |position| table.add(hash_of(position), position));
+            self.visit_all(&mut |position| table.add(hash_of(position), position));
             *self = Self::Table(table);
         }
         true
     }
 
-    fn for_each(&self, visit: &mut impl FnMut(usize)) {
+    fn visit_all(&self, visit: &mut impl FnMut(usize)) {
         match self {
-            Self::Narrow(table) => table.positions().for_each(visit),
-            Self::Table(table) => table.positions().for_each(visit),
-            Self::Split(split) => split.parts.iter().for_each(|part| part.for_each(visit)),
+            Self::Narrow(table) => {
+                for position in table.positions() {
+                    visit(position);
+                }
+            }
+            Self::Table(table) => {
+                for position in table.positions() {
+                    visit(position);
+                }
+            }
+            Self::Split(split) => {
+                for part in split.parts.iter() {
+                    part.visit_all(visit);
+                }
+            }
         }
     }
 }

@@ -438,7 +438,9 @@ impl<F: AddressFamily> Store<F> {
 impl<F: AddressFamily> Drop for Store<F> {
     /// Releases the quota, which would otherwise leak when an owner fails.
     fn drop(&mut self) {
-        self.swarms.iter().for_each(|swarm| self.quota.remove(swarm.peers.records()));
+        for swarm in self.swarms.iter() {
+            self.quota.remove(swarm.peers.records());
+        }
         self.quota.swarms.fetch_sub(self.swarms.len(), Relaxed);
     }
 }

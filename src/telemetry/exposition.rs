@@ -129,7 +129,9 @@ impl Exposition {
         let name = self.format.family(metric);
         let kind = metric.kind.label();
         let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help);
-        samples.for_each(|sample| write(&mut self.text, sample));
+        for sample in samples {
+            write(&mut self.text, sample);
+        }
     }
 
     /// Finishes encoding and returns the body.

@@ -86,7 +86,9 @@ impl HistogramSnapshot {
 
 impl std::ops::AddAssign for HistogramSnapshot {
     fn add_assign(&mut self, other: Self) {
-        self.up_to.iter_mut().zip(other.up_to).for_each(|(sum, more)| *sum += more);
+        for (sum, more) in self.up_to.iter_mut().zip(other.up_to) {
+            *sum += more;
+        }
         self.count += other.count;
         self.seconds += other.seconds;
     }

@@ -45,7 +45,9 @@ impl Cluster {
     /// Starts nodes on a loopback network and waits until they are ready.
     pub fn start(nodes: &[&str], settings: &[&str]) -> Self {
         let mut cluster = Self::new(Network::loopback(), settings);
-        nodes.iter().for_each(|node| cluster.start_node(node));
+        for node in nodes.iter() {
+            cluster.start_node(node);
+        }
         cluster.wait_ready();
         cluster
     }
@@ -111,7 +113,9 @@ impl Cluster {
         let log = self.dir.path().join(format!("{node}.log"));
         let mut command = self.network.command(region, &self.binary);
         command.arg("serve").arg("--config").arg(self.config(node)).envs(self.environment.iter().copied());
-        self.settings.iter().chain(settings).for_each(|setting| _ = command.args(["--set", setting]));
+        for setting in self.settings.iter().chain(settings) {
+            command.args(["--set", setting]);
+        }
         let output = File::options().create(true).append(true).open(&log).unwrap();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).spawn().unwrap();
         self.nodes.insert(node.to_owned(), Node { child });

@@ -36,7 +36,9 @@ impl Network {
     pub fn wan(paths: &[(&str, &str, Wan)]) -> Self {
         let regions: BTreeSet<&str> = paths.iter().flat_map(|(a, b, _)| [*a, *b]).collect();
         let mut namespaces = Namespaces::new(&Vec::from_iter(regions));
-        paths.iter().for_each(|(a, b, wan)| namespaces.add_line(a, b, *wan));
+        for (a, b, wan) in paths.iter() {
+            namespaces.add_line(a, b, *wan);
+        }
         Self::Namespaces(namespaces)
     }
 
@@ -211,24 +213,34 @@ impl Namespaces {
 
     /// Sets the `(address, name)` entries of `/etc/hosts` for subsequent commands in all regions.
     pub fn set_hosts(&self, hosts: &[(&str, &str)]) {
-        self.regions.values().for_each(|region| region.set_hosts(hosts));
+        for region in self.regions.values() {
+            region.set_hosts(hosts);
+        }
     }
 
     /// Silently drops all packets between regions.
     pub fn isolate_all(&self) {
-        self.regions.keys().for_each(|region| self.isolate(region));
+        for region in self.regions.keys() {
+            self.isolate(region);
+        }
     }
 
     /// Drops all packets between one region and the others.
     pub fn isolate(&self, region: &str) {
         self.hub.ip(&["link", "set", region, "nomaster"]);
         let lines = self.lines.iter().filter(|(ends, _)| ends.iter().any(|end| end == region));
-        lines.for_each(|(_, line)| line.set_cut(true));
+        for (_, line) in lines {
+            line.set_cut(true);
+        }
     }
 
     /// Reconnects all regions.
     pub fn heal(&self) {
-        self.regions.keys().for_each(|region| self.hub.ip(&["link", "set", region, "master", "switch"]));
-        self.lines.iter().for_each(|(_, line)| line.set_cut(false));
+        for region in self.regions.keys() {
+            self.hub.ip(&["link", "set", region, "master", "switch"]);
+        }
+        for (_, line) in self.lines.iter() {
+            line.set_cut(false);
+        }
     }
 }

@@ -79,7 +79,9 @@ fn collect(document: &Value, schema: &Value, known: &mut Map<String, Value>, req
         let part = resolve(document, part);
         // A response matches only one alternative, so their fields are allowed but not required.
         let choices = part["oneOf"].as_array().into_iter().flatten();
-        choices.for_each(|choice| collect(document, choice, known, &mut BTreeSet::new()));
+        for choice in choices {
+            collect(document, choice, known, &mut BTreeSet::new());
+        }
         collect(document, part, known, required);
     }
 }

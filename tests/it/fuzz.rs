@@ -67,12 +67,16 @@ fn parsers_survive_mutated_seeds() {
         let seeds = fs::read_dir(directory).unwrap().map(|seed| fs::read(seed.unwrap().path()).unwrap());
         let seeds: Vec<Vec<u8>> = seeds.collect();
         assert!(!seeds.is_empty(), "{name} has no seeds");
-        seeds.iter().for_each(|seed| parse(seed));
+        for seed in seeds.iter() {
+            parse(seed);
+        }
 
         let inputs = (prop::sample::select(seeds), prop::collection::vec(mutation(), 1..6));
         let mut runner = TestRunner::new(Config { cases: 10_000, failure_persistence: None, ..Config::default() });
         let outcome = runner.run(&inputs, |(mut input, mutations)| {
-            mutations.iter().for_each(|mutation| mutation.apply(&mut input));
+            for mutation in mutations.iter() {
+                mutation.apply(&mut input);
+            }
             parse(&input);
             Ok(())
         });

@@ -170,7 +170,9 @@ async fn expired_addresses_leave_the_disk() {
         snapshot(&node).await;
         assert!(is_on_disk(dir.path(), 2));
         if compaction_fails {
-            (0..4).for_each(|at| fs::create_dir(dir.path().join(format!("snapshot/owner-{at}.snap.tmp"))).unwrap());
+            for at in 0..4 {
+                fs::create_dir(dir.path().join(format!("snapshot/owner-{at}.snap.tmp"))).unwrap();
+            }
         }
         if restarts {
             node.stop().await;
@@ -194,14 +196,18 @@ async fn failed_compaction_keeps_the_log() {
     announce(&node, 2).await;
     snapshot(&node).await;
     let obstacles = [0, 1, 2, 3].map(|at| dir.path().join(format!("snapshot/owner-{at}.snap.tmp")));
-    obstacles.iter().for_each(|path| fs::create_dir(path).unwrap());
+    for path in obstacles.iter() {
+        fs::create_dir(path).unwrap();
+    }
     // The peers expire, which makes every file due for compaction.
     clock.uptime.store(10_000, Relaxed);
     let errors = &node.context().snapshots.as_ref().unwrap().errors;
     eventually("all compactions fail twice", async || errors.load(Relaxed) >= 8).await;
     announce(&node, 3).await;
     node.stop().await;
-    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    for path in obstacles.iter() {
+        fs::remove_dir(path).unwrap();
+    }
     let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
     assert_eq!(totals(&node).await, (200, 100, 100));
     node.stop().await;
@@ -403,14 +409,18 @@ fn sigkill_keeps_peers_of_last_snapshot() {
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
     for swarm in 0..SWARMS {
-        (1..=100).for_each(|port| _ = client.announce(&peer(swarm, port)));
+        for port in 1..=100 {
+            client.announce(&peer(swarm, port));
+        }
     }
     assert_eq!(count(&client), 5_000);
 
     // Keep announcing until a snapshot contains these peers, and up to the kill.
     let mut port = 1_000;
     wait_until("a snapshot has all peers", || {
-        (0..10).for_each(|at| _ = client.announce(&peer(at, port)));
+        for at in 0..10 {
+            client.announce(&peer(at, port));
+        }
         port += 1;
         first.metrics().sum("tidings_snapshot_last_records", &[]) >= 5_000.0
     });
@@ -440,7 +450,11 @@ fn writes_follow_changes_across_a_restart() {
     let size = |files: &[fs::File]| files.iter().map(|file| file.metadata().unwrap().len()).sum::<u64>();
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
-    (0..SWARMS).for_each(|swarm| (1..=20).for_each(|port| _ = client.announce(&peer(swarm, port))));
+    for swarm in 0..SWARMS {
+        for port in 1..=20 {
+            client.announce(&peer(swarm, port));
+        }
+    }
     let files = synced(&first);
     let before = size(&files);
     let is_replaced = || files.iter().any(|file| file.metadata().unwrap().nlink() == 0);
@@ -449,7 +463,9 @@ fn writes_follow_changes_across_a_restart() {
 
     let second = tracker(dir.path());
     let client = Client::new(second.udp[0]);
-    (0..10).for_each(|swarm| _ = client.announce(&peer(swarm, 99)));
+    for swarm in 0..10 {
+        client.announce(&peer(swarm, 99));
+    }
     let written = size(&synced(&second)) - before;
     assert!((390..=590).contains(&written) && !is_replaced(), "{written} bytes");
     assert_eq!(count(&client), 1_010);

@@ -99,7 +99,9 @@ fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> 
     let mut failed = Vec::new();
     let mut checks = BTreeMap::new();
     for (seed, report) in &ran {
-        report.checks.iter().for_each(|(name, count)| *checks.entry(*name).or_insert(0) += count);
+        for (name, count) in report.checks.iter() {
+            *checks.entry(*name).or_insert(0) += count;
+        }
         if let Some(first) = report.violations.first() {
             let profile = plan(*seed).profile;
             let others = report.violations.len() - 1;

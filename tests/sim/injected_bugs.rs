@@ -28,7 +28,9 @@ fn violations(fault: &Fault, on: bool, plans: &[Plan]) -> BTreeMap<&'static str,
         let mut names: Vec<_> = report.violations.iter().map(|violation| violation.invariant).collect();
         names.sort_unstable();
         names.dedup();
-        names.into_iter().for_each(|name| *violations.entry(name).or_default() += 1);
+        for name in names {
+            *violations.entry(name).or_default() += 1;
+        }
     }
     violations
 }

@@ -104,7 +104,9 @@ fn stall_exempts_only_affected_attempts() {
     let secs = Duration::from_secs;
     for (node, sent, exempt) in [(0, 22, true), (0, 19, true), (0, 18, false), (0, 30, false), (1, 22, false)] {
         let world = World::new(Plan::of(0, Profile::Overflow));
-        world.nodes.lock().values_mut().for_each(|node| node.serving = Some(Duration::ZERO));
+        for node in world.nodes.lock().values_mut() {
+            node.serving = Some(Duration::ZERO);
+        }
         world.faults.lock().stalls.push(Stall { node: 0, from: secs(20), until: secs(25) });
         check_timeouts(&world, 0, &[(node, secs(sent))]);
         assert_eq!(world.violations().is_empty(), exempt, "n{node} at {sent} s");

@@ -107,8 +107,12 @@ fn bugs_take_effect_only_when_enabled() {
         // A lost chunk goes unnoticed.
         let a = Node::new();
         let b = Node::new();
-        (0..50).for_each(|number| _ = a.announce(number, Event::Started));
-        [&a, &b].into_iter().for_each(|node| node.advance(10));
+        for number in 0..50 {
+            a.announce(number, Event::Started);
+        }
+        for node in [&a, &b] {
+            node.advance(10);
+        }
         faults::LOSE_CHUNK.set(on);
         run_pull(&a, &b);
         assert_eq!(b.partitions.lock().v4.len() < 50, on);
@@ -120,7 +124,9 @@ fn bugs_take_effect_only_when_enabled() {
         faults::DROP_TOMBSTONES_EARLY.set(on);
         b.deliver(&a.announce(1, Event::Stopped));
         a.announce(2, Event::Stopped);
-        [&a, &b].into_iter().for_each(|node| node.advance(10));
+        for node in [&a, &b] {
+            node.advance(10);
+        }
         run_pull(&a, &b);
         for number in [1, 2] {
             assert_eq!(b.record(number).map(|it| it.role()), Some(if on { Role::Leecher } else { Role::Stopped }));
@@ -136,7 +142,9 @@ fn bugs_take_effect_only_when_enabled() {
         // In-flight deltas cause a digest mismatch.
         faults::DIGEST_UNSTABLE.set(on);
         a.announce(200, Event::Started);
-        [&a, &b].into_iter().for_each(|node| node.advance(1));
+        for node in [&a, &b] {
+            node.advance(1);
+        }
         assert_eq!(run_pull(&a, &b).differed(), on);
         faults::DIGEST_UNSTABLE.set(false);
     }

@@ -253,7 +253,9 @@ impl Replay<'_> {
             let advice = "peers in them would be missing: pass --allow-gaps to replay the rest, or a shorter --since";
             return Err(anyhow!("{}; {advice}", gaps.join("; ")).into());
         }
-        gaps.iter().for_each(|gap| self.bar.suspend(|| warn(gap)));
+        for gap in gaps.iter() {
+            self.bar.suspend(|| warn(gap));
+        }
         self.summary.gaps.extend(gaps);
         Ok(())
     }

@@ -105,7 +105,9 @@ mod tests {
         // Let the first gossip round pass, so that the node sends only the messages triggered below.
         tokio::time::sleep(Duration::from_millis(50)).await;
         let learn = |chitchat: &mut chitchat::Chitchat| {
-            (1..1000).for_each(|other| chitchat.reset_node_state_if_update(&id(other), advertised(other), 8, 0));
+            for other in 1..1000 {
+                chitchat.reset_node_state_if_update(&id(other), advertised(other), 8, 0);
+            }
         };
         node.with_chitchat(learn).await;
 

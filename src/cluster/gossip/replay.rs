@@ -77,7 +77,9 @@ impl ReplayWindow {
             if after - self.end >= WINDOW {
                 self.bits = [0; WORDS];
             } else {
-                (self.end..after).for_each(|skipped| self.bits[word(skipped)] &= !bit(skipped));
+                for skipped in self.end..after {
+                    self.bits[word(skipped)] &= !bit(skipped);
+                }
             }
             self.end = after;
         } else if self.end - counter > WINDOW || self.bits[word(counter)] & bit(counter) != 0 {

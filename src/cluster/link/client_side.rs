@@ -189,7 +189,9 @@ impl<'a> ClientSide<'a> {
 impl Drop for ClientSide<'_> {
     /// Records unanswered pings as lost.
     fn drop(&mut self) {
-        self.unanswered.iter().for_each(|_| self.channel.round_trips.add(None));
+        for _ in self.unanswered.iter() {
+            self.channel.round_trips.add(None);
+        }
     }
 }
 

@@ -92,7 +92,9 @@ enum Capacity {
 impl LimiterState {
     fn capacity(&self, network: IpAddr, now: Instant, total: usize, per_address: usize) -> Capacity {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        self.open.values().for_each(|open| *counts.entry(open.network).or_default() += 1);
+        for open in self.open.values() {
+            *counts.entry(open.network).or_default() += 1;
+        }
         let extra = if self.members.contains(&network) { 2 * usize::from(MAX_CONNECTIONS) } else { 0 };
         if counts.get(&network).is_some_and(|count| *count >= per_address + extra) {
             let oldest = self.open.iter().find(|(_, open)| open.network == network);

@@ -249,7 +249,9 @@ impl Links {
         self.links.store(Arc::default());
         let mut ended: Vec<_> =
             links.into_values().flat_map(NodeLinks::all).map(|it| it.workers).chain([accept]).collect();
-        ended.iter_mut().for_each(JoinSet::abort_all);
+        for tasks in ended.iter_mut() {
+            tasks.abort_all();
+        }
         for mut workers in ended {
             workers.shutdown().await;
         }

@@ -102,7 +102,9 @@ mod tests {
         let path = Path::new(Duration::from_millis(10));
         path.set_same_region(true);
         path.add_sample(Duration::from_millis(1));
-        (0..2 * SAMPLES).for_each(|_| path.add_sample(Duration::from_millis(300)));
+        for _ in 0..2 * SAMPLES {
+            path.add_sample(Duration::from_millis(300));
+        }
         assert!(!path.is_distant());
     }
 
@@ -111,7 +113,9 @@ mod tests {
         let timeout = |runs: &[(usize, u64)]| {
             let path = Path::new(Duration::from_millis(10));
             for &(count, millis) in runs {
-                (0..count).for_each(|_| path.add_sample(Duration::from_millis(millis)));
+                for _ in 0..count {
+                    path.add_sample(Duration::from_millis(millis));
+                }
             }
             path.timeout(Duration::from_millis(250)).as_millis()
         };

@@ -65,7 +65,9 @@ impl Pool {
         if self.permanent().class == Class::Deltas {
             // Twice the present need, because the sender's window grows during the handshakes.
             let outstanding: usize = candidates.iter().map(|channel| channel.pending.bytes()).sum();
-            candidates.iter().take(2 * outstanding / BUSY_BYTES).skip(1).for_each(Channel::request_open);
+            for channel in candidates.iter().take(2 * outstanding / BUSY_BYTES).skip(1) {
+                channel.request_open();
+            }
         }
         let connected = candidates.iter().filter(|channel| channel.pending.is_accepting());
         connected.min_by_key(|channel| channel.pending.bytes()).unwrap_or(self.permanent())

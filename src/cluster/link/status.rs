@@ -140,9 +140,13 @@ mod tests {
     fn round_trips_cover_last_minute() {
         let trips = RoundTrips::default();
         assert_eq!(trips.summary(), RoundTrip::default());
-        (0..RTT_WINDOW).for_each(|_| trips.add(None));
+        for _ in 0..RTT_WINDOW {
+            trips.add(None);
+        }
         assert_eq!(trips.summary(), RoundTrip { p50: None, p95: None, loss: Some(1.0) });
-        (1..=180).for_each(|millis| trips.add(Some(Duration::from_millis(millis))));
+        for millis in 1..=180 {
+            trips.add(Some(Duration::from_millis(millis)));
+        }
         let RoundTrip { p50, p95, loss } = trips.summary();
         assert_eq!((p50, p95), (Some(Duration::from_millis(90)), Some(Duration::from_millis(171))));
         assert_eq!(loss, Some(0.25));

@@ -133,9 +133,9 @@ mod tests {
 
     fn group(nodes: &[(&str, bool, u64)]) -> Group {
         let mut group = Group::default();
-        nodes
-            .iter()
-            .for_each(|(node, established, incarnation)| group.insert((*node).into(), *established, *incarnation));
+        for (node, established, incarnation) in nodes.iter() {
+            group.insert((*node).into(), *established, *incarnation);
+        }
         group
     }
 

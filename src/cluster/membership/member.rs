@@ -177,7 +177,9 @@ impl PartitionSet {
             }
             // Cannot overflow: `last < count`.
             next = last + 1;
-            (first..=last).for_each(|partition| set.insert(Partition(partition)));
+            for partition in first..=last {
+                set.insert(Partition(partition));
+            }
         }
         Ok(set)
     }
@@ -186,7 +188,9 @@ impl PartitionSet {
 impl FromIterator<Partition> for PartitionSet {
     fn from_iter<I: IntoIterator<Item = Partition>>(partitions: I) -> Self {
         let mut set = Self::default();
-        partitions.into_iter().for_each(|partition| set.insert(partition));
+        for partition in partitions {
+            set.insert(partition);
+        }
         set
     }
 }

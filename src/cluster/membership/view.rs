@@ -116,7 +116,9 @@ impl View {
         let mut others = IncompatibleGroups::default();
         agreeing.add(own);
         neighbours.add(own);
-        self.skewed.values().for_each(|reading| others.add_clock(reading));
+        for reading in self.skewed.values() {
+            others.add_clock(reading);
+        }
         let undecided = self.is_undecided(observed, before, now);
         for observation in observed {
             self.record(observation, now);

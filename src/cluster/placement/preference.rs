@@ -171,7 +171,9 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
             }
         }
         let list = &mut table[at..];
-        list.iter().for_each(|node| held[usize::from(*node)] += 1);
+        for node in list.iter() {
+            held[usize::from(*node)] += 1;
+        }
         // Reordering the list moves no data, so ownership can be balanced too: the owner is the first node below its
         // bound, or the node that exceeds it least.
         let excess = |node: &u16| (owned[usize::from(*node)] + 1).saturating_sub(max_owned[usize::from(*node)]);

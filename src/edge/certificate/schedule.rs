@@ -72,7 +72,9 @@ mod tests {
         assert!((4..10).contains(&orders), "{orders} orders within an hour");
         schedule.succeeded();
         assert_eq!(schedule.ca_index(now, 2), 0);
-        (0..100).for_each(|_| schedule.failed(now));
+        for _ in 0..100 {
+            schedule.failed(now);
+        }
         assert!(
             schedule.backoff(0.0) >= Duration::from_secs(2700) && schedule.backoff(1.0) <= Duration::from_secs(3600)
         );

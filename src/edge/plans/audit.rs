@@ -182,7 +182,9 @@ mod tests {
         for end in 0..whole.len() {
             fs::write(&path, &whole[..end]).unwrap();
             let mut audit = AuditLog::open(&path).unwrap();
-            (1..=2).for_each(|number| _ = audit.add(&evaluation(number)).unwrap());
+            for number in 1..=2 {
+                audit.add(&evaluation(number)).unwrap();
+            }
             assert_eq!(fs::read(&path).unwrap(), whole, "cut at {end}");
             assert_eq!(AuditLog::verify(&path, Some(audit.last())).unwrap().len(), 2);
         }
@@ -196,7 +198,9 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("audit.jsonl");
             let mut audit = AuditLog::open(&path).unwrap();
-            (0..6).for_each(|number| _ = audit.add(&evaluation(number)).unwrap());
+            for number in 0..6 {
+                audit.add(&evaluation(number)).unwrap();
+            }
             let text = fs::read_to_string(&path).unwrap();
             let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
             match kind {

@@ -149,7 +149,9 @@ mod tests {
         }
         assert_eq!(health.verdict(), None);
         assert!(!fails(&mut health) && health.observe(false, Duration::ZERO));
-        (0..5).for_each(|_| health.observe_not_ready());
+        for _ in 0..5 {
+            health.observe_not_ready();
+        }
         assert_eq!(health.verdict(), Some(false));
     }
 

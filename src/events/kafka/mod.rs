@@ -19,7 +19,9 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<ClientConfig, KafkaError> {
     let mut config = ClientConfig::new();
     config.set("client.id", "tidings");
-    defaults.iter().for_each(|(name, value)| _ = config.set(*name, *value));
+    for (name, value) in defaults.iter() {
+        config.set(*name, *value);
+    }
     if let Some(path) = &options.properties_file {
         let failed = |error| KafkaError::Properties { path: path.clone(), error };
         for (number, line) in (1..).zip(fs::read_to_string(path).map_err(failed)?.lines().map(str::trim)) {

@@ -302,7 +302,9 @@ impl<'a> Sockets<'a> for Worker<'a> {
     }
 
     fn prepare(&mut self) -> Result<(), Error> {
-        self.sources.iter_mut().for_each(|source| source.failures = 0);
+        for source in self.sources.iter_mut() {
+            source.failures = 0;
+        }
         Ok(())
     }
 

@@ -150,7 +150,9 @@ mod tests {
     fn accepts_only_the_issuer_of_the_pinned_authority() {
         let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [ours, theirs] = [ours.path(), theirs.path()];
-        [ours, theirs].into_iter().for_each(|dir| pki::ensure(dir, &["a".into()]).unwrap());
+        for dir in [ours, theirs] {
+            pki::ensure(dir, &["a".into()]).unwrap();
+        }
         let algorithms = tidings_common::tls::server_provider().signature_verification_algorithms;
         let verifier = PinVerifier { pins: vec![pki::current_pin(ours).unwrap()], algorithms };
         let accepts = |chain: &str| {

@@ -100,7 +100,9 @@ fn advise_new(advised: &[Range<u64>], sparse: &[Range<u64>]) -> ProcResult<Vec<R
     let mappings: Vec<_> = Process::myself()?.maps()?.iter().filter_map(heap_range).collect();
     let is_sparse = |mapping: &Range<u64>| sparse.iter().any(|it| it.start < mapping.end && mapping.start < it.end);
     let new = mappings.iter().filter(|mapping| !advised.contains(mapping) && !is_sparse(mapping));
-    new.for_each(|mapping| advise_huge_pages(mapping, true));
+    for mapping in new {
+        advise_huge_pages(mapping, true);
+    }
     Ok(mappings)
 }
 

@@ -74,7 +74,9 @@ fn compress(
     while let Some(batch) = batches.blocking_recv() {
         let batch = batch?;
         let shown = batch.iter().filter(|(info_hash, _)| lists.permits(info_hash));
-        shown.for_each(|(info_hash, counts)| bencode::write_scrape_entry(&mut text, info_hash, counts));
+        for (info_hash, counts) in shown {
+            bencode::write_scrape_entry(&mut text, info_hash, counts);
+        }
         out.write_all(&text).map_err(failed)?;
         text.clear();
     }

@@ -193,7 +193,9 @@ impl Threads {
         }
         self.udp_frontends.stop().await;
         // Owners reply without the frontend, but it would have flushed the outbox after its last batch.
-        self.outboxes().for_each(|outbox| outbox.flush());
+        for outbox in self.outboxes() {
+            outbox.flush();
+        }
         self.http_frontends.stop().await;
     }
 

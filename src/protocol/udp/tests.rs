@@ -177,7 +177,9 @@ fn trap_17_scrape_keeps_order_and_duplicates() {
     let counts = [9, 1, 9, 4].map(|seeders| Counts { seeders, ..Counts::default() });
     let reply = written(|out| {
         write_scrape(out, TRANSACTION);
-        counts.iter().for_each(|counts| write_scrape_entry(out, counts));
+        for counts in counts.iter() {
+            write_scrape_entry(out, counts);
+        }
     });
     let Ok(Response::Scrape { entries, .. }) = parse_response(&reply, Family::V4) else { panic!("no scrape reply") };
     assert_eq!(entries.iter().collect::<Vec<_>>(), counts);

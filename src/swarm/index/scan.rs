@@ -47,7 +47,11 @@ impl Index {
         match self {
             Self::Narrow(table) => table.range(range, stripes, hash_of, visit),
             Self::Table(table) => table.range(range, stripes, hash_of, visit),
-            Self::Split(split) => split.parts.iter().for_each(|part| part.range(range, stripes, hash_of, visit)),
+            Self::Split(split) => {
+                for part in split.parts.iter() {
+                    part.range(range, stripes, hash_of, visit);
+                }
+            }
         }
     }
 
@@ -84,7 +88,9 @@ impl<E: Entry> Table<E> {
             }
         };
         if self.entries.len() <= FULL_SCAN_THRESHOLD {
-            return self.positions().for_each(|position| check(position, stripes));
+            return for position in self.positions() {
+                check(position, stripes);
+            };
         }
         for stripe in (0..STRIPES).filter(|stripe| stripes >> stripe & 1 == 1) {
             let [first, last] = [range.start(), range.end()].map(|order| {
@@ -139,7 +145,9 @@ mod tests {
             // Dense hashes share homes at the end of the table, so that runs wrap.
             let hash_of = |position| if dense { spread(position) | 0xFFFF_FF00 << 32 } else { spread(position) };
             let mut index = Index::default();
-            positions.iter().for_each(|at| index.insert(hash_of(*at), *at, hash_of));
+            for at in positions.iter() {
+                index.insert(hash_of(*at), *at, hash_of);
+            }
             boundaries.insert(u32::MAX);
             let (mut found, mut start) = (Vec::new(), 0);
             for end in boundaries {
@@ -192,7 +200,9 @@ mod tests {
     #[test]
     fn scans_split_index_by_range() {
         let mut index = Index::default();
-        (0..50_000).for_each(|at| index.insert(spread(at), at, spread));
+        for at in 0..50_000 {
+            index.insert(spread(at), at, spread);
+        }
         let mut found = BTreeSet::new();
         let probes = Cell::new(0);
         let hash_of = |at| {

@@ -152,7 +152,9 @@ impl<E: Entry> Table<E> {
     fn resize(&mut self, capacity: usize, hash_of: impl Fn(usize) -> u64) {
         let entries = vec![E::EMPTY; capacity].into_boxed_slice();
         let old = std::mem::replace(self, Self { entries, len: 0 });
-        old.positions().for_each(|position| self.add(hash_of(position), position));
+        for position in old.positions() {
+            self.add(hash_of(position), position);
+        }
     }
 
     /// Inserts without resizing. The caller guarantees a free slot.

@@ -86,7 +86,7 @@ impl<F: AddressFamily> Store<F> {
     /// swarm, removes only one step's worth and returns false.
     fn release_records(&mut self, hash: u64, at: usize) -> bool {
         let partition = self.partition(hash);
-        let release = |record: &Record<F>| {
+        let mut release = |record: &Record<F>| {
             *self.totals.role(record.role()) -= 1;
             self.quota.remove(std::slice::from_ref(record));
             if let Some(digest) = self.digests.get_mut(partition) {
@@ -98,7 +98,9 @@ impl<F: AddressFamily> Store<F> {
             peers.remove_last(MAX_DROPPED_PER_STEP, &self.hash, release);
             return false;
         }
-        peers.records().iter().for_each(release);
+        for record in peers.records() {
+            release(record);
+        }
         true
     }
 }

@@ -46,7 +46,9 @@ fn million_swarms_fit_85_megabytes() {
     let random = |number: u32| (random(number.into()) % u64::from(swarms)) as u32;
     for swarm_of in [&even as &dyn Fn(u32) -> u32, &random] {
         let mut tracker = Tracker::<V4>::new();
-        (0..peers).for_each(|number| _ = tracker.announce(swarm_of(number), number, Event::None, false, 0));
+        for number in 0..peers {
+            tracker.announce(swarm_of(number), number, Event::None, false, 0);
+        }
         let megabytes = tracker.store.heap_bytes() * 10 / 1_000_000;
         assert!(megabytes <= 85, "{megabytes} MB");
     }
@@ -55,10 +57,14 @@ fn million_swarms_fit_85_megabytes() {
 #[test]
 fn shrinking_small_swarm_releases_memory() {
     let mut tracker = Tracker::<V4>::new();
-    (0..30).for_each(|number| _ = tracker.leecher(0, number));
+    for number in 0..30 {
+        tracker.leecher(0, number);
+    }
     let before = tracker.store.heap_bytes();
     tracker.now += u64::from(TTL);
-    (0..3).for_each(|number| _ = tracker.leecher(0, number));
+    for number in 0..3 {
+        tracker.leecher(0, number);
+    }
     tracker.now += 1;
     tracker.sweep_all();
     assert_eq!(tracker.counts(0).leechers, 3);
@@ -84,7 +90,9 @@ fn full_quota_serves_without_storing() {
 
     // All stores of the node share 50 peers and 3 swarms.
     let mut other = Tracker::<V6>::with_quota(quota.clone());
-    (0..9).for_each(|number| _ = other.leecher(0, number));
+    for number in 0..9 {
+        other.leecher(0, number);
+    }
     other.leecher(1, 0);
     assert_eq!(other.leecher(1, 1), (Counts { leechers: 1, ..Counts::default() }, vec![key::<V6>(0)]));
     assert_eq!(other.leecher(2, 0), (Counts::default(), vec![]));
@@ -101,15 +109,23 @@ fn full_quota_serves_without_storing() {
 
     // Dropping a store frees its share, too.
     drop(other);
-    (0..3).for_each(|swarm| (0..16).for_each(|number| _ = tracker.leecher(swarm, number)));
+    for swarm in 0..3 {
+        for number in 0..16 {
+            tracker.leecher(swarm, number);
+        }
+    }
     assert_eq!(tracker.store.totals().leechers, 48);
 }
 
 #[test]
 fn sweep_respects_budget() {
     let mut tracker = Tracker::<V4>::new();
-    (0..1_000).for_each(|number| _ = tracker.leecher(0, number));
-    (1..500).for_each(|swarm| _ = tracker.leecher(swarm, 0));
+    for number in 0..1_000 {
+        tracker.leecher(0, number);
+    }
+    for swarm in 1..500 {
+        tracker.leecher(swarm, 0);
+    }
     tracker.now += u64::from(TTL) + 1;
     let mut steps = 0;
     loop {
@@ -128,7 +144,9 @@ fn sweep_respects_budget() {
 #[test]
 fn expiry_during_sweep_respects_budget() {
     let mut tracker = Tracker::<V4>::new();
-    (0..10_000).for_each(|number| _ = tracker.announce(0, number, Event::None, number % 3 == 0, 0));
+    for number in 0..10_000 {
+        tracker.announce(0, number, Event::None, number % 3 == 0, 0);
+    }
     tracker.store.sweep(8_000, tracker.now());
     tracker.now += u64::from(TTL) + 1;
     for step in 1..100 {
@@ -142,7 +160,9 @@ fn expiry_during_sweep_respects_budget() {
 #[test]
 fn sweep_progresses_under_churn() {
     let mut tracker = Tracker::<V4>::new();
-    (0..2_000).for_each(|number| _ = tracker.leecher(0, number));
+    for number in 0..2_000 {
+        tracker.leecher(0, number);
+    }
     tracker.now += u64::from(TTL) + 1;
     for number in 0..4_000 {
         tracker.leecher(0, 10_000 + number);
@@ -188,11 +208,15 @@ fn selection_scan_is_bounded() {
 #[test]
 fn announces_uncover_live_peers_without_sweep() {
     let mut tracker = Tracker::<V4>::new();
-    (0..20_000).for_each(|number| _ = tracker.announce(0, number, Event::None, number % 2 == 0, 0));
+    for number in 0..20_000 {
+        tracker.announce(0, number, Event::None, number % 2 == 0, 0);
+    }
     tracker.now += u64::from(TTL) + 1;
     let now = tracker.now();
     let expired = |tracker: &Tracker<V4>| tracker.store.totals().expired;
-    (0..20).for_each(|number| _ = tracker.announce(0, 100_000 + number, Event::None, number % 2 == 0, 0));
+    for number in 0..20 {
+        tracker.announce(0, 100_000 + number, Event::None, number % 2 == 0, 0);
+    }
     let mut announces = 0;
     while tracker.leecher(0, 200_000).1.len() < 20 {
         announces += 1;
@@ -211,12 +235,16 @@ fn announces_uncover_live_peers_without_sweep() {
 #[test]
 fn sweep_skips_swarms_without_expired_records() {
     let mut tracker = Tracker::<V4>::new();
-    (0..10_000).for_each(|number| _ = tracker.leecher(number % 10, number));
+    for number in 0..10_000 {
+        tracker.leecher(number % 10, number);
+    }
     tracker.now += u64::from(TTL);
     assert!(tracker.store.sweep(10, tracker.now()));
 
     // After renewals, one pass finds the new expiry times.
-    (1..10_000).for_each(|number| _ = tracker.leecher(number % 10, number));
+    for number in 1..10_000 {
+        tracker.leecher(number % 10, number);
+    }
     tracker.now += 1;
     tracker.sweep_all();
     assert_eq!(tracker.store.totals().expired, 1);

@@ -9,7 +9,9 @@ fn recompute<F: AddressFamily>(store: &Store<F>, partition: Partition) -> Digest
     for (hash, info_hash) in store.swarms_between(partition, &(0..=u32::MAX), u16::MAX) {
         let (completed, records) = store.swarm_of(hash, &info_hash).unwrap();
         digest.update_completed::<F>(hash, 0, completed);
-        records.iter().for_each(|record| digest.insert(hash, record));
+        for record in records.iter() {
+            digest.insert(hash, record);
+        }
     }
     digest
 }
@@ -51,7 +53,9 @@ fn scrub_repairs_corruption_and_keeps_concurrent_writes() {
 #[test]
 fn follow_dropped_partitions_and_clearing() {
     let mut tracker = Tracker::<V6>::new();
-    (0..20_000).for_each(|number| _ = tracker.leecher(number % 2 * (number % 50), number));
+    for number in 0..20_000 {
+        tracker.leecher(number % 2 * (number % 50), number);
+    }
     tracker.seeder(0, 0);
     while !tracker.store.drop_partition_step(partition_of(0), 3) {
         assert!(!scrub(&mut tracker.store));

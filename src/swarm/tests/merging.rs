@@ -100,7 +100,9 @@ proptest! {
         // A fourth store copies the first, as in a handoff.
         let mut fourth = store::<V4>();
         for (info_hash, counts, records) in (0..first.len()).rev().filter_map(|at| first.swarm(at)) {
-            records.iter().for_each(|record| _ = fourth.merge(info_hash, *record, now));
+            for record in records.iter() {
+                fourth.merge(info_hash, *record, now);
+            }
             fourth.merge_completed(&info_hash, counts.completed);
         }
         prop_assert_eq!(contents(&first, now), contents(&fourth, now));
@@ -138,7 +140,9 @@ proptest! {
     ) {
         let mut tracker = Tracker::<V4>::new();
         let start = tracker.now;
-        (0..others).for_each(|number| _ = tracker.leecher(0, 100 + number));
+        for number in 0..others {
+            tracker.leecher(0, 100 + number);
+        }
         // Records from before the stop that are still in transit.
         let copies: Vec<_> = ages.iter().map(|age| {
             let made = tracker.now - u64::from(*age);
@@ -169,7 +173,9 @@ fn equal_stamps_keep_greatest_age() {
     let record = |age| Record::<V4> { stamp, seen: now.minus(age), key: key::<V4>(1) };
     for order in [[5, 9, 7], [9, 5, 7], [7, 9, 5]] {
         let mut store = store::<V4>();
-        order.into_iter().for_each(|age| _ = store.merge(info_hash(0), record(age), now));
+        for age in order {
+            store.merge(info_hash(0), record(age), now);
+        }
         assert_eq!(store.records(&info_hash(0))[0].seen.age(now), 9);
     }
 }
@@ -180,7 +186,9 @@ fn live_record_replaces_expired_record() {
     for swept in [false, true] {
         for others in [0, 60] {
             let mut tracker = Tracker::<V4>::new();
-            (0..others).for_each(|number| _ = tracker.leecher(0, 100 + number));
+            for number in 0..others {
+                tracker.leecher(0, 100 + number);
+            }
             let wall = tracker.now * 1000;
             let record = |millis, seen| Record::<V4> {
                 stamp: Stamp::new(HlcTime::from_millis(millis), Role::Leecher, false),

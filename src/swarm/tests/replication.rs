@@ -63,7 +63,9 @@ proptest! {
         let (mut wall, mut replicated) = (100_000_000, 0);
         for (at, wait, restarted) in announces {
             wall += wait;
-            nodes.iter_mut().for_each(|node| node.now += wait);
+            for node in nodes.iter_mut() {
+                node.now += wait;
+            }
             if let Some(restarted) = restarted && restarted != at {
                 // The node restarts empty and pulls the other node's copy.
                 let uptime = nodes[restarted].now;
@@ -99,7 +101,9 @@ proptest! {
 fn replicates_changes_immediately() {
     for others in [0, 5, 100] {
         let mut tracker = Tracker::<V4>::new();
-        (0..others).for_each(|number| _ = tracker.leecher(0, 1_000 + number));
+        for number in 0..others {
+            tracker.leecher(0, 1_000 + number);
+        }
         let mut last = tracker.replicated(1, Event::None, false).expect("a new peer").stamp;
         let steps = [
             (Event::Started, false, "an event without a role change"),
@@ -136,7 +140,9 @@ fn repeated_paused_event_is_a_renewal() {
 #[test]
 fn renewal_replication_is_staggered() {
     let mut tracker = Tracker::<V4>::new();
-    (0..1_000).for_each(|number| _ = tracker.replicated(number, Event::Started, false));
+    for number in 0..1_000 {
+        tracker.replicated(number, Event::Started, false);
+    }
     let mut max = 0;
     for _ in 0..70 {
         tracker.now += 10;
@@ -209,7 +215,9 @@ fn drops_partition_while_serving_others() {
     let held = tracker.store.totals();
     totals = Totals { swarms: held.swarms, ..totals };
     assert_eq!(held, totals);
-    (0..4).for_each(|partition| while !tracker.store.drop_partition_step(Partition(partition), 1_000) {});
+    for partition in 0..4 {
+        while !tracker.store.drop_partition_step(Partition(partition), 1_000) {}
+    }
     assert_eq!(tracker.store.totals(), Totals::default());
     assert!(tracker.store.drop_partition_step(Partition(4), 1), "an unknown partition is empty");
     // The quota is fully released.

@@ -10,7 +10,9 @@ fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[
     for _ in 0..rounds {
         let (_, returned) = tracker.announce(0, 1_000_000, Event::None, true, want);
         assert_eq!(returned.len(), eligible.len().min(want.into()));
-        returned.into_iter().for_each(|key| *seen.entry(key).or_default() += 1);
+        for key in returned {
+            *seen.entry(key).or_default() += 1;
+        }
     }
     let share = f64::from(want) / eligible.len() as f64;
     let mean = rounds as f64 * share;
@@ -30,7 +32,9 @@ fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[
 fn selection_is_uniform() {
     for (size, want) in [(2, 1), (7, 2), (32, 3), (33, 5), (200, 20), (2_000, 50)] {
         let mut tracker = Tracker::new();
-        (0..size).for_each(|number| _ = tracker.leecher(0, number));
+        for number in 0..size {
+            tracker.leecher(0, number);
+        }
         let rounds = 300 * size as usize / usize::from(want);
         assert_even(&mut tracker, want, rounds, &(0..size).collect::<Vec<_>>());
     }
@@ -40,8 +44,12 @@ fn selection_is_uniform() {
 #[test]
 fn skipped_peers_do_not_bias_small_swarms() {
     let mut tracker = Tracker::new();
-    (0..20).for_each(|number| _ = tracker.seeder(0, 100 + number));
-    (0..10).for_each(|number| _ = tracker.leecher(0, number));
+    for number in 0..20 {
+        tracker.seeder(0, 100 + number);
+    }
+    for number in 0..10 {
+        tracker.leecher(0, number);
+    }
     assert_even(&mut tracker, 2, 3_000, &(0..10).collect::<Vec<_>>());
 }
 
@@ -56,8 +64,12 @@ fn leecher_gets_half_uploaders_if_available() {
         (100, 0, 50, 0),
     ] {
         let mut tracker = Tracker::<V6>::new();
-        (0..leechers).for_each(|number| _ = tracker.leecher(0, number));
-        (0..seeders).for_each(|number| _ = tracker.seeder(0, 1_000 + number));
+        for number in 0..leechers {
+            tracker.leecher(0, number);
+        }
+        for number in 0..seeders {
+            tracker.seeder(0, 1_000 + number);
+        }
         let (_, returned) = tracker.announce(0, 9_000, Event::None, false, want);
         assert_eq!(returned.len(), usize::from(want));
         let seeds: Vec<_> = (0..seeders).map(|number| key::<V6>(1_000 + number)).collect();
@@ -69,7 +81,9 @@ fn leecher_gets_half_uploaders_if_available() {
 fn never_selects_expired_peers() {
     for size in [1, 2, 20, 200] {
         let mut tracker = Tracker::<V4>::new();
-        (0..size).for_each(|number| _ = tracker.leecher(0, number));
+        for number in 0..size {
+            tracker.leecher(0, number);
+        }
         tracker.now += u64::from(TTL);
         assert_eq!(tracker.leecher(0, 1_000).1.len(), size.min(50) as usize, "alive to the last second");
         tracker.now += 1;

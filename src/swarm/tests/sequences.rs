@@ -89,7 +89,9 @@ impl<F: AddressFamily> Pair<F> {
                 self.announce(swarm, number, event, seeder, num_want);
             }
             Step::Burst { swarm, from, count, event, seeder } => {
-                (from..from + count).for_each(|number| self.announce(swarm, number, event, seeder, 7));
+                for number in from..from + count {
+                    self.announce(swarm, number, event, seeder, 7);
+                }
             }
             Step::Merge { swarm, number, role, counted, age, skew } => {
                 let now = self.tracker.now;
@@ -180,7 +182,9 @@ impl<F: AddressFamily> Pair<F> {
 
 fn run<F: AddressFamily>(steps: Vec<Step>) {
     let mut pair = Pair::<F> { tracker: Tracker::new(), model: Model::default() };
-    steps.into_iter().for_each(|step| pair.step(step));
+    for step in steps {
+        pair.step(step);
+    }
     pair.sweep_all();
     pair.tracker.now += u64::from(TTL) + 1;
     pair.sweep_all();

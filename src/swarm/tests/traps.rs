@@ -45,7 +45,9 @@ fn trap_14_num_want_is_exact() {
 fn trap_22_completed_is_counted_once() {
     for others in [0, 5, 100] {
         let mut tracker = Tracker::<V4>::new();
-        (0..others).for_each(|number| _ = tracker.leecher(0, 1_000 + number));
+        for number in 0..others {
+            tracker.leecher(0, 1_000 + number);
+        }
         // Never counted for a peer that was not seen downloading.
         for _ in 0..3 {
             assert_eq!(tracker.announce(0, 1, Event::Completed, true, 0).0.completed, 0);
@@ -108,7 +110,9 @@ fn trap_25_uploaders_get_only_leechers() {
     for (leechers, uploaders) in [(1, 1), (1, 2), (5, 20), (0, 40), (3, 300)] {
         let mut tracker = Tracker::<V4>::new();
         let wanted: Vec<_> = (0..leechers).map(key::<V4>).collect();
-        (0..leechers).for_each(|number| _ = tracker.leecher(0, number));
+        for number in 0..leechers {
+            tracker.leecher(0, number);
+        }
         for number in 100..100 + uploaders {
             let event = if number % 2 == 0 { Event::Paused } else { Event::None };
             tracker.announce(0, number, event, number % 2 == 1, 0);

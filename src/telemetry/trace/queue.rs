@@ -209,16 +209,24 @@ impl Queue {
         // Double buffering avoids reallocation.
         std::mem::swap(&mut *self.records.lock(), records);
         let before = spans.len();
-        records.drain(..).for_each(|record| record.into_sdk(scope, spans));
+        for record in records.drain(..) {
+            record.into_sdk(scope, spans);
+        }
         if self.exported {
             if let Some(buffer) = buffer {
-                spans.range(before..).cloned().for_each(|span| buffer.add(span));
+                for span in spans.range(before..).cloned() {
+                    buffer.add(span);
+                }
             }
         } else {
             self.counts.waiting.fetch_sub(spans.len(), Relaxed);
             let spans = spans.drain(..);
             match buffer {
-                Some(buffer) => spans.for_each(|span| buffer.add(span)),
+                Some(buffer) => {
+                    for span in spans {
+                        buffer.add(span);
+                    }
+                }
                 None => drop(spans),
             }
         }

@@ -292,7 +292,9 @@ fn exports_full_batches() {
         assert_eq!(exporter.0.lock().len() as u64, spans);
     };
     round(true, 0, 0);
-    (0..4).for_each(|_| announce(&traces, true, None).unwrap().finish());
+    for _ in 0..4 {
+        announce(&traces, true, None).unwrap().finish();
+    }
     // The batch size is three; a partial batch is only exported on a flush.
     round(false, 6, 2);
     round(false, 6, 2);
@@ -314,7 +316,9 @@ fn oversized_record_spans_several_batches() {
     let queue = Arc::new(Queue::new(64, 2, None, true));
     let traces = traces_to(&queue, 1.0);
     let mut trace = announce(&traces, true, None).unwrap();
-    (0..4).for_each(|_| _ = trace.steps().step(span::ROUTE));
+    for _ in 0..4 {
+        trace.steps().step(span::ROUTE);
+    }
     trace.finish();
     export(&mut ExportTask::new(&queue, Recorder::default()), false);
     assert_eq!(outcomes(&traces), [6, 0, 0, 0]);

@@ -191,7 +191,9 @@ impl Traces {
     pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref().filter(|_| !of.is_empty())?;
         let mut root = OpenSpan::begin(inner, span::REPLICATE, SpanKind::Internal, None, made);
-        of.iter().for_each(|of| root.link(*of));
+        for of in of.iter() {
+            root.link(*of);
+        }
         Some(Box::new(RequestTrace::of(root)))
     }
 

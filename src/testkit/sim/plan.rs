@@ -297,7 +297,9 @@ impl Plan {
     /// each other, except for one node that tries to join.
     fn paused_regions(&mut self, random: &mut SmallRng) {
         let max_offset = MAX_SKEW.as_millis() as i64 / 2 - 1_000;
-        self.nodes.iter_mut().for_each(|node| node.clock = random.random_range(-max_offset..max_offset));
+        for node in self.nodes.iter_mut() {
+            node.clock = random.random_range(-max_offset..max_offset);
+        }
         let clock = random.random_range(95_000..600_000);
         let region = random.random_range(0..self.regions);
         let clock = if random.random_bool(0.7) { clock } else { -clock };

@@ -82,7 +82,9 @@ impl Clients {
     }
 
     pub(super) fn set_trackers(&self, region: &str, trackers: &[SocketAddr]) {
-        self.regions.iter().filter(|it| it.name == region).for_each(|it| it.load.set_targets(trackers));
+        for it in self.regions.iter().filter(|it| it.name == region) {
+            it.load.set_targets(trackers);
+        }
     }
 
     /// Starts the window of [`Self::stats_since_mark`].

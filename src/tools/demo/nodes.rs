@@ -172,7 +172,9 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         let ids: Vec<String> = self.list.iter().map(|node| node.spec.id.clone()).collect();
-        ids.iter().for_each(|id| self.signal(id, Signal::KILL));
+        for id in ids.iter() {
+            self.signal(id, Signal::KILL);
+        }
     }
 }
 

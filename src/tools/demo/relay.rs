@@ -92,7 +92,9 @@ impl Relay {
     /// Records the process ID that identifies the node's connections.
     pub(super) fn set_pid(&self, id: &str, pid: Option<u32>) {
         let mut members = self.shared.members.lock();
-        members.iter_mut().filter(|member| member.node.id == id).for_each(|member| member.pid = pid);
+        for member in members.iter_mut().filter(|member| member.node.id == id) {
+            member.pid = pid;
+        }
     }
 }
 

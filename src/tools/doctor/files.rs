@@ -70,7 +70,9 @@ impl FileFacts {
         let clock = SystemClock::start();
         let now = i64::try_from(clock.now().wall_millis / 1000).unwrap_or(i64::MAX);
         if let Some(dir) = &settings.cluster.keys_dir {
-            [KEY, GOSSIP_KEYS, SECRET].iter().for_each(|name| it.private(dir.join(name), true));
+            for name in [KEY, GOSSIP_KEYS, SECRET].iter() {
+                it.private(dir.join(name), true);
+            }
             it.certificate(dir.join(CERT), CertificateKind::Node, now);
             it.certificate(dir.join(CA), CertificateKind::Authority, now);
             let id = NodeId::from(settings.node.id.as_str());
@@ -114,8 +116,12 @@ impl FileFacts {
     }
 
     pub(crate) fn check(&self, settings: &Settings, report: &mut Report) {
-        self.private.iter().for_each(|file| file.check(report));
-        self.certificates.iter().for_each(|certificate| certificate.check(settings, report));
+        for file in self.private.iter() {
+            file.check(report);
+        }
+        for certificate in self.certificates.iter() {
+            certificate.check(settings, report);
+        }
         for problem in &self.broken {
             report.error(
                 Check::Keys,

@@ -158,7 +158,13 @@ fn reports_key_certificate_and_disk_problems() {
         it.broken.push("cannot read tls.key_file".into());
     };
     assert_eq!(files(&both), [(Check::Keys, Error), (Check::Certificates, Warning)]);
-    let dir = |change: &dyn Fn(&mut DataDirFacts)| files(&|it| it.data_dir.iter_mut().for_each(change));
+    let dir = |change: &dyn Fn(&mut DataDirFacts)| {
+        files(&|it| {
+            for dir in it.data_dir.iter_mut() {
+                change(dir);
+            }
+        })
+    };
     assert_eq!(dir(&|it| it.unwritable = Some("read-only".into())), [(Check::DataDirectory, Error)]);
     assert_eq!(dir(&|it| it.disk = Some((GIB, 100 * GIB))), [(Check::DataDirectory, Error)], "no room for one more");
     assert_eq!(dir(&|it| it.disk = Some((3 * GIB, 10 * GIB))), [(Check::DataDirectory, Warning)], "room for two more");

@@ -40,7 +40,9 @@ pub fn rules(settings: &Settings, runbook: &str) -> String {
     let objectives = objectives(&settings.slo);
     let mut file = HEADER.to_owned();
     group(&mut file, "tidings-slo");
-    objectives.iter().for_each(|objective| measure(&mut file, objective));
+    for objective in objectives.iter() {
+        measure(&mut file, objective);
+    }
     let [bad, total] = ["bad", "total"].map(|kind| format!("tidings:slo_{kind}:rate5m"));
     record(&mut file, "tidings:slo_bad:ratio_rate5m", None, &format!("{bad} / {total}"));
     for window in WINDOWS {
@@ -48,14 +50,15 @@ pub fn rules(settings: &Settings, runbook: &str) -> String {
         record(&mut file, &format!("tidings:slo_bad:ratio_rate{window}"), None, &expr);
     }
     group(&mut file, "tidings-slo-alerts");
-    objectives
-        .iter()
-        .flat_map(burns)
-        .for_each(|(alert, window)| alerting_rule(&mut file, &alert, Some(window), runbook));
+    for (alert, window) in objectives.iter().flat_map(burns) {
+        alerting_rule(&mut file, &alert, Some(window), runbook);
+    }
     group(&mut file, "tidings-alerts");
     let (name, expr) = drained();
     record(&mut file, name, None, &expr);
-    alerts(settings).iter().for_each(|alert| alerting_rule(&mut file, alert, None, runbook));
+    for alert in alerts(settings).iter() {
+        alerting_rule(&mut file, alert, None, runbook);
+    }
     file
 }
 

@@ -271,7 +271,9 @@ mod tests {
         screen.press(KeyCode::Char('s'));
         assert_eq!(order(&screen), ["us-1", "eu-1", "eu-2"], "down nodes first");
 
-        "/us".chars().for_each(|key| _ = screen.press(KeyCode::Char(key)));
+        for key in "/us".chars() {
+            screen.press(KeyCode::Char(key));
+        }
         assert!(render(&screen).contains("filter: us_"));
         screen.press(KeyCode::Enter);
         assert_eq!(order(&screen), ["us-1"]);
@@ -279,7 +281,9 @@ mod tests {
         assert_eq!(order(&screen).len(), 3);
 
         screen.press(KeyCode::Char('n'));
-        [KeyCode::Down, KeyCode::Down, KeyCode::Enter].into_iter().for_each(|key| _ = screen.press(key));
+        for key in [KeyCode::Down, KeyCode::Down, KeyCode::Enter] {
+            screen.press(key);
+        }
         let text = render(&screen);
         assert!(text.contains("eu-2 in eu: up (observers: 2 of 2)"), "{text}");
         assert!(text.contains("128 owned, 255 held, 256 assigned"), "{text}");

@@ -99,7 +99,9 @@ impl ClientStats {
     pub fn programs(&self) -> BTreeMap<&'static str, u64> {
         let names = PROGRAMS.iter().map(|(_, name)| *name).chain([OTHER]);
         let mut sums = BTreeMap::new();
-        names.zip(&self.programs).for_each(|(name, count)| *sums.entry(name).or_default() += count.load(Relaxed));
+        for (name, count) in names.zip(&self.programs) {
+            *sums.entry(name).or_default() += count.load(Relaxed);
+        }
         sums
     }
 }

@@ -67,7 +67,9 @@ impl LayeredHashes {
 
     /// Warms the cache for lookups of `hashes`.
     pub fn prefetch(&self, hashes: &[InfoHash]) {
-        self.layers.iter().for_each(|layer| layer.added.prefetch(hashes));
+        for layer in self.layers.iter() {
+            layer.added.prefetch(hashes);
+        }
     }
 
     fn add(&mut self, hashes: Vec<InfoHash>) {
@@ -153,7 +155,9 @@ mod tests {
                     model.extend(numbers);
                 } else {
                     set.remove(hashes);
-                    numbers.iter().for_each(|number| _ = model.remove(number));
+                    for number in numbers.iter() {
+                        model.remove(number);
+                    }
                 }
                 prop_assert_eq!(set.len, model.len());
             }

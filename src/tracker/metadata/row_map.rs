@@ -100,11 +100,15 @@ impl<K: Clone + Ord + Send + Sync, V: Clone + Send + Sync> Index<K, V> for RowMa
     }
 
     fn put(&mut self, rows: Vec<(K, V)>) {
-        rows.into_iter().for_each(|(key, value)| self.insert(key, value));
+        for (key, value) in rows {
+            self.insert(key, value);
+        }
     }
 
     fn delete(&mut self, keys: Vec<K>) {
-        keys.iter().for_each(|key| self.remove(key));
+        for key in keys.iter() {
+            self.remove(key);
+        }
     }
 
     fn page(&self, after: Option<&K>, limit: usize) -> Vec<(K, V)> {

@@ -272,7 +272,9 @@ fn multipart_replace_never_hides_retained_rows() {
     let (_, interrupted) = part([4, 5], None, false).unwrap();
     let (summary, token) = part([4, 6], None, false).unwrap();
     assert_eq!(summary, WriteSummary { changed: 1, rows: 5 });
-    (0..3).for_each(|_| _ = part([4, 6], Some(token), false).unwrap());
+    for _ in 0..3 {
+        part([4, 6], Some(token), false).unwrap();
+    }
     let (summary, _) = part([2, 7], Some(token), true).unwrap();
     assert_eq!(summary, WriteSummary { changed: 3, rows: 4 }, "7 is added, 1 and 5 are removed");
     assert!(matches!(part([2, 7], Some(interrupted), true), Err(MetadataError::ReplacementSuperseded)));
@@ -385,7 +387,9 @@ fn deletion_reaches_a_node_that_was_away_for_a_month() {
 #[test]
 fn tombstone_outlives_an_interrupted_pull() {
     let [source, node] = cluster();
-    (1..=4).for_each(|key| _ = source.put([key]));
+    for key in 1..=4 {
+        source.put([key]);
+    }
     node.try_sync(&source, 1).unwrap_err();
     assert_eq!(node.write(Mutation::Delete(vec![1])), (1, 2));
     node.clock.advance(MONTH_MILLIS);
@@ -397,7 +401,9 @@ fn tombstone_outlives_an_interrupted_pull() {
 #[test]
 fn full_copy_restores_a_compacted_change() {
     let [compacted, behind, node] = cluster();
-    (1..=3).for_each(|key| _ = compacted.put([key]));
+    for key in 1..=3 {
+        compacted.put([key]);
+    }
     behind.sync(&compacted);
     compacted.write(Mutation::Put(vec![(1, 7)]));
     compacted.table.compact().unwrap();

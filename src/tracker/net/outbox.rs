@@ -185,7 +185,9 @@ impl Queue {
         }
         self.replies.clear();
         self.bytes.clear();
-        self.traced.drain(..).for_each(|trace| trace.finish_with(span::REPLY));
+        for trace in self.traced.drain(..) {
+            trace.finish_with(span::REPLY);
+        }
         outbox.sent.fetch_add(sent as u64, Relaxed);
     }
 

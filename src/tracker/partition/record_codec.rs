@@ -62,7 +62,9 @@ impl RecordBatch {
     pub fn push<F: AddressFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[Record<F>], now: Second) {
         self.bytes.reserve(MAX_HEADER_LEN + records.len() * stride(F::LAYOUT));
         self.head(F::LAYOUT, info_hash, completed, records.len());
-        records.iter().for_each(|record| self.record(record, now));
+        for record in records.iter() {
+            self.record(record, now);
+        }
     }
 
     /// Appends one delta. Up to 127 consecutive deltas of the same swarm share an entry.
@@ -377,7 +379,9 @@ mod tests {
     fn long_run_of_deltas_spans_entries() {
         let now = Second::new(300);
         let mut batch = RecordBatch::default();
-        (0..300).for_each(|stamp| batch.push_one(&InfoHash([9; 20]), &record::<V4>(stamp, 0, 1, now), now));
+        for stamp in 0..300 {
+            batch.push_one(&InfoHash([9; 20]), &record::<V4>(stamp, 0, 1, now), now);
+        }
         assert_eq!((check(batch.bytes()), batch.entries), (Ok(300), 3));
     }
 

@@ -111,7 +111,9 @@ impl Node {
         for part in record_codec::swarms(bytes).map(Result::unwrap) {
             let v4 = part.records::<V4>().map(|it| it.stamp);
             let v6 = part.records::<V6>().map(|it| it.stamp);
-            v4.chain(v6).for_each(|stamp| _ = self.clock.observe(stamp.time(), self.now.wall_millis));
+            for stamp in v4.chain(v6) {
+                let _ = self.clock.observe(stamp.time(), self.now.wall_millis);
+            }
         }
     }
 

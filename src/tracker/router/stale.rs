@@ -234,7 +234,9 @@ mod tests {
     #[test]
     fn respects_capacity_including_zero() {
         let cache = StaleCache::new(2, SECOND, Arc::default());
-        (0..3).for_each(|hash| cache.put(reply(hash, Counts::default(), &[0; 6]), SECOND));
+        for hash in 0..3 {
+            cache.put(reply(hash, Counts::default(), &[0; 6]), SECOND);
+        }
         let held: Vec<_> =
             (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, SECOND).is_some()).collect();
         assert_eq!(held, [1, 2]);

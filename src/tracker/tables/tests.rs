@@ -150,7 +150,9 @@ fn plan_quota_recovers_without_losing_plans() {
     let clock = WallClock::at(START);
     let (tables, _) = open(None, clock.clone());
     let publish = |number: usize| tables.plans.publish(&number.to_string(), audit(), rand::random());
-    (0..MAX_PLANS_PER_YEAR).for_each(|number| publish(number).unwrap());
+    for number in 0..MAX_PLANS_PER_YEAR {
+        publish(number).unwrap();
+    }
     publish(0).expect("publishing is idempotent");
     assert!(matches!(publish(MAX_PLANS_PER_YEAR), Err(PlanError::QuotaExceeded)));
     clock.advance(YEAR_MILLIS + 1);

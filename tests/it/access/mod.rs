@@ -42,7 +42,9 @@ fn replies(
     let served = || sum(&["\"udp\"", label, "\"ok\""]);
     let counted_before = counted();
     let served_before = served();
-    (0..requests).for_each(|number| _ = client.socket.send(&request(number)).unwrap());
+    for number in 0..requests {
+        client.socket.send(&request(number)).unwrap();
+    }
     wait_until("all are counted", || counted() >= counted_before + requests);
 
     let replies = served() - served_before;

@@ -58,7 +58,11 @@ async fn public_statistics_are_opt_in() {
     let tracker = running.addrs().http[0];
     announce(&running, 1000, 3, Event::Started, false).await;
     announce(&running, 2000, 1, Event::None, true).await;
-    tokio::task::block_in_place(|| (0..200).for_each(|port| _ = http::announce(tracker, &[7; 20], 7000 + port, "")));
+    tokio::task::block_in_place(|| {
+        for port in 0..200 {
+            http::announce(tracker, &[7; 20], 7000 + port, "");
+        }
+    });
     eventually("the owners publish their totals", async || {
         get_json(admin, "/api/v1/nodes").await.1["nodes"][0]["report"]["peers"] == 204
     })

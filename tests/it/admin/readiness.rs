@@ -199,7 +199,9 @@ async fn peer_limits_are_enforced_and_reported() {
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply
     };
-    (0..150).for_each(|swarm| _ = announce(1, swarm));
+    for swarm in 0..150 {
+        announce(1, swarm);
+    }
     let stored = async |of: &str| scrape(admin).await[of];
     let seeders = r#"tidings_peers{family="ipv4",role="seeder"}"#;
     eventually("the host reaches its limit", async || stored(seeders).await >= 100.0).await;

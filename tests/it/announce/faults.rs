@@ -19,7 +19,9 @@ fn owner_panic_is_isolated_and_counted() {
     let client = node.v4();
     let router = node.get().router();
     let owner_of = |number| router.owners().owner_of_swarm(router.owners().hash(&InfoHash(swarm(number).info_hash)));
-    (0..64).for_each(|number| _ = client.announce(&swarm(number)));
+    for number in 0..64 {
+        client.announce(&swarm(number));
+    }
 
     // Bypasses the panic hook: with RUST_BACKTRACE set, it would block the serving thread while it resolves symbols.
     let visit = router.visit_owner(OwnerIndex(0), |_, _| -> () { std::panic::resume_unwind(Box::new("injected")) });
@@ -67,7 +69,9 @@ fn trap_37_slow_owner_queue_is_bounded() {
     wait_until("announces are shed", || {
         round += 1;
         for client in &clients {
-            swarms.iter().for_each(|number| _ = client.socket.send(&swarm(*number).bytes(client.id, round)).unwrap());
+            for number in swarms.iter() {
+                client.socket.send(&swarm(*number).bytes(client.id, round)).unwrap();
+            }
         }
         let in_flight = router.owners().load()[0].status().in_flight.load(Relaxed);
         assert!(in_flight <= 16, "{in_flight} in flight");

@@ -109,7 +109,9 @@ fn trap_13_rejects_port_zero_unless_stopped() {
 fn trap_14_numwant_is_exact_and_has_a_default() {
     let node = Node::start(settings());
     let client = node.v4();
-    (1..=300).for_each(|port| _ = client.announce(&leecher(port)));
+    for port in 1..=300 {
+        client.announce(&leecher(port));
+    }
     for (num_want, given) in [(1, 1), (10, 10), (50, 50), (200, 200), (201, 200), (i32::MAX, 200), (-1, 50), (0, 50)] {
         let reply = client.announce(&Announce { num_want, ..leecher(301) });
         let distinct: HashSet<_> = reply.peers.iter().collect();
@@ -122,7 +124,9 @@ fn trap_14_numwant_is_exact_and_has_a_default() {
 fn trap_15_reply_fits_minimum_ipv6_mtu() {
     let node = Node::start(settings());
     let client = node.v6();
-    (1..=300).for_each(|port| _ = client.announce(&leecher(port)));
+    for port in 1..=300 {
+        client.announce(&leecher(port));
+    }
     let reply = client.announce(&Announce { num_want: 300, ..leecher(301) });
     assert_eq!((reply.leechers, reply.peers.len(), reply.bytes), (301, 67, 20 + 67 * 18));
     assert!(reply.bytes <= 1232);
@@ -205,7 +209,9 @@ fn trap_22_completed_counts_once_per_known_leecher() {
     client.announce(&done(1));
     assert_eq!(client.scrape(&[HASH]), [[1, 0, 0]]);
     client.announce(&leecher(2));
-    (0..3).for_each(|_| _ = client.announce(&done(2)));
+    for _ in 0..3 {
+        client.announce(&done(2));
+    }
     assert_eq!(client.scrape(&[HASH]), [[2, 1, 0]]);
 }
 
@@ -219,7 +225,9 @@ fn trap_23_stopped_yields_no_peers_or_swarm() {
     let hash = tidings_protocol::InfoHash(HASH);
     let visit = node.get().router().visit(&hash, |partitions, _| partitions.v4.is_empty());
     assert!(node.runtime.block_on(visit).unwrap(), "stopped created a swarm");
-    (1..=5).for_each(|port| _ = client.announce(&leecher(port)));
+    for port in 1..=5 {
+        client.announce(&leecher(port));
+    }
     let reply = client.announce(&stopped(1));
     assert_eq!((reply.leechers, reply.peers), (4, vec![]));
 }
@@ -232,7 +240,9 @@ fn trap_24_burst_preserves_event_order() {
         for event in [STARTED, STOPPED, STARTED, STOPPED, STARTED] {
             client.socket.send(&Announce { event, ..leecher(1) }.bytes(client.id, 1)).unwrap();
         }
-        (0..5).for_each(|_| _ = client.socket.recv(&mut [0; 2048]).unwrap());
+        for _ in 0..5 {
+            client.socket.recv(&mut [0; 2048]).unwrap();
+        }
         assert_eq!(client.scrape(&[HASH]), [[0, 0, 1]], "round {round}");
     }
 }
@@ -242,7 +252,9 @@ fn trap_25_seeder_receives_only_leechers() {
     let node = Node::start(settings());
     let client = node.v4();
     let seeder = |port| Announce { left: 0, ..leecher(port) };
-    (1..=5).for_each(|port| _ = client.announce(&seeder(port)));
+    for port in 1..=5 {
+        client.announce(&seeder(port));
+    }
     client.announce(&leecher(6));
     assert_eq!(client.announce(&seeder(7)).peers, [local(6)]);
     assert_eq!(client.announce(&leecher(8)).peers.len(), 7);

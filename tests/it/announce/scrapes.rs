@@ -14,7 +14,9 @@ fn scrape_stats_count_client_not_software() {
     let node = Node::start(settings());
     let client = node.v4();
     // The second info hash is at the offset of an announce's peer id.
-    (0..200).for_each(|_| _ = client.scrape(&[HASH, hash(1)]));
+    for _ in 0..200 {
+        client.scrape(&[HASH, hash(1)]);
+    }
     let context = node.get().context();
     let stats = context.udp.access.stats();
     assert!(!stats.busiest(context.clock.now(), 1).is_empty());
@@ -51,8 +53,9 @@ fn trap_17_scrape_keeps_order_across_partitions() {
     let client = node.v4();
     // Swarm n has n leechers.
     for number in 1..=20 {
-        (1..=u16::from(number))
-            .for_each(|port| _ = client.announce(&Announce { info_hash: hash(number), ..leecher(port) }));
+        for port in 1..=u16::from(number) {
+            client.announce(&Announce { info_hash: hash(number), ..leecher(port) });
+        }
     }
     // In several orders, with duplicates and with unknown hashes.
     for step in [1, 3, 7, 11] {

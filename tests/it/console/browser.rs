@@ -36,7 +36,9 @@ fn renders_all_views_without_external_requests() {
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
     let mut cluster = Cluster::new(network, &["cluster.partitions=64", "cluster.rebalance_delay=1s"]);
     let nodes = choose(&["eu-1", "eu-2", "us-1"][..], &SIX_NODES);
-    nodes.iter().for_each(|node| cluster.start_node(node));
+    for node in nodes.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let browser = Browser::new(&cluster);
     let shows_all = |view: &str, part: &str| {
@@ -45,7 +47,9 @@ fn renders_all_views_without_external_requests() {
         let lists_nodes = !matches!(view, "swarms" | "traces");
         assert!(!lists_nodes || nodes.iter().all(|node| page.contains(node)), "{view}: {page}");
     };
-    VIEWS.into_iter().for_each(|(view, part)| shows_all(view, part));
+    for (view, part) in VIEWS {
+        shows_all(view, part);
+    }
 
     // The pages above were dumped right after loading. This one stays open to exercise live updates.
     let mut page = Page::open(browser.command("400", &["--remote-debugging-pipe"]), &browser.url(""));
@@ -63,7 +67,9 @@ fn renders_all_views_without_external_requests() {
     wait_until("the open page shows the failure", || page.has("eu-1 is down") || page.has("node_unreachable"));
     drop(page);
     browser.check("the open page");
-    VIEWS.into_iter().for_each(|(view, part)| shows_all(view, part));
+    for (view, part) in VIEWS {
+        shows_all(view, part);
+    }
     for (width, height, scheme) in SIZES {
         let screenshot = browser.screenshot(width, height, scheme);
         assert_eq!(size(&screenshot), (width, height), "{}", screenshot.display());

@@ -70,7 +70,9 @@ fn malformed_requests_do_not_affect_others() {
         });
         let attack = &attack;
         let attackers: Vec<_> = (0..ATTACKERS).map(|seed| scope.spawn(move || attack(seed))).collect();
-        attackers.into_iter().for_each(|attacker| attacker.join().unwrap());
+        for attacker in attackers {
+            attacker.join().unwrap();
+        }
         done.store(true, Relaxed);
         assert!(good.join().unwrap() > 0);
     });

@@ -60,8 +60,12 @@ fn ipv6_clients_also_receive_ipv4_peers() {
         client.send(format!("GET /announce?info_hash={HASH}&{rest} HTTP/1.1\r\nx-forwarded-for: {ip}\r\n\r\n"));
         client.reply()
     };
-    (1..=20).for_each(|port| _ = from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 3))));
-    (1..=8).for_each(|port| _ = from("2001:db8::1", &format!("port={port}&left=1")));
+    for port in 1..=20 {
+        from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 3)));
+    }
+    for port in 1..=8 {
+        from("2001:db8::1", &format!("port={port}&left=1"));
+    }
     for (rest, expected) in [
         ("left=1", [20, 8]),
         ("left=1&numwant=20", [12, 8]),

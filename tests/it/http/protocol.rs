@@ -286,7 +286,9 @@ fn evicts_least_recently_used_connection() {
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
     let mut used: Vec<Client> = (0..3).map(|_| tracker.connect()).collect();
-    used.iter_mut().for_each(|client| assert_eq!(client.get(&target(1)).status, 200));
+    for client in used.iter_mut() {
+        assert_eq!(client.get(&target(1)).status, 200);
+    }
     std::thread::sleep(Duration::from_millis(5));
     used[0].get(&target(1));
     for closed in [1, 2] {
@@ -312,8 +314,12 @@ fn host_with_the_most_connections_loses_them() {
     let mut proxied: Vec<Client> = (0..3).map(|_| Client::from([127, 0, 0, 3], tracker.addr)).collect();
     wait_until("they are accepted", || metrics.connections_open.load(Relaxed) == 5);
     let mut hoard: Vec<Client> = (0..10).map(|_| tracker.connect()).collect();
-    hoard.iter_mut().for_each(|client| client.send("GET /announce"));
-    hoard[..6].iter_mut().for_each(|client| client.wait_closed());
+    for client in hoard.iter_mut() {
+        client.send("GET /announce");
+    }
+    for client in hoard[..6].iter_mut() {
+        client.wait_closed();
+    }
     wait_until("four are left", || metrics.connections_open.load(Relaxed) == 9);
     assert_eq!(tracker.counted(Action::Other, Reason::Evicted), 6);
     for client in others.iter_mut().chain(&mut proxied) {
@@ -384,7 +390,9 @@ fn first_request_has_shorter_timeout() {
     let mut silent = [tracker.connect(), tracker.connect()];
     silent[1].send("GET /announce?info_hash=");
     // Both are closed long before the two-minute idle timeout.
-    silent.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
+    for client in silent.iter_mut() {
+        assert_eq!(client.rest(), b"");
+    }
     wait_until("both are recorded", || tracker.counted(Action::Other, Reason::NoRequest) == 2);
     assert_eq!(tracker.context.metrics.connections_timed_out.load(Relaxed), 2);
     assert_eq!(used.get(&target(1)).status, 200);

@@ -241,7 +241,9 @@ fn rate_limits_handshakes_per_client() {
     announce_from(2).unwrap();
     announce_from(3).unwrap_err();
     // Proxies are exempt: their clients are limited per request.
-    (0..5).for_each(|_| assert!(announce_from(4).unwrap().starts_with(b"HTTP/1.0 200")));
+    for _ in 0..5 {
+        assert!(announce_from(4).unwrap().starts_with(b"HTTP/1.0 200"));
+    }
 
     let rejected =
         [Reason::ClientRateLimit, Reason::BlockedNetwork].map(|reason| tracker.counted(Action::Handshake, reason));

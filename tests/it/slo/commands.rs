@@ -101,7 +101,9 @@ impl Fixture {
         let agent =
             agent.replace("[\"vip_up\", \"vip6_up\"]", "[]").replace("[\"vip_fallback\", \"vip6_fallback\"]", "[]");
         fs::write(home.path().join("tidings-edge.toml"), agent).unwrap();
-        NODES[1..].iter().for_each(|node| cluster.start_node(node));
+        for node in NODES[1..].iter() {
+            cluster.start_node(node);
+        }
         cluster.wait_ready();
         let fixture = Self { cluster, home };
         let (code, text) = fixture.run("eu", "tidings cluster keys init ~/tracker-keys --node eu-1 eu-2 us-1");

@@ -44,7 +44,9 @@ impl Scenario {
         let probes = [("udp_announce", ap.clone()), ("dns", ap), ("certificate", https)];
         let monitoring = Monitoring::start(&cluster, &probes, &ca);
         let mut scenario = Self { monitoring, cluster, disk, files };
-        SIX_NODES.iter().for_each(|node| scenario.start_node(node));
+        for node in SIX_NODES.iter() {
+            scenario.start_node(node);
+        }
         scenario.cluster.wait_ready();
         scenario
     }

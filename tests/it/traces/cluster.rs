@@ -131,7 +131,9 @@ fn a_forwarded_announce_is_one_trace() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    SIX_NODES.iter().for_each(|node| cluster.start_node(node));
+    for node in SIX_NODES.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
 
     let client = Client::new(cluster.announce("eu-1"));
@@ -194,5 +196,7 @@ fn a_forwarded_announce_is_one_trace() {
             spans.map(|seen| seen.node).collect::<BTreeSet<_>>().len() == 6
         });
     }
-    receiver.spans().iter().for_each(tree::check_private);
+    for span in receiver.spans().iter() {
+        tree::check_private(span);
+    }
 }

@@ -44,7 +44,9 @@ fn cluster_operations_are_always_traced() {
     assert_eq!(text(resource, "service.name").unwrap(), "tidings");
     assert_eq!(text(resource, "service.version").unwrap(), env!("CARGO_PKG_VERSION"));
     assert_eq!(text(resource, "tidings.region").unwrap(), "eu");
-    receiver.spans().iter().for_each(tree::check_private);
+    for span in receiver.spans().iter() {
+        tree::check_private(span);
+    }
     // The log contains no spans.
     for name in ["cluster.membership", "partition.handoff", "cluster.placement"] {
         assert!(!log_before.contains(name), "{log_before}");

@@ -23,7 +23,9 @@ fn replica_acknowledgement_has_a_span() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    ["eu-1", "eu-2"].iter().for_each(|node| cluster.start_node(node));
+    for node in ["eu-1", "eu-2"].iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
 
     let client = Client::new(cluster.announce("eu-1"));

@@ -56,7 +56,9 @@ fn full_sampling_traces_every_announce() {
     let tracker = start(&receiver, &["telemetry.sample_ratio=1"]);
     let clients = [Client::new(tracker.udp[0]), Client::new(tracker.udp[1])];
     for port in 1..=50 {
-        clients.iter().for_each(|client| _ = client.announce(&leecher(port)));
+        for client in clients.iter() {
+            client.announce(&leecher(port));
+        }
     }
     let roots = wait_for("a hundred traces", || {
         let spans = receiver.spans();

@@ -31,7 +31,9 @@ pub fn check(spans: &[ExportedSpan], above: &[u8]) {
             tree()
         );
     }
-    spans.iter().for_each(check_private);
+    for span in spans.iter() {
+        check_private(span);
+    }
 }
 
 /// Checks that a span contains neither an address nor a whole info hash.

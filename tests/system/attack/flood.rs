@@ -159,7 +159,9 @@ fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u6
         let floods = [1, 2].map(|seed| scope.spawn(move || send(target, attackers, capacity, seed, sent, done)));
         sleep(Duration::from_secs(seconds));
         done.store(true, Relaxed);
-        floods.into_iter().for_each(|flood| flood.join().unwrap());
+        for flood in floods {
+            flood.join().unwrap();
+        }
         let datagrams_per_second = sent.load(Relaxed) as f64 / start.elapsed().as_secs_f64();
         FloodReport { start, datagrams_per_second, samples: clients.join().unwrap() }
     })

@@ -198,7 +198,9 @@ fn connection_limit_evicts_only_idle_connections() {
             http.keep_alive_round();
         }
     }
-    idle.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    for stream in idle.iter() {
+        stream.set_nonblocking(true).unwrap();
+    }
     let mut count_closed = || {
         let is_open =
             |result: std::io::Result<usize>| matches!(result, Err(error) if error.kind() == ErrorKind::WouldBlock);

@@ -90,15 +90,25 @@ fn changes_survive_network_partitions_and_restarts() {
 
     // Concurrent, conflicting changes converge.
     scope(|threads| {
-        threads.spawn(|| (0..8).for_each(|_| _ = change(&cluster, "us-1", "remove", &one)));
-        threads.spawn(|| (0..8).for_each(|_| _ = change(&cluster, "ap-2", "add", &one)));
+        threads.spawn(|| {
+            for _ in 0..8 {
+                change(&cluster, "us-1", "remove", &one);
+            }
+        });
+        threads.spawn(|| {
+            for _ in 0..8 {
+                change(&cluster, "ap-2", "add", &one);
+            }
+        });
     });
     let exported = |node: &str| run_acl(&cluster, node, &["export", "denied-torrents"]);
     wait_until("all nodes have the same list", || SIX_NODES.iter().all(|node| exported(node) == exported("eu-1")));
     let expected = exported("eu-1");
     assert!(expected.contains(&two) && expected.contains(&three), "{expected}");
 
-    SIX_NODES.iter().for_each(|node| cluster.signal(node, Signal::KILL));
+    for node in SIX_NODES.iter() {
+        cluster.signal(node, Signal::KILL);
+    }
     start(&mut cluster);
     for node in SIX_NODES {
         assert!(denies(&cluster, node, &second), "{node} lost the entry");

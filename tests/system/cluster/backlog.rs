@@ -14,9 +14,13 @@ fn multi_frame_backlog_is_fully_sent() {
     const PEERS: u32 = 200_000;
     let paused = ["eu-1", "eu-2"];
     let mut cluster = Cluster::start(&["eu-1", "eu-2", "us-1"], &["cluster.rebalance_delay=300s"]);
-    paused.iter().for_each(|node| cluster.signal(node, Signal::STOP));
+    for node in paused.iter() {
+        cluster.signal(node, Signal::STOP);
+    }
     fill(&cluster, "us-1", PEERS);
-    paused.iter().for_each(|node| cluster.signal(node, Signal::CONT));
+    for node in paused.iter() {
+        cluster.signal(node, Signal::CONT);
+    }
 
     wait_until("both nodes have all peers", || {
         let peers = paused.map(|node| cluster.metric(node, "tidings_peers", &[]));

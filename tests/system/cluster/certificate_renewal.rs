@@ -21,7 +21,9 @@ fn cluster_outlives_its_initial_certificates() {
     renew.args(["cluster", "keys", "renew"]).arg(&keys).args(["--days", &(validity_secs / 86_400.0).to_string()]);
     assert!(renew.output().unwrap().status.success());
     let mut watch = renew.arg("--watch").stdout(Stdio::null()).spawn().unwrap();
-    nodes.iter().for_each(|node| cluster.start_node(node));
+    for node in nodes.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let expiry = || cluster.metric("eu-1", "tidings_cluster_certificate_expiry_timestamp_seconds", &[]);
 

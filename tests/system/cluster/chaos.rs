@@ -149,7 +149,9 @@ fn run_seed(seed: u64, figures: &mut Figures) {
     let seconds = choose(20, 75);
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
     let mut cluster = Cluster::new(network, &["cluster.ack=replica"]);
-    SIX_NODES.iter().for_each(|node| cluster.start_node(node));
+    for node in SIX_NODES.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
 
     let schedule = Schedule::new(seed, Duration::from_secs(seconds));
@@ -190,6 +192,8 @@ fn random_faults_neither_lose_nor_resurrect_peers() {
         }
     };
     let mut figures = Figures::default();
-    seeds.for_each(|seed| run_seed(seed, &mut figures));
+    for seed in seeds {
+        run_seed(seed, &mut figures);
+    }
     figures.assert_passed();
 }

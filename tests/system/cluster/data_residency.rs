@@ -80,7 +80,9 @@ fn check_residency(replicate: &str, counted: u32) {
     assert!(status.code() == Some(2) && log.contains("cluster.replicate"), "{status}: {log}");
 
     // Losing the region does not expose its peers either.
-    ["us-1", "us-2"].into_iter().for_each(|node| cluster.signal(node, Signal::KILL));
+    for node in ["us-1", "us-2"] {
+        cluster.signal(node, Signal::KILL);
+    }
     assert!(!announce(&cluster, "eu-1", EU_CLIENT, 7001).contains(&us_peer));
     let seen = capture.finish();
     let found = |client: SocketAddr| Canary { address: client.ip(), peer_id: leecher(0).peer_id }.find_in(&seen);

@@ -47,7 +47,9 @@ fn region_loss_starts_emergency_mode() {
     assert!(all_report(&cluster, 0.0), "an idle cluster has no load to shed");
     let announce = |port| cluster.network.enter("eu", || http::announce(cluster.announce("eu-1"), &[1; 20], port, ""));
     let reports_under_load = |value| {
-        (1..=20).for_each(|port| _ = announce(port));
+        for port in 1..=20 {
+            announce(port);
+        }
         all_report(&cluster, value)
     };
     wait_until("emergency mode starts", || reports_under_load(1.0));

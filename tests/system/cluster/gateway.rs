@@ -50,7 +50,9 @@ fn count_leechers(cluster: &Cluster, swarms: u8, node: &str) -> u32 {
 #[ignore = "slow"]
 fn survives_loss_of_gateway_or_holders() {
     let mut cluster = Cluster::new(Network::loopback(), &[]);
-    ["eu-1", "eu-2"].into_iter().for_each(|node| cluster.start_node(node));
+    for node in ["eu-1", "eu-2"] {
+        cluster.start_node(node);
+    }
     start_gateway(&mut cluster, &["eu-1", "eu-2"]);
     let status = cluster.status("eu-3");
     assert_eq!((&status["held"], &status["assigned"]), (&0.into(), &0.into()));
@@ -62,7 +64,9 @@ fn survives_loss_of_gateway_or_holders() {
         assert!(reply.contains(b"8:interval") && !reply.head.contains("x-tidings-stale"), "{}", reply.text());
     };
     for number in 0..swarms {
-        (7000..7003).for_each(|port| announce(number, port));
+        for port in 7000..7003 {
+            announce(number, port);
+        }
     }
     let all = u32::from(swarms) * 3;
     assert_converges("forwarded peers", all, || count_leechers(&cluster, swarms, "eu-1"));
@@ -85,7 +89,9 @@ fn survives_loss_of_gateway_or_holders() {
     }
 
     // Without holders, the gateway serves from its stale cache.
-    ["eu-1", "eu-2"].into_iter().for_each(|node| cluster.signal(node, Signal::KILL));
+    for node in ["eu-1", "eu-2"] {
+        cluster.signal(node, Signal::KILL);
+    }
     let mut failed = 0;
     let mut fresh = 0;
     let mut without_peers = 0;
@@ -103,7 +109,9 @@ fn survives_loss_of_gateway_or_holders() {
     assert!(!reply.peers.is_empty(), "no cached peers over UDP");
 
     // Returning holders receive the gateway's hints, and then no longer depend on it.
-    ["eu-1", "eu-2"].into_iter().for_each(|node| cluster.start_node(node));
+    for node in ["eu-1", "eu-2"] {
+        cluster.start_node(node);
+    }
     cluster.wait_ready_at(&["eu-1", "eu-2"]);
     wait_until("the hints are delivered", || count_leechers(&cluster, swarms, "eu-1") >= u32::from(swarms));
     let before = count_leechers(&cluster, swarms, "eu-1");
@@ -148,7 +156,9 @@ fn many_gateways_join_quickly() {
     add.args(["cluster", "keys", "add"]).arg(cluster.dir.path().join("keys")).arg("--node").args(&names);
     let output = add.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    ["eu-1", "us-1"].into_iter().for_each(|node| cluster.start_node(node));
+    for node in ["eu-1", "us-1"] {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let start = Instant::now();
     let seeds = format!("cluster.seeds=[\"{}\"]", cluster.gossip("eu-1"));

@@ -63,7 +63,9 @@ fn rejects_unauthenticated_and_replayed_gossip() {
         captured.push(received);
     }
     cluster.signal("eu-1", Signal::KILL);
-    SIX_NODES.iter().for_each(|node| cluster.start_node(node));
+    for node in SIX_NODES.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let seconds = choose(8, 30);
     let load = Load::background(&cluster, &SIX_NODES, seconds);
@@ -261,7 +263,9 @@ fn disconnects_member_that_stops_reading() {
     let nodes = &SIX_NODES[..2];
     // Only members get large replies. The test impersonates a gateway node, whose loss costs no replica.
     let mut cluster = Cluster::new(Network::loopback(), &[]);
-    nodes.iter().for_each(|node| cluster.start_node(node));
+    for node in nodes.iter() {
+        cluster.start_node(node);
+    }
     cluster.start_node_with("eu-3", &["cluster.weight=0".into()]);
     cluster.wait_ready_at(nodes);
     cluster.signal("eu-3", Signal::KILL);

@@ -43,8 +43,12 @@ fn hosts_join_and_restart_without_issuer() {
     wait_until("the members are saved", || {
         fs::read_to_string(us.path("data/seeds")).is_ok_and(|it| it.contains(&ap.ip))
     });
-    [&mut eu, &mut us, &mut ap].into_iter().for_each(Host::kill);
-    [&mut us, &mut ap].into_iter().for_each(Host::start);
+    for host in [&mut eu, &mut us, &mut ap] {
+        host.kill();
+    }
+    for host in [&mut us, &mut ap] {
+        host.start();
+    }
     wait_until("the others find each other", || [us.members_up(), ap.members_up()] == [2, 2]);
     assert!(ap.succeed("acl export denied-torrents").contains("abab"));
 }

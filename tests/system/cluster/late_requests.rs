@@ -31,7 +31,9 @@ fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Clien
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &["cluster.ack=replica"]);
     let [paused, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
     let peer = |swarm: u8| Announce { info_hash: [swarm; 20], ..leecher(1_000) };
-    (0..SWARMS).for_each(|swarm| _ = paused.announce(&peer(swarm)));
+    for swarm in 0..SWARMS {
+        paused.announce(&peer(swarm));
+    }
 
     cluster.signal("eu-1", Signal::STOP);
     // The signal takes effect with a delay; the announces below must arrive after that.

@@ -33,7 +33,9 @@ impl Load {
             command.args(["--verify-within", VERIFY_WITHIN]);
         }
         for (flag, nodes) in [("--target", at), ("--verify-at", verify_at)] {
-            nodes.iter().for_each(|node| _ = command.args([flag, &url(cluster, node)]));
+            for node in nodes.iter() {
+                command.args([flag, &url(cluster, node)]);
+            }
         }
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     }

@@ -203,13 +203,17 @@ fn joins_when_seed_name_resolves_late() {
     });
     wait_until("both nodes query", || late.iter().all(|(_, server, _)| server.peek_from(&mut [0]).is_ok()));
     wait_until("both nodes run alone", || {
-        late.iter().for_each(|(_, server, first)| answer_queries(server, *first));
+        for (_, server, first) in late.iter() {
+            answer_queries(server, *first);
+        }
         // A request to a starting node would block this thread, and with it the name servers.
         late.iter().all(|(node, ..)| cluster.log(node).contains("placement_changed"))
     });
     let published = Instant::now();
     wait_until("the cluster forms", || {
-        late.iter().for_each(|(_, server, _)| answer_queries(server, Some(cluster.network.ip("eu-1"))));
+        for (_, server, _) in late.iter() {
+            answer_queries(server, Some(cluster.network.ip("eu-1")));
+        }
         cluster.status("eu-1")["members"].as_array().unwrap().len() == 3
     });
     let mut figures = Figures::default();
@@ -290,10 +294,14 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
 #[ignore = "needs root, ip, iptables"]
 fn reports_mtu_black_hole() {
     let mut cluster = cluster();
-    NODES[..2].iter().for_each(|node| start(&mut cluster, node, SEED));
+    for node in NODES[..2].iter() {
+        start(&mut cluster, node, SEED);
+    }
     wait_until_healthy(&cluster, &NODES[..2]);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -m length --length 600:65535 -j DROP");
-    (1..=10).for_each(|port| _ = announce(&cluster, "eu-1", port));
+    for port in 1..=10 {
+        announce(&cluster, "eu-1", port);
+    }
     assert_diagnosed(&cluster, "eu-1", "us-1 responds to pings, but replication to it is stalled");
 
     iptables(&cluster, "us-1", "-F");
@@ -305,7 +313,9 @@ fn reports_mtu_black_hole() {
 #[ignore = "needs root, ip, iptables"]
 fn one_of_two_nodes_stays_ready_when_rpc_port_closes() {
     let mut cluster = cluster();
-    NODES[..2].iter().for_each(|node| start(&mut cluster, node, SEED));
+    for node in NODES[..2].iter() {
+        start(&mut cluster, node, SEED);
+    }
     wait_until_healthy(&cluster, &NODES[..2]);
     announce(&cluster, "us-1", 1);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -j REJECT --reject-with tcp-reset");
@@ -350,7 +360,9 @@ fn forms_through_mapped_ports() {
 #[ignore = "needs root, ip"]
 fn quick_restart_logs_no_rejected_gossip() {
     let mut cluster = cluster();
-    NODES[..2].iter().for_each(|node| start(&mut cluster, node, SEED));
+    for node in NODES[..2].iter() {
+        start(&mut cluster, node, SEED);
+    }
     cluster.wait_ready();
     cluster.signal("us-1", Signal::KILL);
     start(&mut cluster, "us-1", SEED);

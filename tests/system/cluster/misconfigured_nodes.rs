@@ -70,7 +70,9 @@ fn misconfigured_first_node_cannot_stop_others() {
     cluster.start_node_with("eu-9", &[keys, "cluster.partitions=128".into()]);
     wait_until("the misconfigured node serves", || cluster.try_status("eu-9").is_some());
     let correct = ["eu-1", "eu-2", "us-1"];
-    correct.iter().for_each(|node| cluster.start_node(node));
+    for node in correct.iter() {
+        cluster.start_node(node);
+    }
     for node in correct {
         wait_until(&format!("{node} is part of the cluster"), || {
             assert!(cluster.is_alive(node), "{node} exited: {}", cluster.log(node));

@@ -50,7 +50,9 @@ fn regions_converge_after_partition() {
     for &rate in choose(&[500][..], &[200, 800]) {
         let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
         let mut cluster = Cluster::new(network, &["limits.max_hint_queue_size=64KiB"]);
-        NODES.iter().for_each(|node| cluster.start_node(node));
+        for node in NODES.iter() {
+            cluster.start_node(node);
+        }
         cluster.wait_ready();
         let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
         let before = repair_bytes(&cluster);

@@ -24,7 +24,9 @@ fn peers_survive_region_loss() {
         let peers = |node| cluster.metric(node, "tidings_peers", &[]);
         ["us-1", "us-2", "ap-1", "ap-2"].map(peers).iter().all(|count| *count == peers("eu-1"))
     });
-    ["eu-1", "eu-2"].into_iter().for_each(|node| cluster.signal(node, Signal::KILL));
+    for node in ["eu-1", "eu-2"] {
+        cluster.signal(node, Signal::KILL);
+    }
     // Without `--fill` or `--duration`, the load only verifies the same population.
     let verify = Load::start(&cluster, "us", &["us-1"], &["us-1", "us-2", "ap-1", "ap-2"], &population);
     let recall = verify.finish().recall();

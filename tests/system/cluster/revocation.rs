@@ -24,7 +24,9 @@ fn has_evicted(cluster: &Cluster, node: &str, other: &str) -> bool {
 fn revoked_node_is_evicted_permanently() {
     let nodes = ["eu-1", "eu-2", "us-1"];
     let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
-    nodes.iter().chain(&["eu-3"]).for_each(|node| cluster.start_node(node));
+    for node in nodes.iter().chain(&["eu-3"]) {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let monitor = ClientMonitor::start(&cluster, &nodes);
     let attacker = Insider::open(&cluster, "eu-2", "eu-3").expect("rejected before the revocation");

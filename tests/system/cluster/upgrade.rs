@@ -27,7 +27,9 @@ fn rolling_upgrade_loses_no_peers() {
         cluster.start_node_with(node, &[data_dir]);
     };
     cluster.binary = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY").into();
-    SIX_NODES.iter().for_each(|node| start(&mut cluster, node));
+    for node in SIX_NODES.iter() {
+        start(&mut cluster, node);
+    }
     cluster.wait_ready();
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));

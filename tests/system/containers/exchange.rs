@@ -35,7 +35,9 @@ fn clients_exchange_a_file_across_regions_after_failover() {
     let directory = TempDir::new().unwrap();
     let [seeds, downloads, config] = ["seeds", "downloads", "config"].map(|name| directory.path().join(name));
     let watched = config.join("watched");
-    [&seeds, &downloads, &watched].iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
+    for path in [&seeds, &downloads, &watched].iter() {
+        std::fs::create_dir_all(path).unwrap();
+    }
     // Not private, because aria2 uses UDP trackers only with its DHT on. It finds no other DHT node.
     let url = |region| format!("udp://{}/announce", cluster.floating(region));
     let torrent = Torrent::new(&url("eu"), false);
@@ -74,7 +76,9 @@ fn clients_exchange_a_file_across_regions_after_failover() {
 
     // The addresses must also move back to restarted nodes.
     for _ in 0..choose(1, 5) {
-        killed.iter().for_each(|node| _ = docker(&["start", &cluster.container(node)]));
+        for node in killed.iter() {
+            docker(&["start", &cluster.container(node)]);
+        }
         cluster.wait_ready();
         killed = ["eu", "us"].map(|region| kill_holder(cluster, region, &torrent, 2, &mut figures));
     }

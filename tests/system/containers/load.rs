@@ -57,7 +57,9 @@ impl Loads {
             std::thread::sleep(COOLDOWN);
             // Sent once, because a second signal aborts without a report. A load that has no handler yet ignores the
             // signal, being PID 1, and runs to completion.
-            self.0.iter().for_each(|(name, _)| _ = docker(&["kill", "--signal", "INT", name]));
+            for (name, _) in self.0.iter() {
+                docker(&["kill", "--signal", "INT", name]);
+            }
         }
     }
 
@@ -99,8 +101,12 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
          --sources 16 --distribution uniform --stops 0.3 --scrapes 0 --seed {seed} {wait} {after}s"
     );
     let local = spec.at.iter().filter(|node| node.starts_with(region));
-    local.for_each(|node| args += &format!(" --target udp://{node}:6969"));
-    spec.verify_at.iter().for_each(|node| args += &format!(" --verify-at udp://{node}:6969"));
+    for node in local {
+        args += &format!(" --target udp://{node}:6969");
+    }
+    for node in spec.verify_at.iter() {
+        args += &format!(" --verify-at udp://{node}:6969");
+    }
     if spec.failover {
         args += " --failover";
     }

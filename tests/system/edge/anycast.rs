@@ -28,7 +28,9 @@ fn gap(
 ) -> (Duration, [Duration; 2]) {
     let started = clients.each_ref().map(Client::now);
     event(sites);
-    SERVICES.iter().for_each(|service| sites.wait_chosen(service, chosen));
+    for service in SERVICES.iter() {
+        sites.wait_chosen(service, chosen);
+    }
     let switched = clients.each_ref().map(Client::now);
     for (client, switched) in clients.iter().zip(switched) {
         wait_until("the client is served", || client.is_served_since(switched));
@@ -48,7 +50,9 @@ fn clients_fail_over_and_back() {
     let _guard = exclusive();
     let mut sites = Sites::start();
     sites.wait_preferred();
-    SERVICES.iter().for_each(|service| sites.wait_chosen(service, 1));
+    for service in SERVICES.iter() {
+        sites.wait_chosen(service, 1);
+    }
     let clients = sites.router.enter(|| {
         [("10.98.250.1:0", "198.51.100.1:6969"), ("[fd98:250::1]:0", "[2001:db8:5::1]:6969")]
             .map(|(own, service)| Client::start(socket(own.parse().unwrap(), service.parse().unwrap())))
@@ -113,13 +117,19 @@ fn clients_fail_over_and_back() {
 
     // Routes must survive the loss of all agents, and then of all trackers.
     let (elapsed, started) = gap(&clients, &mut sites, 2, |sites| {
-        sites.sites.iter_mut().for_each(|site| site.agent.signal(Signal::KILL));
+        for site in sites.sites.iter_mut() {
+            site.agent.signal(Signal::KILL);
+        }
         sleep(Duration::from_secs(3));
     });
     figures.zero("announces lost when all agents die", lost(&clients, started));
     println!("longest gap: {elapsed:?}");
-    sites.sites.iter_mut().for_each(|site| site.restart_agent());
-    sites.sites.iter_mut().skip(1).for_each(|site| site.tracker.signal(Signal::KILL));
+    for site in sites.sites.iter_mut() {
+        site.restart_agent();
+    }
+    for site in sites.sites.iter_mut().skip(1) {
+        site.tracker.signal(Signal::KILL);
+    }
     let mut absent = 0;
     for _ in 0..100 {
         absent += SERVICES.iter().filter(|service| sites.chosen(service).is_none()).count() as u64;
@@ -127,6 +137,8 @@ fn clients_fail_over_and_back() {
     }
     figures.zero("samples without a route while all trackers are down", absent);
     sites.sites[SITES - 1].restart_tracker();
-    SERVICES.iter().for_each(|service| sites.wait_chosen(service, SITES));
+    for service in SERVICES.iter() {
+        sites.wait_chosen(service, SITES);
+    }
     figures.assert_passed();
 }

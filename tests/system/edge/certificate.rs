@@ -107,7 +107,9 @@ type Connection = StreamOwned<ClientConnection, TcpStream>;
 
 fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
     let mut store = RootCertStore::empty();
-    CertificateDer::pem_file_iter(roots).unwrap().for_each(|root| store.add(root.unwrap()).unwrap());
+    for root in CertificateDer::pem_file_iter(roots).unwrap() {
+        store.add(root.unwrap()).unwrap();
+    }
     let config = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
     let config =
         config.with_safe_default_protocol_versions().unwrap().with_root_certificates(store).with_no_client_auth();
@@ -233,7 +235,9 @@ fn renewal_survives_agent_crashes() {
 
     if is_full_scale() {
         // Without agents the certificate expires. A restarted agent must recover from that.
-        agents.iter_mut().for_each(|agent| agent.signal(Signal::KILL));
+        for agent in agents.iter_mut() {
+            agent.signal(Signal::KILL);
+        }
         wait_until("clients refuse the certificate", || served(nodes[0]).is_none());
         let started = Instant::now();
         let _agent = agent(0);

@@ -76,7 +76,9 @@ fn updates_never_leave_name_without_address() {
     let rounds = choose(8, 100);
     scope(|threads| {
         let _finally = SetOnDrop(&stop);
-        servers.iter().for_each(|server| _ = threads.spawn(|| watch(server)));
+        for server in servers.iter() {
+            threads.spawn(|| watch(server));
+        }
         // Two operators apply different records at the same time.
         for round in 0..rounds {
             let outputs = [&all, &three].map(|settings| threads.spawn(|| summarize(&dns(settings, &["apply"]))));

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -52,19 +52,8 @@ fn dns_settings(dir: &Path, servers: &[Server]) -> PathBuf {
     path
 }
 
-fn run_scenario(sites: &mut Sites) {
-    let dir = sites.dir().to_owned();
-    let servers = [0, 1, 3].map(|number| Server::new(&dir, number));
-    let approvers = Approvers::new(&dir);
-    wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
-    let mut agent = edge_command();
-    agent.args(["dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
-    let mut agent = Process::spawn(agent, &dir.join("dns.agent.log"));
-    let have = |count: u16| servers.iter().all(|server| server.addresses() == Some(count));
-    wait_until("the name servers have the addresses", || have(3));
-    sites.wait_preferred();
-    sites.wait_chosen(SERVICE, 1);
-
+/// Starts a load on the anycast address, which ends by verifying its peers at every site.
+fn start_load(sites: &Sites) -> Child {
     // A namespace command is killed with the test, even on failure.
     let mut load = sites.router.command(&binary());
     load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
@@ -82,9 +71,27 @@ fn run_scenario(sites: &mut Sites) {
         "--duration",
         &format!("{}s", choose(MAX_LOAD_SECS, SCENARIO_SECS)),
     ]);
-    (1..=SITES).for_each(|at| _ = load.args(["--verify-at", &format!("udp://10.98.{at}.1:6969")]));
+    for at in 1..=SITES {
+        load.args(["--verify-at", &format!("udp://10.98.{at}.1:6969")]);
+    }
     load.args(["--verify-within", "0s"]);
-    let mut load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn run_scenario(sites: &mut Sites) {
+    let dir = sites.dir().to_owned();
+    let servers = [0, 1, 3].map(|number| Server::new(&dir, number));
+    let approvers = Approvers::new(&dir);
+    wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
+    let mut agent = edge_command();
+    agent.args(["dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
+    let mut agent = Process::spawn(agent, &dir.join("dns.agent.log"));
+    let have = |count: u16| servers.iter().all(|server| server.addresses() == Some(count));
+    wait_until("the name servers have the addresses", || have(3));
+    sites.wait_preferred();
+    sites.wait_chosen(SERVICE, 1);
+
+    let mut load = start_load(sites);
     let client = Client::start(socket("10.98.250.1:0".parse().unwrap(), format!("{SERVICE}:6969").parse().unwrap()));
     let timeline = Timeline(Instant::now());
     timeline.add("site 1 serves the clients");
@@ -101,7 +108,9 @@ fn run_scenario(sites: &mut Sites) {
 
     let mut figures = Figures::default();
     timeline.add("site 1 loses its BGP sessions");
-    ["upstream", "upstream6"].iter().for_each(|session| sites.sites[0].birdc(&["disable", session]));
+    for session in ["upstream", "upstream6"].iter() {
+        sites.sites[0].birdc(&["disable", session]);
+    }
     sites.wait_chosen(SERVICE, 2);
     timeline.add("clients failed over to site 2");
     assert_eq!(node(), Some(2));
@@ -121,7 +130,9 @@ fn run_scenario(sites: &mut Sites) {
     figures.within("longest gap during the outage", gap, Duration::from_secs(1));
 
     sites.router.ip(&["link", "set", "s1", "up"]);
-    ["upstream", "upstream6"].iter().for_each(|session| sites.sites[0].birdc(&["enable", session]));
+    for session in ["upstream", "upstream6"].iter() {
+        sites.sites[0].birdc(&["enable", session]);
+    }
     timeline.add("region 1 reconnected");
     wait_until("the cluster is healthy", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
     timeline.add("all replicas restored");
@@ -137,10 +148,16 @@ fn run_scenario(sites: &mut Sites) {
     Report::read(&output.stdout, &output.stderr).check(&mut figures, 0);
 
     // A control plane outage must not affect clients.
-    sites.sites.iter_mut().for_each(|site| site.agent.signal(Signal::KILL));
-    (1..=sites.sites.len()).for_each(|number| fs::remove_file(dir.join(format!("site{number}.ctl"))).unwrap());
+    for site in sites.sites.iter_mut() {
+        site.agent.signal(Signal::KILL);
+    }
+    for number in 1..=sites.sites.len() {
+        fs::remove_file(dir.join(format!("site{number}.ctl"))).unwrap();
+    }
     agent.signal(Signal::KILL);
-    servers.iter().for_each(Server::kill);
+    for server in servers.iter() {
+        server.kill();
+    }
     let mut load = command(None);
     load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
     load.args([

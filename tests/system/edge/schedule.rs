@@ -108,7 +108,11 @@ fn model_always_keeps_fallback_route() {
         let mut now = Duration::ZERO;
         for (at, event, pause) in fault_schedule(seed, 100) {
             match event {
-                Event::KillAllTrackers => sites.iter_mut().for_each(|site| site.inject(event, now)),
+                Event::KillAllTrackers => {
+                    for site in sites.iter_mut() {
+                        site.inject(event, now);
+                    }
+                }
                 _ => sites[at].inject(event, now),
             }
             now += pause;
@@ -121,11 +125,11 @@ fn model_always_keeps_fallback_route() {
             }
         }
         // Once the faults stop, every site must become preferred again.
-        sites.iter_mut().for_each(|site| {
+        for site in sites.iter_mut() {
             (site.works, site.drained) = (true, false);
             site.agent.get_or_insert_with(|| agent(now));
             site.advance(now + Duration::from_secs(700));
-        });
+        }
         assert!(sites.iter().all(|site| site.preferred), "seed {seed}");
     }
 }
@@ -147,7 +151,11 @@ fn inject(event: Event, sites: &mut [Site], at: usize) {
         Event::Reconfigure => site.reconfigure_bird(),
         Event::Drain => site.set_drained(true),
         Event::Resume => site.set_drained(false),
-        Event::KillAllTrackers => sites.iter_mut().for_each(|site| site.tracker.signal(Signal::KILL)),
+        Event::KillAllTrackers => {
+            for site in sites.iter_mut() {
+                site.tracker.signal(Signal::KILL);
+            }
+        }
     }
 }
 
@@ -158,7 +166,9 @@ fn random_faults_never_remove_last_route() {
     println!("SEED={seed}");
     let _guard = exclusive();
     let mut sites = Sites::start();
-    ["198.51.100.1", "2001:db8:5::1"].iter().for_each(|service| sites.wait_chosen(service, 1));
+    for service in ["198.51.100.1", "2001:db8:5::1"].iter() {
+        sites.wait_chosen(service, 1);
+    }
     // The router logs each route that it adds to its kernel or removes from it.
     let log = || fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
     let removed = |log: &str| log.lines().filter(|line| line.contains("kernel") && line.contains("removed")).count();

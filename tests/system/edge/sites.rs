@@ -293,7 +293,9 @@ fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     } else {
         vec![format!("cluster.secret_file={}", dir.join("secret").display())]
     };
-    cluster.iter().for_each(|setting| _ = command.args(["--set", setting]));
+    for setting in cluster.iter() {
+        command.args(["--set", setting]);
+    }
     Process::spawn(command, &dir.join(format!("site{number}.tracker.log")))
 }
 

@@ -150,7 +150,9 @@ fn cname_is_reported_and_kept() {
     for case in &cases {
         let (code, text) = case.apply(dir.path(), &servers, &["192.0.2.1"], "UDP:6969");
         assert!(code == Some(1) && text.matches(&format!("{} is a CNAME", case.name)).count() == 4, "{text}");
-        servers.iter().for_each(|server| _ = case.foreign_records(server));
+        for server in servers.iter() {
+            case.foreign_records(server);
+        }
     }
 }
 

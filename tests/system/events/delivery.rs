@@ -71,7 +71,9 @@ fn outage_and_restart_lose_no_event() {
 
     let events = broker.events(&cluster.network);
     let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
-    events.iter().for_each(|event| _ = ids.entry(text(event, "info_hash")).or_default().insert(text(event, "id")));
+    for event in events.iter() {
+        ids.entry(text(event, "info_hash")).or_default().insert(text(event, "id"));
+    }
     let missing = (0..sent).filter(|torrent| !ids.contains_key(&hex::encode(hash(*torrent)))).count();
     figures.zero("announces without an event", missing as u64);
     let distinct = ids.values().flatten().collect::<BTreeSet<_>>().len();
@@ -97,7 +99,9 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
     let settings = [ENABLED, "events.max_size=1MiB", &broker.setting()];
     let mut cluster = start(Network::loopback(), &["eu-1"], &settings);
     let client = Client::new(cluster.announce("eu-1"));
-    (0..total).for_each(|torrent| _ = client.announce(&Announce { info_hash: hash(torrent), ..leecher(6881) }));
+    for torrent in 0..total {
+        client.announce(&Announce { info_hash: hash(torrent), ..leecher(6881) });
+    }
     let sum = |metrics: [&str; 2]| metrics.map(|metric| count(&cluster, &["eu-1"], metric));
     wait_until("every event is dropped or waiting", || sum(["dropped_total", "backlog"]).iter().sum::<u64>() == 8000);
     let [dropped, bytes] = sum(["dropped_total", "size_bytes"]);
@@ -173,7 +177,9 @@ fn tail_prints_files_and_topics() {
     let broker = Broker::mock();
     for sink in [ENABLED.to_owned(), broker.setting()] {
         let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &sink]);
-        [STARTED, 0, COMPLETED, STOPPED].into_iter().for_each(|event| announce(&cluster, "eu-1", 1, event));
+        for event in [STARTED, 0, COMPLETED, STOPPED] {
+            announce(&cluster, "eu-1", 1, event);
+        }
         wait_for_export(&cluster, &["eu-1"], 4);
         let tail = |arguments: &[&str]| {
             let mut tail = command(None);

@@ -19,7 +19,9 @@ use tidings_testkit::wait::wait_until;
 /// Starts a cluster whose nodes have data directories.
 fn start(network: Network, nodes: &[&str], settings: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(network, settings);
-    nodes.iter().for_each(|node| launch(&mut cluster, node, &[]));
+    for node in nodes.iter() {
+        launch(&mut cluster, node, &[]);
+    }
     cluster.wait_ready();
     cluster
 }

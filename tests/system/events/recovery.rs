@@ -70,7 +70,9 @@ fn lost_cluster_is_restored_from_the_topic() {
     load.args(
         format!("--peers {peers} --swarms {} --mode open --rate {} --duration 5s", peers / 25, peers / 25).split(' '),
     );
-    NODES.iter().for_each(|node| _ = load.args(["--target", &format!("udp://{}", old.announce(node))]));
+    for node in NODES.iter() {
+        load.args(["--target", &format!("udp://{}", old.announce(node))]);
+    }
     load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     wait_for_export(&old, &NODES, peers);
     figures.zero("events dropped", count(&old, &NODES, "dropped_total"));
@@ -143,7 +145,9 @@ fn isolated_region_is_backfilled() {
             }
         }
         let torrents = choose(50, 2000);
-        (1..=torrents).for_each(|torrent| announce(&cluster, "eu-1", torrent, STARTED));
+        for torrent in 1..=torrents {
+            announce(&cluster, "eu-1", torrent, STARTED);
+        }
         announce(&cluster, "eu-1", 0, STOPPED);
         wait_until("the other region is down", || {
             cluster.metric("us-1", "tidings_cluster_members", &["\"up\""]) == 2.0
@@ -210,7 +214,9 @@ fn distant_broker_and_owner_lose_no_event() {
 /// Returns the events of a peer that completes, one that stops and one that stays, in the torrents 1 to 3.
 fn sample_events() -> Vec<String> {
     let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, RECOVERY]);
-    (1..=3).for_each(|torrent| announce(&cluster, "eu-1", torrent, STARTED));
+    for torrent in 1..=3 {
+        announce(&cluster, "eu-1", torrent, STARTED);
+    }
     let completed = Announce { info_hash: hash(1), event: COMPLETED, left: 0, ..leecher(6881) };
     Client::new(cluster.announce("eu-1")).announce(&completed);
     announce(&cluster, "eu-1", 2, STOPPED);

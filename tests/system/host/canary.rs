@@ -102,7 +102,9 @@ fn canaries() {
         udp.announce(&announce);
         announce_by_http(tracker.http[at], client);
         // Announces above the client's rate, a truncated one, and one with an invalid connection id.
-        (0..50).for_each(|_| _ = udp.socket.send(&announce.bytes(udp.id, 7)));
+        for _ in 0..50 {
+            udp.socket.send(&announce.bytes(udp.id, 7)).unwrap();
+        }
         udp.socket.send(&announce.bytes(udp.id, 7)[..60]).unwrap();
         udp.socket.send(&announce.bytes(1, 7)).unwrap();
     }

@@ -35,11 +35,15 @@ fn serves_udp_without_free_descriptors() {
     // These wait in the backlog and consume any descriptor that is freed.
     let idle: Vec<TcpStream> = (0..8).map(|_| TcpStream::connect(tracker.http[0]).unwrap()).collect();
     // A connection enters the backlog with its first byte.
-    idle.iter().for_each(|mut stream| std::io::Write::write_all(&mut stream, b"G").unwrap());
+    for mut stream in idle.iter() {
+        std::io::Write::write_all(&mut stream, b"G").unwrap();
+    }
 
     for port in 1..=5 {
         tracker.signal(Signal::STOP);
-        tracker.udp.iter().for_each(|addr| burst(*addr));
+        for addr in tracker.udp.iter() {
+            burst(*addr);
+        }
         std::thread::sleep(PAUSE_DURATION);
         tracker.signal(Signal::CONT);
         for addr in &tracker.udp {

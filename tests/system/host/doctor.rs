@@ -59,7 +59,11 @@ fn new_entries(network: &Network) -> u64 {
     let count = || fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").unwrap().trim().parse().unwrap();
     let before: u64 = network.enter("eu", count);
     let node = (network.ip("eu-1"), 6969).into();
-    network.enter("us", || (0..CLIENTS).for_each(|_| wait_until("a response", || responds(node))));
+    network.enter("us", || {
+        for _ in 0..CLIENTS {
+            wait_until("a response", || responds(node));
+        }
+    });
     network.enter("eu", count).saturating_sub(before)
 }
 

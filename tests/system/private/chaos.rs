@@ -186,9 +186,13 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     let settings = [&url, &key, "private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
     let mut site = Site::start(network, &[], &settings);
     site.environment.extend(is_planted.then_some((DOUBLE_COUNT_VAR, "1")));
-    NODES.iter().for_each(|node| site.launch(node, &[]));
+    for node in NODES.iter() {
+        site.launch(node, &[]);
+    }
     site.wait_ready();
-    NODES.iter().for_each(|node| site.wait_for_access(node, &passkey(users), TORRENTS));
+    for node in NODES.iter() {
+        site.wait_for_access(node, &passkey(users), TORRENTS);
+    }
 
     let peer = |at| Peer {
         user: 1 + at % users,

@@ -378,7 +378,9 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
         || mint(&site.json("eu-1", "private token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
     let credentials = Mutex::new(vec![passkey(1), token()]);
     let is_done = AtomicBool::new(false);
-    NODES.iter().for_each(|node| site.wait_for_access(node, &credentials.lock()[1], 1));
+    for node in NODES.iter() {
+        site.wait_for_access(node, &credentials.lock()[1], 1);
+    }
     let mut figures = Figures::default();
     thread::scope(|scope| {
         let load = |node| {
@@ -433,7 +435,9 @@ fn credentials_appear_in_no_output() {
     let mut site =
         Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
     site.environment.push(("TIDINGS_LOG", "trace"));
-    ["eu-1", "eu-2"].iter().for_each(|node| site.launch(node, &[]));
+    for node in ["eu-1", "eu-2"].iter() {
+        site.launch(node, &[]);
+    }
     site.wait_ready();
     site.populate("eu-1", 0, 1);
     site.try_run(
@@ -470,10 +474,9 @@ fn credentials_appear_in_no_output() {
         assert!(!traces.is_empty());
         let pages =
             ["/metrics", "/api/v1/events", "/api/v1/node", "/api/v1/nodes", "/api/v1/clients", "/console/users"];
-        pages
-            .into_iter()
-            .chain(traces.iter().map(String::as_str))
-            .for_each(|path| output.extend(site.get(node, path).unwrap().bytes()));
+        for path in pages.into_iter().chain(traces.iter().map(String::as_str)) {
+            output.extend(site.get(node, path).unwrap().bytes());
+        }
         output.extend([site.log(node), site.json(node, "private user show ann").to_string()].concat().bytes());
         for file in fs::read_dir(site.dir.path().join(node)).unwrap() {
             output.extend(fs::read(file.unwrap().path()).unwrap_or_default());

@@ -316,7 +316,9 @@ fn api_has_the_routes_and_types_that_the_site_expects() {
     call("PUT", "featured-torrents", json!({ "torrent_id": 1 }));
     call("PUT", "blacklisted-agents", json!({ "peer_id_prefix": "The name of a client" }));
     assert!(it.announce(2, 10, "").contains("does not know your passkey"));
-    [(20, 10), (3, 10), (4, 10), (5, 1)].into_iter().for_each(|(user, torrent)| it.transfer(user, torrent));
+    for (user, torrent) in [(20, 10), (3, 10), (4, 10), (5, 1)] {
+        it.transfer(user, torrent);
+    }
     call("DELETE", "personal-freeleech", json!({ "user_id": 4 }));
     call("DELETE", "featured-torrents", json!({ "torrent_id": 1 }));
     it.transfer(4, 1);
@@ -390,7 +392,9 @@ fn takeover_orphans_and_a_lost_ledger_leave_totals_intact() {
     );
     it.db.sql("DELETE FROM users WHERE id = 2");
     it.db.kill();
-    [2, 3, 4].into_iter().for_each(|user| it.transfer(user, 1));
+    for user in [2, 3, 4] {
+        it.transfer(user, 1);
+    }
     for (user, rest) in [(1, "&uploaded=900"), (1, "&uploaded=950"), (5, "&uploaded=100")] {
         assert_eq!(it.announce(user, 1, rest), "");
     }

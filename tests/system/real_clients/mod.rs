@@ -107,7 +107,9 @@ fn exchange(
     while_seeding: impl FnOnce(&Tracker<'_>),
 ) {
     let [seeds, downloads] = ["seeds", "downloads"].map(|name| directory.join(name));
-    [&seeds, &downloads].iter().for_each(|path| std::fs::create_dir(path).unwrap());
+    for path in [&seeds, &downloads].iter() {
+        std::fs::create_dir(path).unwrap();
+    }
     torrent.write(&directory.join("it.torrent"));
     std::fs::write(seeds.join(torrent::NAME), &torrent.content).unwrap();
 

@@ -57,7 +57,9 @@ fn transfer(pairs: &[[Client; 2]]) {
     let settings =
         [&url, &key, "announce.trusted_proxies=['10.77.1.0/24']", "announce.interval=10s", "announce.min_interval=5s"];
     let mut site = Site::start(network, &NODES, &settings);
-    NODES.iter().for_each(|node| site.wait_for_access(node, &passkey(1), 1));
+    for node in NODES.iter() {
+        site.wait_for_access(node, &passkey(1), 1);
+    }
 
     let proxy = SocketAddr::new(db.addr.ip(), 6969);
     let reported = Arc::<Reported>::default();
@@ -66,7 +68,11 @@ fn transfer(pairs: &[[Client; 2]]) {
     let listener = site.network.enter("eu", || TcpListener::bind(proxy).unwrap());
     let shared = reported.clone();
     thread::spawn(move || {
-        namespace::enter(&eu, || listener.incoming().for_each(|it| _ = relay(&it.unwrap(), nodes.into(), &shared)))
+        namespace::enter(&eu, || {
+            for it in listener.incoming() {
+                relay(&it.unwrap(), nodes.into(), &shared);
+            }
+        })
     });
 
     let mut victims = NODES.into_iter().cycle();

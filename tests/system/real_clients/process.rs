@@ -65,7 +65,9 @@ pub fn wait_until(what: &str, condition: impl FnMut() -> bool, processes: &[&Pro
     impl Drop for PrintOnPanic<'_> {
         fn drop(&mut self) {
             if std::thread::panicking() {
-                self.0.iter().for_each(|process| println!("{}", process.tail()));
+                for process in self.0.iter() {
+                    println!("{}", process.tail());
+                }
             }
         }
     }

@@ -67,7 +67,9 @@ impl<'a> Tracker<'a> {
         let mut command = host.command(&binary());
         command.env("TIDINGS_ADMIN__LISTEN", "off");
         command.args(["--set", "announce.interval=5s", "--set", "announce.min_interval=2s"]);
-        settings.iter().for_each(|setting| _ = command.args(["--set", setting]));
+        for setting in settings.iter() {
+            command.args(["--set", setting]);
+        }
         let process = Process::start("tracker", command, directory);
         let tracker = Self { host, address, process };
         wait_until("the tracker listens", || tracker.listens(), &[&tracker.process]);

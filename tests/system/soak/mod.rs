@@ -63,7 +63,9 @@ fn start_cluster(schedule: &Schedule) -> Cluster {
         &format!("announce.peer_ttl={}s", schedule.ttl.as_secs()),
     ];
     let mut cluster = Cluster::new(Network::wan(&paths), &settings);
-    NODES.iter().filter(|node| **node != JOINING).for_each(|node| start_node(&mut cluster, node));
+    for node in NODES.iter().filter(|node| **node != JOINING) {
+        start_node(&mut cluster, node);
+    }
     cluster.wait_ready();
     cluster
 }
@@ -159,11 +161,15 @@ fn copies_stay_equal_for_an_hour() {
             events.push((minute(), event));
             apply(&mut cluster, event);
         }
-        NODES.iter().for_each(|node| samples.take(&cluster, node, minute()));
+        for node in NODES.iter() {
+            samples.take(&cluster, node, minute());
+        }
         sleep(choose(Duration::from_secs(1), Duration::from_secs(5)));
     }
     fs::write(dir.join("soak.svg"), plot::render(&samples, &events)).unwrap();
-    NODES.iter().for_each(|node| fs::write(dir.join(format!("{node}.log")), cluster.log(node)).unwrap());
+    for node in NODES.iter() {
+        fs::write(dir.join(format!("{node}.log")), cluster.log(node)).unwrap();
+    }
     let (Activity { announces, retries, unacknowledged, progress }, population) = clients.join().unwrap();
 
     let mut figures = Figures::default();

@@ -42,7 +42,9 @@ fn memory_returns_after_network_partition() {
     let paths = [("eu", "us", 80), ("us", "ap", 160), ("eu", "ap", 280)];
     let paths = paths.map(|(a, b, millis)| (a, b, Wan::round_trip_millis(millis).loss_percent(0.1)));
     let mut cluster = Cluster::new(Network::wan(&paths), &[LISTEN_ON_LOOPBACK]);
-    NODES.iter().for_each(|node| cluster.start_node(node));
+    for node in NODES.iter() {
+        cluster.start_node(node);
+    }
     cluster.wait_ready();
     let before = NODES.map(|node| cluster.metric(node, "process_resident_memory_bytes", &[]) / 1e6);
 

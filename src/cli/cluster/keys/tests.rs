@@ -426,7 +426,9 @@ fn fills_existing_directories_in_place() {
     let dir = temporary.path().display().to_string();
     let nodes = ["a", "b", "c"];
     let path = |id: &str| temporary.path().join(id);
-    nodes.iter().for_each(|id| fs::create_dir(path(id)).unwrap());
+    for id in nodes.iter() {
+        fs::create_dir(path(id)).unwrap();
+    }
     let inodes = || nodes.map(|id| fs::metadata(path(id)).unwrap().ino());
     let before = inodes();
     assert!(run(&["init", "--if-missing", &dir, "--node", "a", "b"]).unwrap().contains("2 nodes"));

@@ -56,7 +56,9 @@ fn replays_do_not_override_valid_reading() {
 fn tracked_nodes_are_bounded() {
     let clocks = Clocks::default();
     let node = |at: usize| SealHeader { node: format!("n{at}").as_str().into(), ..sealed(at as u64, 0, 0, 0) };
-    (0..MAX_NODES + 9).for_each(|at| clocks.measure(&node(at), now(0)));
+    for at in 0..MAX_NODES + 9 {
+        clocks.measure(&node(at), now(0));
+    }
     assert_eq!(clocks.readings(Duration::ZERO).len(), MAX_NODES);
     clocks.measure(&node(MAX_NODES + 1), now(61));
     assert_eq!(clocks.readings(Duration::from_secs(61)).len(), 1);

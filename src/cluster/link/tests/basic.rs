@@ -122,7 +122,9 @@ async fn completions_can_send_further_requests() {
         let link = up(&a.links, b.target("b")).await;
         for in_flight in [1, 16, 256] {
             let chain = Resend { link: link.clone(), remaining: ROUNDS, recorder: Recorder::default() };
-            (0..in_flight).for_each(|_| chain.send());
+            for _ in 0..in_flight {
+                chain.send();
+            }
             until("all requests complete", || chain.recorder.count() == in_flight * ROUNDS).await;
             assert!(chain.recorder.0.lock().iter().all(|call| *call == expected));
             assert_eq!(a.links.status()[0].request.in_flight, 0);

@@ -302,7 +302,9 @@ async fn distant_lossy_nodes_do_not_flap() {
         }
         until(10, "all alive", || nodes.iter().all(|node| alive(node).len() == size)).await;
         let mut views: Vec<_> = nodes.iter().map(Membership::members).collect();
-        views.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        for view in views.iter_mut() {
+            view.mark_unchanged();
+        }
         sleep(Duration::from_secs(300)).await;
         assert!(views.iter().all(|view| !view.has_changed().unwrap()), "one of {size} nodes flapped");
     }

@@ -26,7 +26,9 @@ fn lists(placement: &Placement) -> Vec<Vec<String>> {
 
 fn count(ids: impl IntoIterator<Item = String>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
-    ids.into_iter().for_each(|id| *counts.entry(id).or_default() += 1);
+    for id in ids {
+        *counts.entry(id).or_default() += 1;
+    }
     counts
 }
 

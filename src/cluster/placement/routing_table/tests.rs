@@ -127,7 +127,9 @@ fn cross_region_deltas_prefer_live_nodes() {
     assert_eq!(cross_region(&members), first);
     members.0.iter_mut().find(|member| member.id.as_str() == first).unwrap().alive = false;
     assert_eq!(cross_region(&members), second);
-    members.0.iter_mut().for_each(|member| member.alive = false);
+    for member in members.0.iter_mut() {
+        member.alive = false;
+    }
     assert_eq!(cross_region(&members), first);
 }
 

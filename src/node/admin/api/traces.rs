@@ -179,7 +179,9 @@ fn add_spans(report: &mut TraceReport, Replies { replies, missing }: Replies<Loc
             record,
         }));
     }
-    missing.into_iter().for_each(|node| push_unique(&mut report.missing, node));
+    for node in missing {
+        push_unique(&mut report.missing, node);
+    }
     linked
 }
 

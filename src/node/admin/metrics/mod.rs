@@ -263,7 +263,9 @@ pub(super) fn totals(owners: &[OwnerHandle]) -> [Totals; 2] {
     let mut totals = [Totals::default(); 2];
     for owner in owners {
         let last = *owner.status().totals.lock();
-        totals.iter_mut().zip(last).for_each(|(sum, more)| *sum += more);
+        for (sum, more) in totals.iter_mut().zip(last) {
+            *sum += more;
+        }
     }
     totals
 }

@@ -91,7 +91,9 @@ impl LostRegions {
     /// Discards confirmations, because regions may have recovered while this node was paused.
     fn record_pause(&mut self, now: Duration) {
         self.isolated_at = now;
-        self.lost.values_mut().for_each(|lost| lost.confirmed = false);
+        for lost in self.lost.values_mut() {
+            lost.confirmed = false;
+        }
     }
 
     fn update(&mut self, members: &Members, me: &NodeId, now: Duration) {
@@ -103,7 +105,9 @@ impl LostRegions {
         let is_forgotten = |region: &Region| holders(members).all(|member| member.region != *region);
         self.lost.retain(|region, _| lost.contains(region) || is_forgotten(region));
         let new = || RegionLoss { since: now, confirmed: false, acknowledged: false };
-        lost.into_iter().for_each(|region| _ = self.lost.entry(region).or_insert_with(new));
+        for region in lost {
+            self.lost.entry(region).or_insert_with(new);
+        }
     }
 
     /// Whether this node reaches neither another region nor a majority of its own, so that the fault is probably local.
@@ -121,9 +125,9 @@ impl LostRegions {
     }
 
     fn acknowledge(&mut self, stopped_at: Option<Duration>) {
-        self.lost
-            .values_mut()
-            .for_each(|lost| lost.acknowledged |= stopped_at.is_some_and(|stopped_at| stopped_at >= lost.since));
+        for lost in self.lost.values_mut() {
+            lost.acknowledged |= stopped_at.is_some_and(|stopped_at| stopped_at >= lost.since);
+        }
     }
 
     /// Returns the most recently lost region that has been down for `after` while this node was connected, and that no

@@ -32,7 +32,9 @@ pub fn check(world: &World) {
         }
     }
     drop(nodes);
-    broken.into_iter().for_each(|message| world.violated(NAME, message));
+    for message in broken {
+        world.violated(NAME, message);
+    }
 }
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {

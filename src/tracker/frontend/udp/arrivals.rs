@@ -105,10 +105,14 @@ mod tests {
     #[test]
     fn idle_socket_is_not_late() {
         let (pauses, mut arrivals) = arrivals();
-        (10_000..20_000).step_by(20).for_each(|millis| pauses.observe(Duration::from_millis(millis)));
+        for millis in (10_000..20_000).step_by(20) {
+            pauses.observe(Duration::from_millis(millis));
+        }
         assert!(!arrivals.batch(seconds(20), true));
         // Paused from 20 to 30 s, while nothing was sent.
-        (30_000..40_000).step_by(20).for_each(|millis| pauses.observe(Duration::from_millis(millis)));
+        for millis in (30_000..40_000).step_by(20) {
+            pauses.observe(Duration::from_millis(millis));
+        }
         assert!(!arrivals.batch(seconds(40), true));
     }
 }

@@ -16,7 +16,9 @@ fn echo(listen: &str, destination: &str) {
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     client.connect(destination).unwrap();
     let sent: Vec<Vec<u8>> = (1u8..=9).map(|n| vec![n; usize::from(n) * 10]).collect();
-    sent.iter().for_each(|data| assert_eq!(client.send(data).unwrap(), data.len()));
+    for data in sent.iter() {
+        assert_eq!(client.send(data).unwrap(), data.len());
+    }
 
     let mut receiver = Receiver::new(16, 80, true);
     let mut sender = Sender::new(16);

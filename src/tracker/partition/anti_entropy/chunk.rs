@@ -65,7 +65,9 @@ impl Visitor for ChunkWriter {
         // The count comes last, because it must not be merged before its records.
         let mut entries = wanted.chunks(MERGE_STEP);
         let last = entries.next_back().unwrap_or_default();
-        entries.for_each(|records| self.batch.push(&info_hash, 0, records, self.now));
+        for records in entries {
+            self.batch.push(&info_hash, 0, records, self.now);
+        }
         let completed = settled.and(completed).unwrap_or(0);
         if !last.is_empty() || completed > 0 {
             self.batch.push(&info_hash, completed, last, self.now);

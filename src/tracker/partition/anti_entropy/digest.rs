@@ -37,7 +37,12 @@ pub(super) async fn read(
 /// Recomputes the digests of a partition from its records. Returns whether they were corrupt.
 pub(super) async fn scrub(copy: &impl LocalCopy) -> Result<bool, OwnerUnavailable> {
     let partition = copy.partition();
-    copy.visit(move |partitions, _| digests_mut(partitions, partition).for_each(Digest::begin_scrub)).await?;
+    copy.visit(move |partitions, _| {
+        for digest in digests_mut(partitions, partition) {
+            digest.begin_scrub();
+        }
+    })
+    .await?;
     let scope = ScanScope { shareable_only: false, ..copy.scope(u64::MAX) };
     let (Recomputed(recomputed), _) = copy::read(copy, scope, ScanCursor::START, Recomputed::default()).await?;
     copy.visit(move |partitions, _| {
@@ -68,7 +73,9 @@ impl Reader for Recomputed {}
 impl Visitor for Recomputed {
     fn visit<F: AddressFamily>(&mut self, ScannedSwarm { hash, completed, records, .. }: ScannedSwarm<'_, F>) {
         let digest = &mut self.0[F::LAYOUT as usize];
-        records.iter().for_each(|record| digest.insert(hash, record));
+        for record in records.iter() {
+            digest.insert(hash, record);
+        }
         digest.update_completed::<F>(hash, 0, completed.unwrap_or(0));
     }
 }

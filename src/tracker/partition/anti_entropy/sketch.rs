@@ -92,7 +92,9 @@ impl Sketch {
 
     /// Negates the content, so that inserting another set yields the difference.
     pub fn negate(&mut self) {
-        self.0.iter_mut().for_each(|cell| *cell = cell.negated());
+        for cell in self.0.iter_mut() {
+            *cell = cell.negated();
+        }
     }
 
     pub fn insert(&mut self, fingerprint: u64) {
@@ -219,10 +221,14 @@ mod tests {
     /// Decodes the difference between two sets that share 5,000 items.
     fn difference(capacity: usize, added: u64, removed: u64) -> Result<Decoded, usize> {
         let mut sketch = Sketch::with_capacity(capacity);
-        (added..added + 5_000 + removed).for_each(|item| sketch.insert(mix(item)));
+        for item in added..added + 5_000 + removed {
+            sketch.insert(mix(item));
+        }
         let mut sketch = Sketch::from_bytes(&sketch.to_bytes()).unwrap();
         sketch.negate();
-        (0..added + 5_000).for_each(|item| sketch.insert(mix(item)));
+        for item in 0..added + 5_000 {
+            sketch.insert(mix(item));
+        }
         sketch.decode()
     }
 

@@ -209,7 +209,9 @@ impl Holdings {
 
     /// Marks partitions whose data was lost as missing.
     pub(crate) fn lose(&mut self, is_lost: impl Fn(Partition) -> bool) {
-        self.pulls.iter_mut().for_each(|(partition, pull)| pull.lost |= is_lost(*partition));
+        for (partition, pull) in self.pulls.iter_mut() {
+            pull.lost |= is_lost(*partition);
+        }
         let lost: Vec<Partition> = self.held.iter().filter(|partition| is_lost(*partition)).collect();
         for partition in lost {
             tracing::debug!(event = "partition_lost", %partition, "owner failed; pulling the partition again");

@@ -258,7 +258,9 @@ impl ManagerState {
         let ahead_after_handoff = self.holdings.complete_handoff(&self.arguments.routes.load().table);
         if ahead_after_handoff || self.comparisons.take_is_ahead(self.now()) {
             // For example announces that this node accepted while it knew of no other node.
-            self.topology.remotes().for_each(|remote| pull_job::request_comparison(&remote.link));
+            for remote in self.topology.remotes() {
+                pull_job::request_comparison(&remote.link);
+            }
         }
         self.publish_status();
     }

@@ -64,7 +64,9 @@ proptest! {
         for step in steps {
             match step {
                 Step::Complete { number, at } => {
-                    nodes.iter_mut().for_each(|node| node.advance(10));
+                    for node in nodes.iter_mut() {
+                        node.advance(10);
+                    }
                     let delta = nodes[at].announce(false, 0, number, Event::Completed, true).unwrap();
                     deltas.push((1 - at, delta));
                     completed.insert(number);
@@ -72,7 +74,9 @@ proptest! {
                 }
                 // The peer is already a seeder on this node, so this is not a completion.
                 Step::Renew { number, at } if seeds[at].contains(&number) => {
-                    nodes.iter_mut().for_each(|node| node.advance(10));
+                    for node in nodes.iter_mut() {
+                        node.advance(10);
+                    }
                     deltas.push((1 - at, nodes[at].announce(false, 0, number, Event::Started, true).unwrap()));
                 }
                 Step::Deliver(index) if !deltas.is_empty() => {
@@ -121,7 +125,9 @@ proptest! {
             node.merge_deltas(&delta, 0);
         }
         for (seconds, seeder) in before {
-            [&mut origin, &mut node].into_iter().for_each(|it| it.advance(seconds * 1_000));
+            for it in [&mut origin, &mut node] {
+                it.advance(seconds * 1_000);
+            }
             copies.extend(origin.announce(false, 0, 1, Event::Started, seeder));
             copies.push(copy(&origin));
         }
@@ -130,7 +136,9 @@ proptest! {
         // A delayed batch reports at least its actual delay.
         let mut passed = 0;
         for (index, as_delta, more, wait) in arrivals {
-            [&mut origin, &mut node].into_iter().for_each(|it| it.advance(wait));
+            for it in [&mut origin, &mut node] {
+                it.advance(wait);
+            }
             passed += wait.div_ceil(1_000) as u32;
             let bytes = index.get(&copies);
             if as_delta {

@@ -63,7 +63,9 @@ mod tests {
         let mut node = Node::new(PartitionCount::new(4), 5, WALL);
         let mut backlog = Backlog::default();
         let accept = |node: &mut Node, numbers: std::ops::Range<u32>| {
-            numbers.for_each(|number| _ = node.announce(number % 2 == 0, number / 8, number, Event::Started, false));
+            for number in numbers {
+                node.announce(number % 2 == 0, number / 8, number, Event::Started, false);
+            }
         };
         accept(&mut node, 1..1_000);
         backlog.tick(false, &mut node.partitions);

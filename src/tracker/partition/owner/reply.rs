@@ -82,7 +82,9 @@ impl<'a> ReplyWriter<'a> {
             // Read the clock before sending, so that the caller's span encloses this one.
             let end = outcomes.traces().now();
             replies.send(TrackerReply::Announces(self.part.into()));
-            self.part_traces.into_iter().for_each(|trace| trace.finish_at(end));
+            for trace in self.part_traces {
+                trace.finish_at(end);
+            }
         }
         answered
     }
@@ -295,6 +297,8 @@ impl PendingAcks {
 
     /// Sends all remaining replies, counting them as unreplicated.
     pub(crate) fn release(self) {
-        self.by_replica.into_values().for_each(|pending| pending.release(false));
+        for pending in self.by_replica.into_values() {
+            pending.release(false);
+        }
     }
 }

@@ -198,7 +198,9 @@ async fn sweep_compensates_for_missed_ticks() {
 async fn pending_ticks_are_coalesced() {
     let owner = TestOwner::start(16).await;
     // On this test's single thread the owner runs only while the test waits.
-    (0..1_000).for_each(|_| owner.handle.tick());
+    for _ in 0..1_000 {
+        owner.handle.tick();
+    }
     assert_eq!(owner.status.in_flight.load(Relaxed), 1);
     owner.records().await;
     assert_eq!(owner.status.in_flight.load(Relaxed), 0);

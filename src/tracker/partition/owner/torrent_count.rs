@@ -76,7 +76,9 @@ mod tests {
                 (false, Event::Stopped, torrents),
                 (true, Event::Stopped, 0),
             ] {
-                (0..torrents).for_each(|swarm| _ = node.announce(v6, swarm, 1, event, false));
+                for swarm in 0..torrents {
+                    node.announce(v6, swarm, 1, event, false);
+                }
                 node.advance(3_000);
                 assert_eq!(count.get(&node.partitions, node.now.uptime), expected as usize, "{v6} {event:?}");
             }

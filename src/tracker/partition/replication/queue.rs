@@ -205,7 +205,9 @@ impl QueueState {
         }
         // The oldest batch stays even if empty: the node is still that far behind.
         if kept.is_empty() && self.waiting.range(..position).next().is_some() {
-            self.waiting.remove(&position).into_iter().flat_map(|batch| batch.traces).for_each(RequestTrace::finish);
+            for trace in self.waiting.remove(&position).into_iter().flat_map(|batch| batch.traces) {
+                trace.finish();
+            }
         }
         self.pass = Some((coalescer, position));
         Some(())
@@ -266,7 +268,9 @@ impl DeltaQueue {
         while state.bytes() > self.limit - self.limit / 8
             && let Some(mut batch) = state.pop()
         {
-            batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::QueueFull));
+            for trace in batch.traces.iter_mut() {
+                trace.fail(ErrorType::QueueFull);
+            }
             state.counts.dropped += batch.record_count as u64;
             released.extend(batch.ack);
         }
@@ -366,7 +370,9 @@ impl DeltaQueue {
         let gap = std::mem::take(&mut state.gap);
         drop(state);
         to.state.lock().gap |= gap;
-        batches.into_iter().for_each(|batch| to.add(batch));
+        for batch in batches {
+            to.add(batch);
+        }
     }
 
     /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
@@ -443,7 +449,9 @@ impl InFlightBatch {
                 state.window.grow(bytes);
             }
         }
-        batch.traces.into_iter().for_each(RequestTrace::finish);
+        for trace in batch.traces {
+            trace.finish();
+        }
         if let Some(ack) = batch.ack {
             ack.confirm(ConfirmedBy::Replica);
         }
@@ -453,7 +461,9 @@ impl InFlightBatch {
     /// Drops the batch and flags a gap, so that anti-entropy repairs the loss.
     fn undeliverable(&mut self) {
         let Some(mut batch) = self.batch.take() else { return };
-        batch.traces.iter_mut().for_each(|trace| trace.fail(ErrorType::MergeFailed));
+        for trace in batch.traces.iter_mut() {
+            trace.fail(ErrorType::MergeFailed);
+        }
         let successor = {
             let mut state = self.release();
             state.counts.dropped += batch.record_count as u64;
@@ -469,7 +479,9 @@ impl InFlightBatch {
     fn requeue(&mut self, error: ErrorType) {
         self.ask_stand_in();
         let Some(mut batch) = self.batch.take() else { return };
-        batch.traces.iter_mut().for_each(|trace| trace.end_call(Some(error)));
+        for trace in batch.traces.iter_mut() {
+            trace.end_call(Some(error));
+        }
         // The client does not wait for the retry: the owner has the announce, and the replica will receive it.
         let ack = batch.ack.take();
         if let ReplicationRequest::Deltas { records, .. } = &self.request {

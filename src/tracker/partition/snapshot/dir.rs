@@ -152,7 +152,9 @@ impl DataDir {
     /// Removes the snapshots with the selected numbers. Errors are ignored, since callers repeat the removal.
     pub(crate) fn remove(&self, selects: impl Fn(usize) -> bool) {
         let selected = self.list().unwrap_or_default().into_iter().filter(|number| selects(*number));
-        selected.for_each(|number| _ = fs::remove_file(self.snapshot(number)));
+        for number in selected {
+            let _ = fs::remove_file(self.snapshot(number));
+        }
     }
 
     /// Renames a corrupt snapshot for later inspection, and prunes older corrupt files. Returns the new path.
@@ -180,7 +182,9 @@ impl DataDir {
         corrupt.sort_unstable_by(|a, b| b.cmp(a));
         let is_old = |time: u64| time.saturating_add(CORRUPT_RETENTION_MILLIS) < wall_millis;
         let old = corrupt.iter().enumerate().filter(|(at, (time, _))| *at >= MAX_CORRUPT_FILES || is_old(*time));
-        old.for_each(|(_, (_, path))| _ = fs::remove_file(path));
+        for (_, (_, path)) in old {
+            let _ = fs::remove_file(path);
+        }
         Ok(())
     }
 

@@ -54,7 +54,9 @@ impl ChangeLog {
         }
         // The count comes last, because it must not be newer than the records before it.
         let (first, last) = records.split_at(records.len().saturating_sub(ENTRY_RECORDS));
-        first.chunks(ENTRY_RECORDS).for_each(|part| self.push_entry(swarm, 0, part, now));
+        for part in first.chunks(ENTRY_RECORDS) {
+            self.push_entry(swarm, 0, part, now);
+        }
         self.push_entry(swarm, completed, last, now);
     }
 

@@ -121,7 +121,9 @@ impl<F: StoredFamily> Entries<F> {
         let mut counts = RestoreCounts::default();
         for entries in self.entries.chunks(PREFETCHED_SWARMS) {
             let store = F::store(partitions);
-            entries.iter().for_each(|Entry { key, .. }| store.prefetch_swarm(key.hash, &key.info_hash));
+            for Entry { key, .. } in entries.iter() {
+                store.prefetch_swarm(key.hash, &key.info_hash);
+            }
             for Entry { key, records, .. } in entries {
                 if let [record] = &self.records[records.clone()] {
                     store.prefetch_peers(key.hash, &key.info_hash, record.key, 0);

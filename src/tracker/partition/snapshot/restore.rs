@@ -84,7 +84,9 @@ impl<'a> Loader<'a> {
 
     fn load(mut self) -> Self {
         let read = self.read();
-        (0..self.handles.len()).for_each(|owner| self.send(owner));
+        for owner in 0..self.handles.len() {
+            self.send(owner);
+        }
         if let Err(cause) = read {
             self.quarantine(&cause);
         }

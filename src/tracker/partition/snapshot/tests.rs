@@ -182,7 +182,9 @@ proptest! {
         let (mut records, mut completed) = before.contents();
         let passed = gap_millis.div_ceil(1_000) as u16;
         records.retain(|_, (_, age)| *age + passed <= TTL);
-        records.values_mut().for_each(|(_, age)| *age += passed);
+        for (_, age) in records.values_mut() {
+            *age += passed;
+        }
         completed.retain(|(v6, swarm), _| {
             records.keys().any(|(held, peer)| held == swarm && *v6 == peer.ip().is_ipv6())
         });
@@ -361,7 +363,9 @@ fn log_is_bounded_and_skips_known_records() {
 
     let log = &mut tracker.partitions.log;
     let records = origin.partitions.v4.records(&info_hash(1));
-    (0..400).for_each(|_| log.push(&info_hash(1), 0, records, tracker.now));
+    for _ in 0..400 {
+        log.push(&info_hash(1), 0, records, tracker.now);
+    }
     let full = log.take();
     let bytes: usize = full.frames.iter().map(|frame| frame.batch.bytes().len()).sum();
     assert!(full.has_gap && !log.has_gap && bytes < MAX_LOG_BUFFER + 20_000, "{bytes}");
@@ -426,9 +430,13 @@ fn concurrent_changes_hide_no_peer_of_a_large_swarm() {
 #[test]
 fn concurrent_expiry_skips_no_swarms() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
-    (0..3_000).for_each(|swarm| before.announce(false, swarm, 1, Event::Started, false));
+    for swarm in 0..3_000 {
+        before.announce(false, swarm, 1, Event::Started, false);
+    }
     before.advance(u64::from(TTL) - 10);
-    (0..3_000).filter(|swarm| swarm % 3 > 0).for_each(|swarm| before.announce(false, swarm, 1, Event::None, false));
+    for swarm in (0..3_000).filter(|swarm| swarm % 3 > 0) {
+        before.announce(false, swarm, 1, Event::None, false);
+    }
     before.advance(20);
     let file = before.save(100, |tracker| {
         let second = Second::new(tracker.now.uptime.as_secs());
@@ -480,7 +488,9 @@ fn keeps_stamp_within_skew_limit() {
 #[test]
 fn old_snapshot_expires_completely() {
     let mut before = Tracker::new(1, PartitionCount::new(16), 0, WALL);
-    (0..100).for_each(|peer| before.announce(false, 1, peer, Event::Started, false));
+    for peer in 0..100 {
+        before.announce(false, 1, peer, Event::Started, false);
+    }
     let file = before.save(100, |_| {});
     // Record ages overflow 16 bits.
     let mut after = Tracker::new(1, PartitionCount::new(16), 0, WALL + 400_000_000_000);

@@ -125,7 +125,9 @@ fn works_with_unicast_peers_and_notifies_the_provider() {
 
     let mut region = Region::start(config.to_str().unwrap(), &[]);
     let mut figures = Figures::default();
-    region.hosts.iter().for_each(|host| host.iptables(&["-A", "INPUT", "-d", "224.0.0.0/4", "-j", "DROP"]));
+    for host in region.hosts.iter() {
+        host.iptables(&["-A", "INPUT", "-d", "224.0.0.0/4", "-j", "DROP"]);
+    }
     region.settle();
     let holder = region.holder();
     fs::write(&claims, "").unwrap();

@@ -130,7 +130,9 @@ fn seed(swarms: &[Swarm], hosts: &Hosts, lan: &Lan) -> Vec<Process> {
     }
     // A seeder that is suspended before it has read the reply would repeat its announce.
     sleep(Duration::from_secs(2));
-    seeders.iter().for_each(|seeder| seeder.signal(Signal::STOP));
+    for seeder in seeders.iter() {
+        seeder.signal(Signal::STOP);
+    }
     seeders
 }
 

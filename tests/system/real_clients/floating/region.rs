@@ -85,7 +85,9 @@ impl Region {
         ];
         let mut command = self.hosts[node].command(&std::fs::canonicalize(binary()).unwrap());
         command.arg("serve").current_dir(&self.directory);
-        own.iter().chain(&self.settings).for_each(|setting| _ = command.args(["--set", setting]));
+        for setting in own.iter().chain(&self.settings) {
+            command.args(["--set", setting]);
+        }
         Process::start(id, command, self.directory.path())
     }
 

@@ -131,7 +131,9 @@ fn start(node: &mut Node, number: u32) -> Vec<u8> {
 }
 
 fn advance(nodes: &mut [Node; 2], millis: u64) {
-    nodes.iter_mut().for_each(|node| node.advance(millis));
+    for node in nodes.iter_mut() {
+        node.advance(millis);
+    }
 }
 
 /// Starts [`PEERS`] peers on the first node over 20 minutes, and replicates all but the `lost` ones.
@@ -173,14 +175,18 @@ proptest! {
         let mut nodes =
             [Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 65_000, WALL + skew)];
         for (at, v6, swarm, number, event, seeder, millis, lost) in announces {
-            nodes.iter_mut().for_each(|node| node.advance(millis));
+            for node in nodes.iter_mut() {
+                node.advance(millis);
+            }
             let swarm = if number > 60 { 0 } else { swarm };
             if let Some(delta) = nodes[at].announce(v6, swarm, number, event, seeder) && !lost {
                 nodes[1 - at].merge_deltas(&delta, 0);
             }
         }
         // Age all changes past the digest lag on both clocks.
-        nodes.iter_mut().for_each(|node| node.advance(9_000));
+        for node in nodes.iter_mut() {
+            node.advance(9_000);
+        }
         let world = World::new(nodes, budget, |_, _| {});
         world.pull(0, 1).unwrap();
         world.pull(1, 0).unwrap();
@@ -208,7 +214,9 @@ proptest! {
         for (v6, swarm, number) in &stays {
             node.announce(*v6, *swarm, *number, Event::None, false);
         }
-        (0..large).for_each(|number| _ = node.announce(false, 7, 1_000 + number, Event::None, number % 3 == 0));
+        for number in 0..large {
+            node.announce(false, 7, 1_000 + number, Event::None, number % 3 == 0);
+        }
         let mut changes = changes.into_iter().cycle();
         let (mut found, mut cursor, mut chunks) = (BTreeSet::<(InfoHash, PeerAddr)>::new(), ScanCursor::START, 0);
         loop {
@@ -306,7 +314,9 @@ fn renewals_in_flight_cause_no_scan() {
     let mut random = 0;
     let mut late = Vec::<Vec<u8>>::new();
     let world = World::new(populated(|_| false), 500, move |a, b| {
-        late.drain(..).for_each(|delta| _ = b.merge_deltas(&delta, 0));
+        for delta in late.drain(..) {
+            b.merge_deltas(&delta, 0);
+        }
         for _ in 0..20 {
             random = tidings_swarm::mix(random + 1);
             late.push(start(a, random as u32 % PEERS));
@@ -348,7 +358,9 @@ fn restored_copy_is_handed_off_without_a_scan() {
     let mut late = None::<Vec<u8>>;
     // A renewal is in flight during each of the first samples.
     let world = World::new(populated(|_| false), 500, move |a, b| {
-        late.take().into_iter().for_each(|delta| _ = b.merge_deltas(&delta, 0));
+        for delta in late.take() {
+            b.merge_deltas(&delta, 0);
+        }
         visits += 1;
         if visits < 12 {
             late = Some(start(a, visits * 1_000));
@@ -437,10 +449,14 @@ fn hint_that_reaches_the_source_during_a_repair_counts_once() {
         let mut third = Node::new(PartitionCount::new(1), 5, WALL);
         let started = start(&mut third, 3);
         let hint = third.announce(false, 0, 3, Event::Completed, true).unwrap();
-        nodes.iter_mut().for_each(|node| _ = node.merge_deltas(&started, 0));
+        for node in nodes.iter_mut() {
+            node.merge_deltas(&started, 0);
+        }
         // Enough records for the comparison to single out epochs.
         for delta in (10..1_000).map(|number| start(&mut third, number)) {
-            nodes.iter_mut().for_each(|node| _ = node.merge_deltas(&delta, 0));
+            for node in nodes.iter_mut() {
+                node.merge_deltas(&delta, 0);
+            }
         }
         advance(&mut nodes, 200_000);
         let delta = start(&mut nodes[0], 1);
@@ -484,14 +500,24 @@ fn joiner_syncs_under_concurrent_changes() {
     let joiner = Node::new(PartitionCount::new(1), 60_000, full.now.wall_millis);
     // Peers start, complete and stop during the pull; the joiner receives the deltas 100 ms later.
     let mut number = 0u32;
-    let mut late = Vec::new();
+    let mut late: Vec<Vec<u8>> = Vec::new();
     let world = World::new([full, joiner], 500, move |full, joiner| {
-        late.drain(..).for_each(|delta: Vec<u8>| _ = joiner.merge_deltas(&delta, 1));
-        [&mut *full, &mut *joiner].into_iter().for_each(|node| node.advance(100));
+        for delta in late.drain(..) {
+            joiner.merge_deltas(&delta, 1);
+        }
+        for node in [&mut *full, &mut *joiner] {
+            node.advance(100);
+        }
         for _ in 0..3 {
             number += 1;
             let event = [Event::Started, Event::Completed, Event::Stopped][number as usize % 3];
-            late.extend(full.announce(false, number * 7 % 1_000, number * 13 % 12_000, event, number % 2 == 0));
+            late.extend(full.announce(
+                false,
+                number * 7 % 1_000,
+                number * 13 % 12_000,
+                event,
+                number.is_multiple_of(2),
+            ));
         }
     });
     world.pull_as(PullKind::Handoff, 0, 1).unwrap();
@@ -553,7 +579,9 @@ fn superset_is_reported_as_ahead() {
     // Models a node that crashed before sending these deltas and restored them from its snapshot.
     more.announce(false, 1_000, 1, Event::Started, false);
     more.announce(false, 3, 3, Event::Completed, true);
-    [&mut less, &mut more].into_iter().for_each(|node| node.advance(5_000));
+    for node in [&mut less, &mut more] {
+        node.advance(5_000);
+    }
     let world = World::quiet([less, more]);
     let pulled = world.pull(0, 1).unwrap();
     assert_eq!((pulled.is_ahead, pulled.merged.changed), (true, 1));
@@ -566,7 +594,9 @@ fn superset_is_reported_as_ahead() {
 fn completion_during_transfer_counts_once() {
     let mut from = Node::new(PartitionCount::new(1), 5, WALL);
     let mut to = Node::new(PartitionCount::new(1), 60_000, WALL);
-    (0..1_000).for_each(|number| _ = from.announce(false, 0, number, Event::Started, false));
+    for number in 0..1_000 {
+        from.announce(false, 0, number, Event::Started, false);
+    }
     let mut cursor = ScanCursor::START;
     let mut deltas = Vec::new();
     let mut number = 0;
@@ -594,7 +624,9 @@ fn completion_during_transfer_counts_once() {
         assert!(to.counts(0).completed <= from.counts(0).completed);
     }
     // All records are now equal. A pull must repair any difference in the counts.
-    [&mut from, &mut to].into_iter().for_each(|node| node.advance(5_000));
+    for node in [&mut from, &mut to] {
+        node.advance(5_000);
+    }
     let world = World::quiet([from, to]);
     world.pull(0, 1).unwrap();
     let [from, to] = world.nodes.map(Mutex::into_inner);

@@ -146,7 +146,9 @@ async fn acks_time_out_behind_full_window() {
     // In-flight batches time out only after a minute of real time.
     let queue = DeltaQueue::new(link.clone(), 1 << 20, Duration::from_secs(60), clock.clone(), Traces::off());
     let (acks, calls): (Vec<_>, Vec<_>) = (0..MAX_IN_FLIGHT + WAITING).map(|_| ack()).unzip();
-    acks.into_iter().for_each(|ack| queue.push(batch(), false, Duration::from_secs(1), Some(ack)));
+    for ack in acks {
+        queue.push(batch(), false, Duration::from_secs(1), Some(ack));
+    }
     let released = || calls.iter().map(|calls| calls.lock().len()).sum::<usize>();
     queue.pump();
     assert_eq!(released(), 0);
@@ -196,7 +198,9 @@ async fn coalescing_bounds_lag_to_distant_node() {
     let clock = Arc::new(Paused(Instant::now()));
     let queue = DeltaQueue::new(link, 1 << 20, Duration::from_secs(60), clock.clone(), Traces::off());
     for _ in 0..50 {
-        (0..OWNERS).for_each(|_| queue.push(batch(), true, clock.uptime(), None));
+        for _ in 0..OWNERS {
+            queue.push(batch(), true, clock.uptime(), None);
+        }
         sleep(Duration::from_millis(100)).await;
         assert!(queue.status().lag < Duration::from_secs(1), "{:?}", queue.status());
     }
@@ -223,7 +227,9 @@ async fn gap_moves_to_next_incarnation() {
     let (up, _nodes) = linked(Ok(ReplicationReply::Done)).await;
     let before = queue(&down, 100);
     let after = queue(&up, 1 << 20);
-    (0..10).for_each(|_| before.push(batch(), true, Duration::ZERO, None));
+    for _ in 0..10 {
+        before.push(batch(), true, Duration::ZERO, None);
+    }
     assert!(before.status().dropped > 0);
     before.move_to(&after);
     assert!(after.take_gap());
@@ -281,7 +287,9 @@ async fn push_every_second(queue: &Arc<DeltaQueue>, seconds: u64) {
 
 async fn acknowledge_all(queue: &DeltaQueue, hung: &Hung) {
     until("the queue is empty", || {
-        hung.0.lock().drain(..).for_each(|reply| reply.send(&ReplicationReply::Done, true));
+        for reply in hung.0.lock().drain(..) {
+            reply.send(&ReplicationReply::Done, true);
+        }
         queue.is_empty()
     })
     .await;
