@@ -7,6 +7,8 @@ pub mod coalescing;
 pub mod disk;
 pub mod faults;
 pub mod files;
+#[cfg(any(test, feature = "test-util"))]
+pub mod frozen;
 pub mod record_log;
 pub mod site;
 pub mod systemd;
