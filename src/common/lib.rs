@@ -7,6 +7,7 @@ pub mod coalescing;
 pub mod disk;
 pub mod faults;
 pub mod files;
+pub mod format;
 #[cfg(any(test, feature = "test-util"))]
 pub mod frozen;
 pub mod record_log;

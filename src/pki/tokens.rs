@@ -24,7 +24,6 @@ pub type TokenSecret = [u8; 16];
 pub struct TokenRecord {
     /// SHA-256 of the secret, in hexadecimal.
     digest: String,
-    #[serde(default)]
     pub(super) created_unix_seconds: u64,
     pub expires_unix_seconds: u64,
     pub revoked: bool,

@@ -4,7 +4,7 @@
 //! manifests of the other logs repeat it, which exposes a log from elsewhere, and replaces a label that was lost.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -84,14 +84,10 @@ pub enum SiteError {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory has data in a format that this version cannot read.
-    #[error(
-        "{} is from another version of Tidings, and this one cannot read it; use that version, or move the data \
-         directory away",
-        path.display()
-    )]
-    Format {
-        /// The file or log.
+    /// The label has the right checksum, but cannot be decoded.
+    #[error("{} has a label that this release cannot read; move the data directory away", path.display())]
+    Malformed {
+        /// The label's log.
         path: PathBuf,
     },
     /// A file cannot be read or written.
@@ -194,20 +190,15 @@ impl DataLabel {
     /// Reads the label of a directory, which need not exist, without changing anything.
     ///
     /// # Errors
-    /// If the directory is unreadable, has another format, or has the logs of several sites.
+    /// If the directory is unreadable, has a malformed label, or has the logs of several sites.
     pub fn read(volume: Arc<dyn Volume>) -> Result<Self, SiteError> {
-        // The logs report an unreadable directory.
-        let files = volume.list("").unwrap_or_default();
-        if let Some(file) = files.iter().find(|file| Path::new(file).extension().is_some_and(|it| it == "redb")) {
-            return Err(SiteError::Format { path: volume.path(file) });
-        }
         let mut logs = Vec::new();
         for name in DATA_LOGS {
             logs.push((name, Survey::take(&*volume, name)?));
         }
         let note = Survey::take(&*volume, LABEL_LOG)?.note;
         let stored = (!note.is_empty()).then(|| rmp_serde::from_slice(&note)).transpose();
-        let stored: Option<Record> = stored.map_err(|_| SiteError::Format { path: volume.path(LABEL_LOG) })?;
+        let stored: Option<Record> = stored.map_err(|_| SiteError::Malformed { path: volume.path(LABEL_LOG) })?;
         let record = stored.clone().or_else(|| infer(&logs));
         let read = Self { volume, record, original: stored, logs };
         if let (Some((name, found)), Some(record)) = (read.foreign_logs().next(), &read.record)

@@ -167,10 +167,3 @@ fn unfinished_restore_is_refused_until_it_is_repeated() {
     begin(label(A, Private)).unwrap().finish_restore().unwrap();
     assert_eq!(host.start(Private, B).unwrap().id, A);
 }
-
-#[test]
-fn earlier_format_is_refused() {
-    let host = Host::new();
-    Directory(host.path("")).file("accounts.redb").unwrap();
-    assert!(matches!(host.start(Private, A), Err(SiteError::Format { .. })));
-}

@@ -66,15 +66,14 @@ pub struct ChangeHeader {
     pub audit: Audit,
     /// Number of puts and deletes originally written.
     pub rows: usize,
-    /// The writer's clock, in milliseconds since the Unix epoch. Older versions do not record it.
-    #[serde(default)]
-    pub(super) time: Option<u64>,
+    /// The writer's clock, in milliseconds since the Unix epoch.
+    pub(super) time: u64,
 }
 
 impl ChangeHeader {
     /// Time of the change, in milliseconds since the Unix epoch.
-    pub fn wall_millis(&self) -> u64 {
-        self.time.unwrap_or(self.version.stamp / 1000)
+    pub const fn wall_millis(&self) -> u64 {
+        self.time
     }
 
     /// The version below which this change discards all others, if it is a replacement.

@@ -392,7 +392,7 @@ impl<S: Schema> Table<S> {
     }
 
     fn header(&self, version: Version, kind: ChangeKind, audit: Audit, rows: usize) -> ChangeHeader {
-        ChangeHeader { version, kind, audit, rows, time: Some(self.shared.clock.now().wall_millis) }
+        ChangeHeader { version, kind, audit, rows, time: self.shared.clock.now().wall_millis }
     }
 
     fn append(&self, writer: &mut WriterState, change: Change<S>) -> Result<()> {

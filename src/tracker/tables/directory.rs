@@ -45,7 +45,7 @@ pub struct Torrent {
 }
 
 #[derive(Deserialize, Serialize)]
-struct TorrentFields(u64, TorrentStatus, u8, u8, u32, Restrictions, #[serde(default)] u32);
+struct TorrentFields(u64, TorrentStatus, u8, u8, u32, Restrictions, u32);
 
 impl Torrent {
     /// The ID of a site's torrent is its number on the site times this, plus a checksum of its info hash.

@@ -21,7 +21,6 @@ pub enum Expectation {
         region: String,
         address: String,
         /// Whether it has stopped after another node confirmed having all its users and totals.
-        #[serde(default)]
         has_handed_over: bool,
     },
     /// An operator has removed it, so it is not missed even while gossip lists it as down.

@@ -28,13 +28,10 @@ pub struct User {
     pub group: Option<u32>,
     /// The current passkey comes first.
     pub passkeys: Vec<Passkey>,
-    #[serde(default)]
     pub adjustment: Adjustment,
     /// What merging needs to know about earlier writes.
-    #[serde(default)]
     pub lineage: Lineage,
     /// Tells apart the users to whom a site has given the same ID, as it does after a restore. Zero without a site.
-    #[serde(default)]
     pub incarnation: u32,
 }
 
@@ -51,7 +48,6 @@ pub struct Passkey {
     /// Set once it has been replaced.
     pub grace: Option<Grace>,
     /// Greater than that of the passkeys that it has replaced.
-    #[serde(default)]
     pub generation: u32,
 }
 

@@ -257,14 +257,3 @@ fn interrupted_restore_is_never_a_ledger() {
         assert!(!eu.read("log").contains("ledger_created"));
     }
 }
-
-#[test]
-#[ignore = "slow"]
-fn data_of_an_earlier_format_is_not_taken_for_none() {
-    let network = Network::loopback();
-    let mut eu = Host::new(&network, "eu-1");
-    eu.write_settings(true, "");
-    fs::create_dir(eu.path("data")).unwrap();
-    fs::write(eu.path("data/accounts.redb"), "redb").unwrap();
-    eu.assert_refuses(&["accounts.redb is from another version"]);
-}

@@ -29,7 +29,6 @@ pub(crate) struct BackupPart {
     /// The same in all parts.
     pub site: Label,
     /// The ID of the node that has read it. A table's parts are complete only if they all come from one.
-    #[serde(default)]
     pub node: String,
     pub contents: Contents,
     /// The `cursor` of the next part, if any.

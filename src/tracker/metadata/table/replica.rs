@@ -41,7 +41,6 @@ pub struct ChangePage {
     /// Whether the sender has lost changes that `seen` covers.
     pub is_damaged: bool,
     /// Whether all tables of the sender are [complete](crate::metadata::Metadata::is_complete).
-    #[serde(default)]
     pub is_complete: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Snapshot file format, version 2.
+//! Snapshot file format.
 //!
 //! ```text
 //! file    = header · base frame… · empty frame · log frame…      all numbers little-endian
@@ -12,10 +12,11 @@
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 
+use tidings_common::format::VERSION;
+
 use super::sealed::SnapshotKey;
 
 const MAGIC: [u8; 8] = *b"TIDSNAP\n";
-const VERSION: u16 = 2;
 const HEADER_LEN: u64 = 27;
 const FRAME_HEAD_LEN: u64 = 20;
 /// Maximum payload size, which bounds allocations.
@@ -28,7 +29,7 @@ pub(super) enum SnapshotError {
     Io(#[source] io::Error),
     #[error("not a snapshot file")]
     NotASnapshot,
-    #[error("written by another release of Tidings: format version {0}, expected {VERSION}")]
+    #[error("format version {0} is not that of the data directory, which is {VERSION}")]
     Version(u16),
     #[error("file is encrypted, but node.snapshot_key_file is not set")]
     NoKey,

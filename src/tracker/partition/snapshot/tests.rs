@@ -331,17 +331,7 @@ fn encrypted_frames_are_bound_to_key_file_and_offset() {
 
 #[test]
 fn other_versions_are_recognised() {
-    assert!(matches!(FrameReader::open(Cursor::new(b"TIDSNAP\n\x01\x00"), None), Err(SnapshotError::Version(1))));
-}
-
-#[test]
-fn version_2_format_is_stable() {
-    let mut file = Vec::new();
-    Tail::create(&mut file, 3, 4, None).unwrap().append(&mut file, 5, b"batch").unwrap();
-    let [created, id, wall] = [3u64, 4, 5].map(u64::to_le_bytes);
-    let checksum = |bytes: &[u8]| crc32fast::hash(bytes).to_le_bytes();
-    let start = [&b"TIDSNAP\n\x02\0\0"[..], &created, &id, &[5, 0, 0, 0], &wall, &checksum(b"batch")].concat();
-    assert_eq!(file, [&start[..], &checksum(&start), b"batch"].concat());
+    assert!(matches!(FrameReader::open(Cursor::new(b"TIDSNAP\n\x07\x00"), None), Err(SnapshotError::Version(7))));
 }
 
 #[test]
