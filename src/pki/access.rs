@@ -7,11 +7,12 @@ use std::{io, panic, thread};
 
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use tidings_common::format;
 
 use super::error::PkiError;
 use super::files::io_error;
 
-/// Runs `change` while holding an exclusive lock on `dir`, if that exists.
+/// Runs `change` while holding an exclusive lock on `dir`, if that exists. Refuses a directory from a newer release.
 ///
 /// For root, `change` runs as the owner of `dir`. The node can then read the new files, and symbolic links in its
 /// directory cannot redirect root's writes.
@@ -23,6 +24,7 @@ pub fn with_dir<T: Send, E: From<PkiError> + Send>(
     let locked = || {
         let lock = File::open(dir).and_then(|lock| lock.lock().map(|()| lock));
         let _lock = lock.map_err(io_error("open", dir))?;
+        format::check_dir(dir).map_err(PkiError::from)?;
         change()
     };
     if !geteuid().is_root() || metadata.uid() == 0 {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use tidings_cluster::gossip::keyring::MAX_KEYS;
 use tidings_cluster::key_dir::{CERT, KeyDirError};
+use tidings_common::format::FormatError;
 
 use super::issuer::Refusal;
 use super::rotation::Step;
@@ -18,6 +19,8 @@ pub enum PkiError {
     /// A node would fail to load the generated directory.
     #[error(transparent)]
     Unusable(#[from] KeyDirError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
     #[error("{0} not found; see `tidings cluster keys --help`")]
     NotFound(PathBuf),
     #[error("{0} is not a directory; create it with `tidings cluster keys init`")]

@@ -10,9 +10,11 @@ use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
+use tidings_common::format::FormatError;
 use tidings_common::site::Origin;
 use tidings_config::{self as config, Settings};
 use tidings_node::backup::{self, Backup, BackupError, Kept, LocalNode, Source, Summary, series};
+use tidings_pki::PkiError;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print};
 use tidings_tools::runtime::block_on;
@@ -88,7 +90,7 @@ impl BackupArgs {
         spinner.finish_and_clear();
         let summary = result.map_err(|error| match error {
             BackupError::Client(error) => target.failure(error),
-            error => Failure::Run(error.into()),
+            error => failure(error),
         })?;
         let Some(path) = path else {
             let _ = writeln!(io::stderr(), "Wrote a backup with {}.", describe(&summary));
@@ -121,7 +123,7 @@ impl RestoreArgs {
         let Some(path) = &self.file else {
             let settings = config::load_node(config, &[])?;
             create_data_dir(&settings)?;
-            let Kept { users, torrents } = backup::accept_loss(&settings).map_err(anyhow::Error::from)?;
+            let Kept { users, torrents } = backup::accept_loss(&settings).map_err(failure)?;
             if !settings.private.enabled {
                 return print("The node now goes on with the lists that it still has. Start it.\n").map(drop);
             }
@@ -138,10 +140,7 @@ impl RestoreArgs {
         };
         let dir = create_data_dir(&settings)?;
         let origin = if self.force { Origin::Any } else { Origin::SameSite };
-        let restore = backup.begin(&settings, origin).map_err(|error| match error {
-            BackupError::Malformed(_) => Failure::Settings(error.into()),
-            error => Failure::Run(error.into()),
-        })?;
+        let restore = backup.begin(&settings, origin).map_err(failure)?;
         let mut report = String::new();
         if let Some(text) = saved_settings {
             write_settings(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
@@ -177,6 +176,16 @@ impl RestoreArgs {
                 "Until it reaches another node, it lacks the bans and passkey revocations made after the backup.\n";
         }
         print(&report).map(drop)
+    }
+}
+
+/// Chooses the exit code. A retry cannot help with data that this release cannot read.
+fn failure(error: BackupError) -> Failure {
+    match error {
+        BackupError::Malformed(_)
+        | BackupError::Newer(_)
+        | BackupError::Keys(PkiError::Format(FormatError::Newer(_))) => Failure::Settings(error.into()),
+        error => Failure::Run(error.into()),
     }
 }
 

@@ -17,6 +17,7 @@ use clap::Subcommand;
 use rcgen::KeyPair;
 use serde_json::json;
 use tidings_cluster::key_dir::READ_TOKEN;
+use tidings_common::format::{self, FormatError};
 use tidings_common::site::{DataLabel, Origin, SiteError};
 use tidings_common::volume::Directory;
 use tidings_config::Settings;
@@ -69,7 +70,12 @@ impl ConfigArg {
     }
 
     fn load(&self) -> Result<Settings, Failure> {
-        Ok(tidings_config::load_node(self.config.as_deref(), &[])?)
+        let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
+        // The keys are usually inside it.
+        if let Some(Err(FormatError::Newer(newer))) = settings.node.data_dir.as_deref().map(format::check_dir) {
+            return Err(Failure::Settings(newer.into()));
+        }
+        Ok(settings)
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidings_api::{ClientError, TokenError};
+use tidings_common::format::FormatError;
 use tokio::task::JoinError;
 
 use super::audit::AuditError;
@@ -28,6 +29,8 @@ pub enum PlanError {
     Signature(#[from] SignatureError),
     #[error("cannot access {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Format(#[from] FormatError),
     #[error(transparent)]
     Audit(#[from] AuditError),
     #[error("invalid plan JSON")]

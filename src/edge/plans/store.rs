@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
-use tidings_common::files;
+use tidings_common::{files, format};
 
 use super::audit::{AuditLog, AuditRecord};
 use super::error::PlanError;
@@ -49,7 +49,9 @@ impl SavedState {
 
 impl PlanStore {
     pub(crate) fn open(settings: &PlanSettings) -> Result<Self, PlanError> {
-        files::make_dir(&settings.state_dir).map_err(PlanError::file(&settings.state_dir))?;
+        let dir = &settings.state_dir;
+        format::check_dir(dir)?;
+        files::make_dir(dir).and_then(|()| format::mark_dir(dir)).map_err(PlanError::file(dir))?;
         let saved = SavedState::read(&settings.state_file())?;
         let audit = AuditLog::open(&settings.audit_file()).map_err(PlanError::file(&settings.audit_file()))?;
         Ok(Self { settings: settings.clone(), audit, saved })
@@ -113,6 +115,7 @@ impl PlanStore {
 
 /// Verifies a site's audit log against its state file. Returns the records and the saved digest of the last one.
 pub fn verify_audit_log(settings: &PlanSettings) -> Result<(Vec<AuditRecord>, String), PlanError> {
+    format::check_dir(&settings.state_dir)?;
     let head = SavedState::read(&settings.state_file())?.audit;
     Ok((AuditLog::verify(&settings.audit_file(), Some(&head))?, head))
 }

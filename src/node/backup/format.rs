@@ -1,18 +1,22 @@
 //! The backup file: one zstd frame with a checksum, which holds a signature, a header and the parts in MessagePack.
 
 use std::fs;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Component, Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use tidings_common::format::{self, VERSION};
 use tidings_common::site::Label;
 
 use super::{BackupError, io_error};
 use crate::admin::{BackupPart, Contents};
 
-const SIGNATURE: &[u8] = b"tidings backup 1\n";
+/// The first line, without the format version.
+const SIGNATURE: &str = "tidings backup ";
+/// Maximum size of the first line.
+const MAX_SIGNATURE_BYTES: u64 = 64;
 /// Maximum size of the header or a part.
 const MAX_RECORD_BYTES: u32 = 128 << 20;
 
@@ -73,7 +77,7 @@ impl<W: Write> Writer<W> {
     pub(super) fn new(output: W, header: &Header) -> io::Result<Self> {
         let mut output = zstd::Encoder::new(output, zstd::DEFAULT_COMPRESSION_LEVEL)?;
         output.include_checksum(true)?;
-        output.write_all(SIGNATURE)?;
+        writeln!(output, "{SIGNATURE}{VERSION}")?;
         write_record(&mut output, header)?;
         Ok(Self { output, summary: Summary::new(header) })
     }
@@ -106,28 +110,32 @@ fn read_record<T: DeserializeOwned>(input: &mut impl Read) -> Option<T> {
     tidings_cluster::rpc::decode(&bytes).ok()
 }
 
-/// Whether `path` is missing, or is a regular file that is empty or begins like a backup.
-pub(super) fn is_replaceable(path: &Path) -> bool {
-    let Ok(metadata) = fs::metadata(path) else { return true };
+/// Checks that `path` is missing, or is a regular file that is empty or begins like a backup that this release can read.
+pub(super) fn check_replaceable(path: &Path) -> Result<(), BackupError> {
+    let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
+    let not_a_backup = || BackupError::NotABackup(path.to_owned());
     if !metadata.is_file() {
-        return false;
+        return Err(not_a_backup());
     }
-    if metadata.len() == 0 {
-        return true;
+    if metadata.len() > 0 {
+        let input = fs::File::open(path).and_then(zstd::Decoder::new).map_err(|_| not_a_backup())?;
+        format::check(path, read_version(&mut BufReader::new(input)).ok_or_else(not_a_backup)?)?;
     }
-    let mut signature = [0; SIGNATURE.len()];
-    let result = fs::File::open(path).and_then(zstd::Decoder::new).and_then(|mut it| it.read_exact(&mut signature));
-    result.is_ok() && signature == SIGNATURE
+    Ok(())
+}
+
+/// Reads the first line, and returns the format version in it.
+fn read_version(input: &mut impl BufRead) -> Option<u64> {
+    let mut line = String::new();
+    input.take(MAX_SIGNATURE_BYTES).read_line(&mut line).ok()?;
+    line.strip_prefix(SIGNATURE)?.strip_suffix('\n')?.parse().ok()
 }
 
 /// Reads up to the first part.
 fn read_header(input: impl Read, path: &Path) -> Result<(Header, impl Read), BackupError> {
     let malformed = || BackupError::Malformed(path.to_owned());
     let mut input = BufReader::new(zstd::Decoder::new(input).map_err(io_error("read", path))?);
-    let mut signature = [0; SIGNATURE.len()];
-    if input.read_exact(&mut signature).is_err() || signature != SIGNATURE {
-        return Err(malformed());
-    }
+    format::check(path, read_version(&mut input).ok_or_else(malformed)?)?;
     let header: Header = read_record(&mut input).ok_or_else(malformed)?;
     let stays_inside = |file: &SavedFile| file.path.components().all(|it| matches!(it, Component::Normal(_)));
     if !header.files.iter().all(stays_inside) {

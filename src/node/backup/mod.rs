@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use tidings_accounting::StorageError;
 use tidings_api::{ApiClient, ClientError};
 use tidings_common::files::{TEMPORARY, sync_dir};
+use tidings_common::format::NewerFormat;
 use tidings_common::site::SiteError;
 use tidings_config::Settings;
 use tidings_tracker::metadata::MetadataError;
@@ -53,6 +54,8 @@ pub enum BackupError {
     Emptied(PathBuf),
     #[error("node.data_dir is not set, so this node keeps no data")]
     NoDataDir,
+    #[error(transparent)]
+    Newer(#[from] NewerFormat),
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(transparent)]
@@ -101,12 +104,10 @@ impl Source<'_> {
     /// Writes a backup to `path`, which appears only once it is complete.
     ///
     /// # Errors
-    /// As for [`Self::stream`], or if `path` is something other than a backup.
+    /// As for [`Self::stream`], or if `path` is something other than a backup, or a newer one.
     pub async fn save(self, path: &Path) -> Result<Summary, BackupError> {
         // A slip of the shell's completion must not replace the CA's key.
-        if !format::is_replaceable(path) {
-            return Err(BackupError::NotABackup(path.to_owned()));
-        }
+        format::check_replaceable(path)?;
         let failed = io_error("write", path);
         let temporary = Temporary(path.with_added_extension(TEMPORARY));
         // A leftover may have wider permissions, or be a link.

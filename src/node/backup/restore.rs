@@ -239,7 +239,7 @@ pub fn accept_loss(settings: &Settings) -> Result<Kept, BackupError> {
 fn lock(dir: &Path) -> Result<DataDir, BackupError> {
     DataDir::open(dir).map_err(|error| match error {
         DataDirError::InUse { .. } => BackupError::Running,
-        error @ (DataDirError::Unusable { .. } | DataDirError::Unreadable { .. }) => BackupError::DataDir(error),
+        error => BackupError::DataDir(error),
     })
 }
 

@@ -108,6 +108,7 @@ impl StartError {
             | Self::Tls(_)
             | Self::ProxyHeader(_)
             | Self::Secret(_)
+            | Self::DataDir(DataDirError::Newer(_))
             | Self::Site(_)
             | Self::Accounting(_)
             | Self::AdminToken(_)

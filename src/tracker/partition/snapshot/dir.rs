@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidings_common::files;
+use tidings_common::format::{self, FormatError, NewerFormat};
 use tidings_common::site::Label;
 
 /// The file that says whose peers the snapshots hold.
@@ -23,6 +24,8 @@ pub enum DataDirError {
     InUse { path: PathBuf },
     #[error("cannot read {}: {error}; check its permissions and the disk", path.display())]
     Unreadable { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Newer(NewerFormat),
 }
 
 /// A data directory that is locked as long as this value lives.
@@ -36,9 +39,13 @@ impl DataDir {
     /// Creates the directory if it does not exist, and locks it.
     ///
     /// # Errors
-    /// Fails if the directory is not writable, or is locked by another node.
+    /// Fails if the directory is from a newer release, is not writable, or is locked by another node.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let unusable = |error| DataDirError::Unusable { path: path.to_owned(), error };
+        format::check_dir(path).map_err(|error| match error {
+            FormatError::Newer(newer) => DataDirError::Newer(newer),
+            FormatError::Unreadable { error, .. } => unusable(error),
+        })?;
         let snapshots = path.join("snapshot");
         fs::create_dir_all(&snapshots).map_err(unusable)?;
         let lock =
@@ -47,6 +54,7 @@ impl DataDir {
             TryLockError::WouldBlock => DataDirError::InUse { path: path.to_owned() },
             TryLockError::Error(error) => unusable(error),
         })?;
+        format::mark_dir(path).map_err(unusable)?;
         let dir = Self { snapshots, _lock: lock };
         // Remove temporary files left by a crash, and verify that files can be created.
         dir.numbered(".snap.tmp")
