@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tidings_api::{MAX_REPLAY_BATCH, ReplayCounts, ReplayReport, ReplayRequest};
 use tidings_common::volume::run_blocking;
-use tidings_events::{Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
+use tidings_events::{DecodeError, Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{aligned_columns, print, print_json};
 use tidings_tools::runtime::{block_on, shutdown_token};
@@ -35,7 +35,7 @@ Exit codes:
   0  all events were read, or --follow was stopped
   1  the source or the node failed, events have been deleted, or no event is usable
   2  invalid arguments or settings
-  3  interrupted, or the cluster refused some peers
+  3  interrupted, the cluster refused some peers, or some events are from a newer release
 
 Examples:
   tidings events replay --dry-run                  count what would change
@@ -83,6 +83,9 @@ struct Summary {
     gaps: Vec<String>,
     resumed: bool,
     dry_run: bool,
+    /// Whether a skipped event is one that a newer release could replay.
+    #[serde(skip)]
+    has_newer: bool,
 }
 
 enum Outcome {
@@ -147,6 +150,9 @@ impl Args {
             _ if invalid > 0 => Err(Failure::Unfinished(anyhow!(
                 "some records are more than a minute ahead of the node's clock: check NTP, and run it again"
             ))),
+            _ if summary.has_newer => Err(Failure::Unfinished(anyhow!(
+                "some events are from a newer release of Tidings: run it again with that release"
+            ))),
             _ => Ok(()),
         }
     }
@@ -198,8 +204,8 @@ impl Replay<'_> {
             self.bar.set_message(format!("{} events, {} changes", self.summary.events, self.summary.records.changed));
             let budget = Duration::from_secs(request.records.len() as u64).checked_div(*rate).unwrap_or_default();
             let is_stopped = self.stop.run_until_cancelled(sleep_until(started + budget)).await.is_none();
-            // A resumed run must offer refused records again.
-            let is_complete = self.summary.records.rejected + self.summary.records.invalid == 0;
+            // A resumed run must offer refused records and newer events again.
+            let is_complete = self.summary.records.rejected + self.summary.records.invalid == 0 && !self.summary.has_newer;
             if is_complete && (is_stopped || saved.elapsed() >= CHECKPOINT_INTERVAL) {
                 self.bar.suspend(|| checkpoint.save(source.offsets()));
                 saved = Instant::now();
@@ -242,6 +248,7 @@ impl Replay<'_> {
             Ok(None) => summary.without_peer += 1,
             Err(error) => {
                 summary.skipped += 1;
+                summary.has_newer |= matches!(error, DecodeError::UnknownVersion(found) if found > VERSION.into());
                 self.bar.suspend(|| warn(format_args!("skipping {partition} offset {offset}: {error}")));
             }
         }
