@@ -205,7 +205,8 @@ impl Replay<'_> {
             let budget = Duration::from_secs(request.records.len() as u64).checked_div(*rate).unwrap_or_default();
             let is_stopped = self.stop.run_until_cancelled(sleep_until(started + budget)).await.is_none();
             // A resumed run must offer refused records and newer events again.
-            let is_complete = self.summary.records.rejected + self.summary.records.invalid == 0 && !self.summary.has_newer;
+            let is_complete =
+                self.summary.records.rejected + self.summary.records.invalid == 0 && !self.summary.has_newer;
             if is_complete && (is_stopped || saved.elapsed() >= CHECKPOINT_INTERVAL) {
                 self.bar.suspend(|| checkpoint.save(source.offsets()));
                 saved = Instant::now();

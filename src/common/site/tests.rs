@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::Mode::{Private, Public};
 use super::*;
 use crate::record_log::{RecordLog, Tail};
-use crate::volume::{Directory, Volume};
+use crate::volume::Directory;
 
 const A: SiteId = SiteId(0xa);
 const B: SiteId = SiteId(0xb);
