@@ -1,6 +1,4 @@
-//! A healthy cluster raises no false alarm: uneven traffic, scanners, a rolling upgrade and a rotation of its keys.
-//!
-//! The upgrade starts from the binary that `PREVIOUS_BINARY` names. Without one, the restarts change a setting.
+//! A healthy cluster raises no false alarm: uneven traffic, scanners, a rolling restart and a rotation of its keys.
 
 mod clients;
 mod net;
@@ -13,7 +11,6 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tidings_testkit::binary::binary;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::namespace::enter;
 use tidings_testkit::network::{Namespaces, Network};
@@ -83,10 +80,9 @@ fn network() -> Network {
     Network::Namespaces(namespaces)
 }
 
-/// Follows docs/guide/upgrade.md.
-fn upgrade(site: &mut Site, watch: &Watch<'_>, run: &Run) {
-    let changed = if site.binary == binary() { vec!["announce.max_numwant=150".to_owned()] } else { Vec::new() };
-    site.binary = binary();
+/// Follows "Changing settings" in docs/guide/upgrade.md.
+fn change_setting(site: &mut Site, watch: &Watch<'_>, run: &Run) {
+    let changed = ["announce.max_numwant=150".to_owned()];
     for node in FOUR_NODES {
         wait_for_ok("all nodes are up", || watch.shows_all_up(node));
         run.log(&format!("{node} restarts"));
@@ -94,7 +90,6 @@ fn upgrade(site: &mut Site, watch: &Watch<'_>, run: &Run) {
         site.signal(node, Signal::TERM);
         assert!(site.wait_for_exit(node).success(), "{}", site.log(node));
         site.launch(node, &changed);
-        watch.set_binary(node, binary());
         wait_for_ok(&format!("{node} is back"), || watch.shows_all_up(node));
         watch.end_restart();
         run.log(&format!("{node} is back"));
@@ -128,9 +123,6 @@ fn rotate_keys(site: &mut Site, run: &Run) {
 fn routine_operations_and_scanners_raise_no_alarm() {
     let https = HttpsFiles::new();
     let mut site = https.site(network());
-    if let Some(previous) = std::env::var_os("PREVIOUS_BINARY") {
-        site.binary = previous.into();
-    }
     for node in FOUR_NODES {
         site.launch(node, &[]);
     }
@@ -152,7 +144,7 @@ fn routine_operations_and_scanners_raise_no_alarm() {
         threads.spawn(|| watch.run());
 
         run.wait_until(began + seconds(15, 5 * 60));
-        upgrade(&mut site, &watch, &run);
+        change_setting(&mut site, &watch, &run);
         run.wait_until(began + seconds(45, 20 * 60));
         rotate_keys(&mut site, &run);
         run.wait_until(began + seconds(120, 60 * 60));

@@ -1,6 +1,4 @@
 //! Latency at the healthy nodes under each fault of the third node, with default settings.
-//!
-//! The measurements need nothing but announces and scrapes, so `TEST_BINARY` may select an older version to compare.
 
 use std::fmt::Write as _;
 use std::ops::Range;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -37,8 +36,6 @@ pub(super) struct Watch<'a> {
 
 #[derive(Default)]
 struct State {
-    /// Each node is asked with its own version of the command.
-    binaries: BTreeMap<&'static str, PathBuf>,
     /// The last one has not ended while its node is away.
     restarts: Vec<Restart>,
     episodes: Vec<Episode>,
@@ -55,28 +52,19 @@ struct Restart {
 struct Episode {
     /// As it was first seen.
     condition: Value,
-    version: Version,
     first_seen: Duration,
     last_seen: Duration,
 }
 
-/// Whose rules have raised a condition. Only those of the current version are judged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Version {
-    Previous,
-    Current,
-}
-
 impl<'a> Watch<'a> {
     pub(super) fn new(cluster: &Cluster, namespace: &'a File, run: &'a Run) -> Self {
-        let binaries = FOUR_NODES.map(|node| (node, cluster.binary.clone())).into();
         let addresses = FOUR_NODES.map(|node| (node, cluster.network.ip(node))).into();
-        Self { namespace, run, addresses, state: Mutex::new(State { binaries, ..State::default() }) }
+        Self { namespace, run, addresses, state: Mutex::default() }
     }
 
     /// Returns the output of `tidings status --json` at a node.
     fn status(&self, node: &str) -> Result<Value, String> {
-        let mut command = Command::new(&self.state.lock().binaries[node]);
+        let mut command = Command::new(binary());
         command.env_clear().args(["status", "--json", "--admin", &format!("{}:7070", self.addresses[node])]);
         let output = enter(self.namespace, || command.output()).map_err(|error| error.to_string())?;
         let status: Option<Value> = serde_json::from_slice(&output.stdout).ok();
@@ -118,10 +106,6 @@ impl<'a> Watch<'a> {
         }
     }
 
-    pub(super) fn set_binary(&self, node: &'static str, binary: PathBuf) {
-        self.state.lock().binaries.insert(node, binary);
-    }
-
     pub(super) fn begin_restart(&self, node: &'static str) {
         self.state.lock().restarts.push(Restart { node, time: self.run.elapsed()..Duration::MAX });
     }
@@ -136,21 +120,13 @@ impl<'a> Watch<'a> {
         self.run.repeat(POLL_INTERVAL, || {
             let began = self.run.elapsed();
             let node = nodes.find(|node| !self.state.lock().has_restarted_since(node, began)).unwrap();
-            let binaries = self.state.lock().binaries.clone();
-            let is_previous = |node: &str| binaries.get(node).is_some_and(|path| *path != binary());
             let status = self.status(node);
             let mut state = self.state.lock();
             match status {
                 Ok(status) => {
                     state.answered_polls += 1;
                     for condition in conditions(&status) {
-                        let reporter = condition["reported_by"].as_str().unwrap_or_default();
-                        let version = if is_previous(node) || is_previous(reporter) {
-                            Version::Previous
-                        } else {
-                            Version::Current
-                        };
-                        state.record(condition, version, node, self.run);
+                        state.record(condition, node, self.run);
                     }
                 }
                 Err(_) if state.has_restarted_since(node, began) => {}
@@ -165,16 +141,14 @@ impl<'a> Watch<'a> {
     /// Prints every condition that was seen, and checks that none was a false alarm.
     pub(super) fn check(&self, figures: &mut Figures, duration: Duration) {
         let state = self.state.lock();
-        for Episode { condition, version, first_seen, last_seen } in &state.episodes {
+        for Episode { condition, first_seen, last_seen } in &state.episodes {
             let lasted = *last_seen - *first_seen + POLL_INTERVAL;
-            let remark = if *version == Version::Previous { ", by the previous version" } else { "" };
-            figures.note(&format!("from {first_seen:.0?} for {lasted:.0?}{remark}"), describe(condition));
+            figures.note(&format!("from {first_seen:.0?} for {lasted:.0?}"), describe(condition));
         }
-        let judged = || state.episodes.iter().filter(|it| it.version == Version::Current);
-        let errors = judged().filter(|it| it.condition["severity"] != "warning");
+        let errors = state.episodes.iter().filter(|it| it.condition["severity"] != "warning");
         figures.zero("errors", errors.count() as u64);
         let about_traffic = |it: &&Episode| TRAFFIC_CONDITIONS.iter().any(|name| it.condition["name"] == *name);
-        let false_alarms = judged().filter(about_traffic).filter(|it| !state.is_due_to_restart(it));
+        let false_alarms = state.episodes.iter().filter(about_traffic).filter(|it| !state.is_due_to_restart(it));
         figures.zero("warnings about the traffic that no restart explains", false_alarms.count() as u64);
         figures.zero("failed polls", state.failed_polls);
         let least = duration.as_secs() / 2;
@@ -187,18 +161,14 @@ impl State {
         self.restarts.iter().any(|restart| restart.node == node && restart.time.end >= time)
     }
 
-    fn record(&mut self, condition: &Value, version: Version, node: &str, run: &Run) {
+    fn record(&mut self, condition: &Value, node: &str, run: &Run) {
         let now = run.elapsed();
         let is_same = |other: &Value| ["name", "subject", "severity"].iter().all(|key| other[key] == condition[key]);
-        match self
-            .episodes
-            .iter_mut()
-            .rfind(|it| is_same(&it.condition) && it.version == version && now - it.last_seen <= MAX_GAP)
-        {
+        match self.episodes.iter_mut().rfind(|it| is_same(&it.condition) && now - it.last_seen <= MAX_GAP) {
             Some(episode) => episode.last_seen = now,
             None => {
                 run.log(&format!("at {node}: {}", describe(condition)));
-                self.episodes.push(Episode { condition: condition.clone(), version, first_seen: now, last_seen: now });
+                self.episodes.push(Episode { condition: condition.clone(), first_seen: now, last_seen: now });
             }
         }
     }
