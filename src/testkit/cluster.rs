@@ -66,7 +66,7 @@ impl Cluster {
 
     /// Runs `tidings cluster keys init` for all nodes that tests start.
     pub fn init_keys(&self, dir: &Path) {
-        let mut command = self.network.command("eu", &binary());
+        let mut command = self.network.command("eu", &self.binary);
         command
             .args(["cluster", "keys", "init"])
             .arg(dir)

@@ -7,7 +7,7 @@ use tidings_testkit::binary::{binary, command};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{choose, is_full_scale};
 pub use tidings_testkit::load_report::Report;
-use tidings_testkit::load_report::end_after_scenario;
+use tidings_testkit::load_report::{end_after_scenario, interrupt};
 
 /// Returns the Unix time in milliseconds.
 pub fn now_millis() -> u64 {
@@ -52,6 +52,13 @@ impl Load {
     /// Asserts that the load has outlasted its scenario, ends it, and returns its report.
     pub fn end(mut self) -> Report {
         end_after_scenario(&mut self.0);
+        self.finish()
+    }
+
+    /// Like [`Self::end`], but also at full scale without waiting for the load's duration to pass.
+    pub fn interrupt(mut self) -> Report {
+        assert!(self.0.try_wait().unwrap().is_none(), "the load ended too early");
+        interrupt(&self.0);
         self.finish()
     }
 

@@ -19,7 +19,7 @@ pub fn population(seconds: u64) -> String {
 }
 
 /// Waits until a load of the [`population`] has given the nodes peers to hand off.
-pub fn wait_for_population(cluster: &Cluster) {
+fn wait_for_population(cluster: &Cluster) {
     cluster.wait_for_peers("eu-1", choose(600, 15_000));
 }
 

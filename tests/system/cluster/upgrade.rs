@@ -1,49 +1,187 @@
-//! A rolling upgrade from the earlier build that `PREVIOUS_BINARY` names. That binary is run only as `tidings serve`.
+//! An upgrade from the last release and a rollback, under load, as in docs/guide/upgrade.md.
+//!
+//! `PREVIOUS_BINARY` names the release. Without it, a copy of the binary under test stands in.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http;
 use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
 use super::load::Load;
-use super::rebalancing::{population, wait_for_population};
+use super::rebalancing::population;
+use crate::diagnosis::wait_until_healthy;
+use crate::private::load::{Accounts, Load as PrivateLoad, totals_of, totals_on};
+use crate::private::{Site, passkey};
 
-/// Returns the number of nodes whose history eu-1 lacks.
-fn nodes_without_history(cluster: &Cluster) -> usize {
-    let report: Value = serde_json::from_str(&cluster.get("eu-1", "/api/v1/history").unwrap()).unwrap();
-    report["missing"].as_array().unwrap().len()
+/// A cluster that alternates between two binaries.
+struct Rollout {
+    site: Site,
+    nodes: &'static [&'static str],
+    /// The binary that the next [`Self::roll`] installs. The nodes run `site.binary`.
+    next: PathBuf,
+    /// The info hashes that were added to `denied-torrents`.
+    denied: Vec<String>,
+}
+
+impl Rollout {
+    /// Starts the nodes with the release, which also creates their keys.
+    fn start(mut site: Site, nodes: &'static [&'static str], figures: &Figures) -> Self {
+        let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
+        figures.note("release", previous.display());
+        let release = site.dir.path().join("release");
+        // A file that this process has written cannot be executed while a fork of another test still has it open.
+        assert!(Command::new("cp").arg(previous).arg(&release).status().unwrap().success());
+        site.binary = release.canonicalize().unwrap();
+
+        let keys = site.dir.path().join("keys");
+        fs::remove_dir_all(&keys).unwrap();
+        site.init_keys(&keys);
+        for node in nodes {
+            site.launch(node, &[]);
+        }
+        wait_until_healthy(&site, nodes[0]);
+        Self { site, nodes, next: binary().canonicalize().unwrap(), denied: Vec::new() }
+    }
+
+    /// Restarts one node after another with the other binary. After each, calls `write` for a node of each binary.
+    fn roll(&mut self, mut write: impl FnMut(&Site, &str)) {
+        std::mem::swap(&mut self.site.binary, &mut self.next);
+        let nodes = self.nodes;
+        self.wait_until_serving();
+        for (index, node) in nodes.iter().enumerate() {
+            self.site.signal(node, Signal::TERM);
+            assert!(self.site.wait_for_exit(node).success(), "{}", self.site.log(node));
+            self.site.launch(node, &[]);
+            self.wait_until_serving();
+
+            let (restarted, others) = nodes.split_at(index + 1);
+            for (group, expected) in [(restarted, &self.site.binary), (others, &self.next)] {
+                for member in group {
+                    assert_eq!(&self.site.process(member).exe().unwrap(), expected, "{member}");
+                }
+            }
+            for writer in [node].into_iter().chain(others.first()) {
+                self.deny_torrent(writer);
+                write(&self.site, writer);
+            }
+        }
+    }
+
+    /// Waits until the guide's check passes with both binaries at all nodes, and the cluster has served some load.
+    fn wait_until_serving(&self) {
+        for program in [&self.site.binary, &self.next] {
+            for member in self.nodes {
+                wait_for_ok(&format!("{} status at {member}", program.display()), || {
+                    self.check_status(program, member)
+                });
+            }
+        }
+        // Over all nodes, because clients that have failed over do not return.
+        let served_by = |node: &&str| self.site.metric(node, "tidings_requests_total", &["outcome=\"ok\""]);
+        let served = || self.nodes.iter().map(served_by).sum::<f64>();
+        let goal = served() + choose(300.0, 15_000.0);
+        wait_until("the cluster serves clients", || served() >= goal);
+    }
+
+    fn check_status(&self, program: &Path, node: &str) -> Result<(), String> {
+        // Each call asks all nodes, so polling at full speed would starve them.
+        sleep(Duration::from_millis(100));
+        let mut command = self.site.network.command("eu", program);
+        let output = command.args(["status", "--json", "--config"]).arg(self.site.config(node)).output().unwrap();
+        if !output.status.success() {
+            return Err(format!("{output:?}"));
+        }
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let up = status["members"].as_array().unwrap().iter().filter(|member| member["state"] == "up");
+        let lacks_data = |condition: &Value| condition["name"] == "loading" || condition["name"] == "under_replicated";
+        let is_ready =
+            up.count() == self.nodes.len() && !status["conditions"].as_array().unwrap().iter().any(lacks_data);
+        if is_ready { Ok(()) } else { Err(status.to_string()) }
+    }
+
+    /// Adds a list entry at one node, and waits until all nodes have it and every earlier one.
+    fn deny_torrent(&mut self, writer: &str) {
+        let hash = format!("{:040x}", self.denied.len() + 1);
+        self.site.try_run(writer, &format!("acl add denied-torrents {hash} --reason upgrade"), "").unwrap();
+        self.denied.push(hash);
+        for node in self.nodes {
+            wait_for_ok(&format!("{node} has the whole list"), || {
+                let list = self.site.try_run(node, "acl export denied-torrents", "")?;
+                if self.denied.iter().all(|hash| list.contains(hash)) { Ok(()) } else { Err(list) }
+            });
+        }
+    }
 }
 
 #[test]
-#[ignore = "acceptance"]
-fn rolling_upgrade_loses_no_peers() {
-    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
-    let start = |cluster: &mut Cluster, node: &str| {
-        let data_dir = format!("node.data_dir={}", cluster.dir.path().join(node).display());
-        cluster.start_node_with(node, &[data_dir]);
-    };
-    cluster.binary = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY").into();
-    for node in SIX_NODES.iter() {
-        start(&mut cluster, node);
-    }
-    cluster.wait_ready();
-    let seconds = choose(MAX_LOAD_SECS, 90);
-    let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
-    wait_for_population(&cluster);
-
-    cluster.binary = binary();
-    for node in SIX_NODES {
-        cluster.signal(node, Signal::TERM);
-        assert!(cluster.wait_for_exit(node).success(), "{}", cluster.log(node));
-        start(&mut cluster, node);
-        cluster.wait_ready();
-        wait_until("old and new nodes answer requests from eu-1", || nodes_without_history(&cluster) == 0);
-    }
+#[ignore = "slow"]
+fn public_cluster_loses_no_peers() {
+    /// Gets a seeder through each binary at each step, and keeps them in both directions.
+    const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
-    load.end().check(&mut figures, 0);
+    let site = Site::from(Cluster::new(Network::loopback(), &["cluster.ack=replica"]));
+    let mut rollout = Rollout::start(site, &SIX_NODES, &figures);
+    let mut seeders: u16 = 0;
+    // Each direction has its own swarms, so that no announce of the rollback hides a loss in the upgrade.
+    for (direction, seed) in [("upgrade", 1), ("rollback", 2)] {
+        figures.note("direction", direction);
+        let args = format!("{} --failover --seed {seed}", population(MAX_LOAD_SECS));
+        let load = Load::start(&rollout.site, "eu", &SIX_NODES, &SIX_NODES, &args);
+        rollout.roll(|site, writer| {
+            seeders += 1;
+            http::announce(site.announce(writer), &SWARM, 5000 + seeders, "&left=0");
+        });
+        load.interrupt().check(&mut figures, 0);
+        for node in SIX_NODES {
+            let counted = || http::scrape(rollout.site.announce(node), &[SWARM])[0][0];
+            assert_converges(&format!("the seeders at {node} after the {direction}"), u32::from(seeders), counted);
+        }
+        wait_until_healthy(&rollout.site, "eu-1");
+    }
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn private_cluster_keeps_its_users_and_exact_totals() {
+    const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+    let figures = Figures::default();
+    let settings = ["private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
+    let mut rollout = Rollout::start(Site::start(Network::loopback(), &[], &settings), &NODES, &figures);
+    let active_users = choose(8, 1000);
+    rollout.site.populate("eu-1", active_users, 100);
+
+    let mut last_user = active_users;
+    let mut accounts = Accounts::new();
+    for (direction, torrents) in [("upgrade", 1..=50), ("rollback", 51..=100)] {
+        figures.note("direction", direction);
+        let load = PrivateLoad::start(&rollout.site, &NODES, active_users, torrents);
+        rollout.roll(|site, writer| {
+            last_user += 1;
+            let user =
+                serde_json::json!({"id": last_user, "name": format!("user{last_user}"), "passkey": passkey(last_user)});
+            site.try_run(writer, "private user import -", &format!("{user}\n")).unwrap();
+            accounts.insert((last_user, 1), [0, 0]);
+            for node in NODES {
+                site.wait_for_access(node, &passkey(last_user), 1);
+            }
+        });
+        accounts.extend(load.finish(&figures));
+        wait_until_healthy(&rollout.site, "eu-1");
+        for node in NODES {
+            let what = format!("the users and totals of {node} after the {direction}");
+            assert_converges(&what, totals_of(&accounts), || totals_on(&rollout.site, node));
+        }
+    }
 }

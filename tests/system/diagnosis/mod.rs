@@ -74,7 +74,7 @@ fn wait_for_line(site: &Site, node: &str, arguments: &str, parts: &[&str]) -> St
 }
 
 #[track_caller]
-fn wait_until_healthy(site: &Site, node: &str) {
+pub fn wait_until_healthy(site: &Site, node: &str) {
     site.wait_ready();
     wait_for_ok(&format!("{node} shows no condition"), || {
         std::thread::sleep(Duration::from_millis(200));

@@ -1,17 +1,14 @@
 //! Clients that move between all nodes while nodes, the network and the database fail.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use rand::seq::IndexedMutRandom;
 use rustix::process::Signal;
 use tidings_common::faults::DOUBLE_COUNT_VAR;
 use tidings_testkit::database::Database;
@@ -19,70 +16,13 @@ use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::namespace;
 use tidings_testkit::network::Network;
-use tidings_testkit::transfers::Transfers;
 use tidings_testkit::wait::{wait_for, wait_until};
-use tokio::time::timeout;
 
-use super::{Site, block_on, passkey, target, tracker_id};
+use super::load::{Accounts, Load, totals_of, totals_on};
+use super::{Site, passkey};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 const TORRENTS: u32 = 100;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-
-struct Peer {
-    user: u32,
-    torrent: u32,
-    transfers: Transfers,
-    tracker_id: String,
-}
-
-#[derive(Default)]
-struct Load {
-    idle: Mutex<VecDeque<Peer>>,
-    /// The oracle: the bytes of each user and torrent that has stopped for good.
-    finished: Mutex<BTreeMap<(u32, u32), [u64; 2]>>,
-    must_finish: AtomicBool,
-    is_over: AtomicBool,
-    answered: AtomicU64,
-}
-
-impl Load {
-    /// Announces for the next peer, at a random node of one region. A peer that fails is retried in any region.
-    async fn run(&self, nodes: &[SocketAddr], pause: Duration) {
-        let connect = |addr| {
-            let mut client = super::client(addr);
-            client.add_header("user-agent", "Deluge");
-            (addr, client)
-        };
-        let mut clients: Vec<_> = nodes.iter().copied().map(connect).collect();
-        while !self.is_over.load(Relaxed) {
-            let must_finish = self.must_finish.load(Relaxed);
-            tokio::time::sleep(if must_finish { Duration::from_millis(1) } else { pause }).await;
-            let Some(mut peer) = self.idle.lock().pop_front() else { continue };
-            let Transfers { event, uploaded, downloaded, left, .. } = peer.transfers;
-            let rest = format!(
-                "&port={}&event={}&uploaded={uploaded}&downloaded={downloaded}&left={left}&trackerid={}&numwant=5",
-                20_000 + peer.user,
-                event.label(),
-                peer.tracker_id
-            );
-            let client = clients.choose_mut(&mut rand::rng()).unwrap();
-            let request = target(&passkey(peer.user), peer.torrent, &rest);
-            if let Ok(Ok(id)) = timeout(REQUEST_TIMEOUT, tracker_id(&mut client.1, &request)).await {
-                peer.tracker_id = id.unwrap_or(peer.tracker_id);
-                self.answered.fetch_add(1, Relaxed);
-                if !peer.transfers.advance(&mut rand::rng(), must_finish) {
-                    self.finished.lock().insert((peer.user, peer.torrent), peer.transfers.totals);
-                    continue;
-                }
-            } else {
-                *client = connect(client.0);
-            }
-            // Half of the peers come back at once, so that their runs straddle each fault.
-            if rand::random() { self.idle.lock().push_front(peer) } else { self.idle.lock().push_back(peer) }
-        }
-    }
-}
 
 /// A relay in front of the database that can stop a connection at a commit with credit.
 #[derive(Default)]
@@ -194,65 +134,31 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
         site.wait_for_access(node, &passkey(users), TORRENTS);
     }
 
-    let peer = |at| Peer {
-        user: 1 + at % users,
-        torrent: 1 + at / users,
-        transfers: Transfers::default(),
-        tracker_id: String::new(),
-    };
-    let peers = users * TORRENTS;
-    let load = Arc::<Load>::default();
-    load.idle.lock().extend((0..peers).map(peer));
-    for region in ["eu", "us"] {
-        let nodes: Vec<_> =
-            NODES.iter().filter(|node| node.starts_with(region)).map(|node| site.announce(node)).collect();
-        let file = site.network.namespaces().region(region).file();
-        let load = load.clone();
-        let clients =
-            async move { join_all((0..choose(8, 100)).map(|_| load.run(&nodes, Duration::from_millis(100)))).await };
-        thread::spawn(move || namespace::enter(&file, || block_on(clients)));
-    }
+    let load = Load::start(&site, &NODES, users, 1..=TORRENTS);
     if is_planted {
         // The bug doubles bytes only in one of 64 announces that follow an update.
-        wait_until("about a thousand announces can trigger the bug", || load.answered.load(Relaxed) >= 2500);
+        wait_until("about a thousand announces can trigger the bug", || load.answered() >= 2500);
     } else {
         inject_faults(&mut site, &mut db, &trap);
     }
-    load.must_finish.store(true, Relaxed);
-    for share in 1..=4 {
-        wait_until("all peers have stopped", || load.finished.lock().len() as u32 >= peers / 4 * share);
-    }
-    load.is_over.store(true, Relaxed);
-    figures.note("peers, and answered announces", format!("{peers}, {}", load.answered.load(Relaxed)));
-    count_wrong_totals(&site, &db, &load.finished.lock())
+    count_wrong_totals(&site, &db, &load.finish(figures))
 }
 
-fn count_wrong_totals(site: &Site, db: &Database, accounts: &BTreeMap<(u32, u32), [u64; 2]>) -> [u64; 2] {
-    let totals_on = |node: &str| {
-        let line = |it: &serde_json::Value| {
-            format!("{} {} {}\n", it["id"], it["totals"]["uploaded"], it["totals"]["downloaded"])
-        };
-        site.json(node, "private user list").as_array().unwrap().iter().map(line).collect::<String>()
-    };
+fn count_wrong_totals(site: &Site, db: &Database, accounts: &Accounts) -> [u64; 2] {
+    let totals_on = |node: &str| totals_on(site, node).join("\n");
     let totals_in_database = || db.sql("SELECT id, uploaded, downloaded FROM users ORDER BY id");
     wait_until("all announces are on all nodes, and written", || {
         let is_written = |node| site.metric(node, "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0;
-        NODES.iter().all(|node| is_written(node) && totals_on(node).trim_end() == totals_in_database())
+        NODES.iter().all(|node| is_written(node) && totals_on(node) == totals_in_database())
     });
-    let mut users = BTreeMap::<u32, [u64; 2]>::new();
-    for ((user, _), [up, down]) in accounts {
-        let sums = users.entry(*user).or_default();
-        *sums = [sums[0] + up, sums[1] + down];
-    }
     let differing = |found: String, expected: Vec<String>| {
         let wrong = found.lines().zip(&expected).filter(|(found, expected)| found != expected);
         (wrong.inspect(|pair| println!("{pair:?}")).count() + found.lines().count().abs_diff(expected.len())) as u64
     };
-    let by_user = || users.iter().map(|(user, [up, down])| format!("{user} {up} {down}")).collect();
     let by_account = accounts.iter().map(|((user, torrent), [up, down])| format!("{user} {torrent} {up} {down} 0"));
     let history = db.sql("SELECT user_id, torrent_id, uploaded, downloaded, active FROM history ORDER BY 1, 2");
-    let in_database = differing(history, by_account.collect()) + differing(totals_in_database(), by_user());
-    let on_node = |node: &&str| differing(totals_on(node), by_user());
+    let in_database = differing(history, by_account.collect()) + differing(totals_in_database(), totals_of(accounts));
+    let on_node = |node: &&str| differing(totals_on(node), totals_of(accounts));
     [in_database, NODES.iter().map(on_node).sum()]
 }
 

@@ -2,6 +2,7 @@
 
 mod chaos;
 mod credentials;
+pub mod load;
 mod members;
 mod migration;
 mod recordings;
