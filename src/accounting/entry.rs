@@ -271,7 +271,7 @@ pub(crate) mod event_code {
     const EVENTS: [Event; 5] = [Event::None, Event::Completed, Event::Started, Event::Stopped, Event::Paused];
 
     pub(crate) fn of(event: Event) -> u8 {
-        EVENTS.iter().position(|it| *it == event).unwrap_or_default() as u8
+        EVENTS.iter().position(|known| *known == event).unwrap_or_default() as u8
     }
 
     pub(crate) fn parse(code: u64) -> Option<Event> {

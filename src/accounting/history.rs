@@ -98,7 +98,7 @@ impl History {
         let mut losses = Losses::default();
         let mut flagged_before = None;
         let mut reported = 0_u64;
-        let has_corrupt_data = self.announces.iter().any(|it| it.observation.counters.corrupt > 0);
+        let has_corrupt_data = self.announces.iter().any(|announce| announce.observation.counters.corrupt > 0);
         for Entry { stamp, time, report, .. } in entries {
             reported = reported.saturating_add(report.counters.largest());
             // Other announces are hardly ever flagged, which saves most updates two folds.
@@ -169,7 +169,7 @@ impl History {
     fn erase_clients(&mut self, now: u32) -> bool {
         let streams = self.archive.iter_mut().flat_map(|archive| &mut archive.account.streams);
         let archived = streams.map(|stream| (stream.latest().time, &mut stream.client));
-        let recent = self.announces.iter_mut().map(|it| (it.observation.time, &mut it.client));
+        let recent = self.announces.iter_mut().map(|announce| (announce.observation.time, &mut announce.client));
         let mut has_erased = false;
         for (time, client) in archived.chain(recent) {
             // A time far in the future comes from a wrong clock, and must not keep an address forever.
@@ -187,10 +187,11 @@ impl History {
             return true;
         }
         // Most accounts only seed or only download, and need no fold.
-        let observations = || self.announces.iter().flat_map(|it| it.receipt.iter().chain([&it.observation]));
-        let was_downloading = observations().any(|it| it.left > 0)
+        let observations =
+            || self.announces.iter().flat_map(|announce| announce.receipt.iter().chain([&announce.observation]));
+        let was_downloading = observations().any(|observation| observation.left > 0)
             || archived.is_some_and(|account| account.streams.iter().any(|stream| stream.latest().left > 0));
-        let is_seeding = observations().any(|it| it.left == 0);
+        let is_seeding = observations().any(|observation| observation.left == 0);
         was_downloading && is_seeding && self.fold().account.completed_at.is_some()
     }
 
@@ -204,13 +205,13 @@ impl History {
     }
 
     fn len_through(&self, stamp: LedgerTime) -> usize {
-        self.announces.partition_point(|it| it.observation.stamp <= stamp)
+        self.announces.partition_point(|announce| announce.observation.stamp <= stamp)
     }
 
     /// Brings the announces into the form that depends only on their set. Returns whether they have overflowed.
     fn normalize(&mut self) -> bool {
         let archived = self.archived_through();
-        self.announces.retain(|it| it.observation.stamp > archived);
+        self.announces.retain(|announce| announce.observation.stamp > archived);
         self.announces.sort_by(Announce::order);
         self.announces.dedup_by(|copy, kept| kept.absorb(copy));
         self.drop_outdated_clients();
@@ -225,7 +226,7 @@ impl History {
 
     /// Keeps a client's details only with its latest announce.
     fn drop_outdated_clients(&mut self) {
-        if self.announces.iter().all(|it| it.client.is_none()) {
+        if self.announces.iter().all(|announce| announce.client.is_none()) {
             return;
         }
         let mut streams = BTreeSet::new();
@@ -254,9 +255,9 @@ impl History {
     /// Whether the announce in a receipt is valid, and neither stored nor archived.
     fn lacks(&self, stream: u64, receipt: &Observation) -> bool {
         let earlier = self.announces[..self.len_through(receipt.stamp)].iter().rev();
-        let mut simultaneous = earlier.take_while(|it| it.observation.stamp == receipt.stamp);
+        let mut simultaneous = earlier.take_while(|other| other.observation.stamp == receipt.stamp);
         account::are_valid(receipt.counters)
-            && !simultaneous.any(|it| it.stream == stream)
+            && !simultaneous.any(|other| other.stream == stream)
             && self.archive.as_ref().is_none_or(|archive| archive.account.lacks(stream, receipt.stamp))
     }
 
@@ -287,7 +288,7 @@ impl History {
         let seeding = periods.pop();
         add_seed_time(&mut account, &periods);
         self.announces.drain(..self.len_through(through));
-        account.forget_replaced(&current, |stream| self.announces.iter().any(|it| it.stream == stream));
+        account.forget_replaced(&current, |stream| self.announces.iter().any(|announce| announce.stream == stream));
         self.archive = Some(Box::new(Archive { through, account, seeding }));
     }
 }

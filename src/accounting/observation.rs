@@ -129,7 +129,7 @@ impl Observation {
 /// Orders by stamp. Two nodes can issue the same stamp, so the contents break ties.
 impl Ord for Observation {
     fn cmp(&self, other: &Self) -> Ordering {
-        let contents = |it: &Self| (it.counters, it.fields());
+        let contents = |observation: &Self| (observation.counters, observation.fields());
         self.stamp.cmp(&other.stamp).then_with(|| contents(self).cmp(&contents(other)))
     }
 }

@@ -73,7 +73,7 @@ impl Stream {
 
     /// Returns up to 16 announces of the ten minutes before the latest, and its parent, oldest first.
     pub fn recent(&self) -> impl Iterator<Item = &Observation> {
-        self.recent.iter().map(|(it, _)| it)
+        self.recent.iter().map(|(observation, _)| observation)
     }
 
     pub(crate) fn open(id: u64, first: Observation) -> Self {
@@ -122,9 +122,9 @@ impl Stream {
 
     /// Adds an announce, and its run as it is afterwards.
     pub(crate) fn push(&mut self, new: Observation, run: Run) {
-        self.runs.retain(|it| it.number != run.number);
+        self.runs.retain(|other| other.number != run.number);
         self.runs.push(run);
-        self.recent.retain(|(it, _)| new.stamp.since(it.stamp) < RECENT_TTL || Some(it.stamp) == new.echo);
+        self.recent.retain(|(seen, _)| new.stamp.since(seen.stamp) < RECENT_TTL || Some(seen.stamp) == new.echo);
         self.recent.push((new, run.number));
         self.recent.drain(..self.recent.len().saturating_sub(MAX_RECENT));
         self.runs.retain(|run| self.recent.iter().any(|(_, number)| *number == run.number));
@@ -147,7 +147,7 @@ impl Stream {
     }
 
     fn remembers(&self, stamp: LedgerTime) -> bool {
-        self.recent().any(|it| it.stamp == stamp)
+        self.recent().any(|seen| seen.stamp == stamp)
     }
 
     /// Returns the number of the run of `new`, and its parent: the announce that it echoes, or else the previous one.
@@ -177,9 +177,9 @@ impl Stream {
         let echo = new.echo?;
         let previous = self.latest();
         let is_previous_delayed = previous.stamp > echo && previous.echo.is_some_and(|older| older < echo);
-        let echoed = self.recent.iter().find(|(it, _)| it.stamp == echo);
+        let echoed = self.recent.iter().find(|(seen, _)| seen.stamp == echo);
         let earlier =
-            || self.recent.iter().rfind(|(it, _)| is_previous_delayed && it.stamp < echo && it.url == new.url);
+            || self.recent.iter().rfind(|(seen, _)| is_previous_delayed && seen.stamp < echo && seen.url == new.url);
         echoed.or_else(earlier).copied()
     }
 
@@ -196,9 +196,9 @@ impl Stream {
         if counters == self.latest().counters || new.left > run.left {
             return unremarkable;
         }
-        let shows_delay = |(it, number): &&(Observation, u32)| {
-            let is_original = *number == run.number && it.counters == counters;
-            is_original || (it.url == new.url && new.echo.is_some() && it.echo > new.echo)
+        let shows_delay = |(seen, number): &&(Observation, u32)| {
+            let is_original = *number == run.number && seen.counters == counters;
+            is_original || (seen.url == new.url && new.echo.is_some() && seen.echo > new.echo)
         };
         if let Some((witness, _)) = self.recent.iter().find(shows_delay) {
             return Placement { depends_on: Some(witness.stamp), ..unremarkable };

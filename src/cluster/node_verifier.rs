@@ -159,7 +159,8 @@ impl NodeVerifier {
         let Ok(parsed) = OwnedCertRevocationList::from_der(der) else { return false };
         let Ok((_, dated)) = CertificateRevocationList::from_der(der) else { return false };
         let signed = dated.last_update().timestamp();
-        let nodes = dated.iter_revoked_certificates().filter_map(|it| NodeRevocation::from_serial(it.raw_serial()));
+        let nodes =
+            dated.iter_revoked_certificates().filter_map(|entry| NodeRevocation::from_serial(entry.raw_serial()));
         let list =
             Arc::new(RevocationList { der: der.to_vec(), signed, parsed: parsed.into(), nodes: nodes.collect() });
         self.lists.rcu(|lists| {

@@ -201,7 +201,9 @@ impl<F: AddressFamily> Search<'_, F> {
             && let Some(position) = walk.next_position()
         {
             let record = &walk.records[position];
-            if exhausted.is_some_and(|it| it.holds::<F>(&record.key, self.local)) || !self.selection.admits(record) {
+            if exhausted.is_some_and(|holder| holder.holds::<F>(&record.key, self.local))
+                || !self.selection.admits(record)
+            {
                 continue;
             }
             for holder in Holder::all::<F>(&record.key, self.local) {

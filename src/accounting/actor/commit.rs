@@ -135,7 +135,9 @@ impl Writer {
     fn stored(&self, position: u64) -> impl Future<Output = std::result::Result<(), &'static str>> + use<> {
         let mut progress = self.progress.subscribe();
         async move {
-            match timeout(WRITE_TIMEOUT, progress.wait_for(|it| it.stored >= position || it.is_failing)).await {
+            match timeout(WRITE_TIMEOUT, progress.wait_for(|latest| latest.stored >= position || latest.is_failing))
+                .await
+            {
                 Ok(Ok(progress)) if progress.stored >= position => Ok(()),
                 Ok(_) => Err("write_failed"),
                 Err(_) => Err("timeout"),

@@ -138,7 +138,9 @@ impl Log {
         self.checksums.subtract(&mark.checksums, mark.through);
         let len = self.batches.partition_point(|(position, _)| *position <= mark.position);
         self.batches.drain(..len);
-        for Unwritten { record, .. } in self.unwritten.extract_if(.., |it| it.record.position <= mark.position) {
+        for Unwritten { record, .. } in
+            self.unwritten.extract_if(.., |unwritten| unwritten.record.position <= mark.position)
+        {
             self.unwritten_bytes -= record.bytes.len();
         }
     }

@@ -306,7 +306,7 @@ impl Decoder<'_> {
         let mut receipt = None;
         if let Some(echo) = observation.echo {
             let fields = self.input.record(receipt_base(&observation, echo))?;
-            receipt = Some(Observation::from_fields(fields).filter(|it| it.stamp == echo)?);
+            receipt = Some(Observation::from_fields(fields).filter(|receipt| receipt.stamp == echo)?);
         }
         let seeded = if has_seeded { Some(self.period(previous.moment(), observation.moment())?) } else { None };
         let client = if has_client { Some(self.client()?) } else { None };

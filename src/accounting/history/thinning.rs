@@ -42,13 +42,18 @@ impl History {
 
     /// Returns `None` if no stored announce is redundant.
     fn without_redundant(&self, fold: &Fold<'_>) -> Option<Vec<Announce>> {
-        let position = |announce: &Announce| self.announces.partition_point(|it| it.order(announce).is_lt());
+        let position = |announce: &Announce| self.announces.partition_point(|other| other.order(announce).is_lt());
         let mut removed = BTreeSet::new();
         let mut inherited = Vec::new();
         for stream in &fold.account.streams {
             let steps: Vec<_> = fold.steps.iter().filter(|(item, _)| item.stream == stream.id).copied().collect();
-            let archived = self.archive.iter().flat_map(|it| &it.account.streams).find(|it| it.id == stream.id);
-            let redundant = find_redundant(stream, &steps, archived.map(|it| it.latest().counters).unwrap_or_default());
+            let archived = self
+                .archive
+                .iter()
+                .flat_map(|archive| &archive.account.streams)
+                .find(|archived| archived.id == stream.id);
+            let redundant =
+                find_redundant(stream, &steps, archived.map(|archived| archived.latest().counters).unwrap_or_default());
             // An implied announce goes with the one that has its receipt.
             let mut needed_receipts = BTreeSet::new();
             // Where the announces begin whose seed time the next remaining one inherits.
@@ -79,7 +84,14 @@ impl History {
             let end = announces[at].observation.moment();
             announces[at].seeded = seeded.map(|period| Period { end, ..period });
         }
-        Some(announces.into_iter().enumerate().filter(|(at, _)| !removed.contains(at)).map(|(_, it)| it).collect())
+        Some(
+            announces
+                .into_iter()
+                .enumerate()
+                .filter(|(at, _)| !removed.contains(at))
+                .map(|(_, announce)| announce)
+                .collect(),
+        )
     }
 }
 
@@ -89,7 +101,8 @@ fn find_redundant(stream: &Stream, steps: &Steps<'_>, mut kept: Counters) -> Vec
     let mut redundant = vec![false; steps.len()];
     for (at, [(item, step), (next, next_step)]) in steps.array_windows().enumerate() {
         let own = item.observation;
-        let ends_seeding = step.seeded.is_some() && next_step.seeded.is_none_or(|it| it.start.stamp > own.stamp);
+        let ends_seeding =
+            step.seeded.is_some() && next_step.seeded.is_none_or(|seeded| seeded.start.stamp > own.stamp);
         // Thinning attributes the bytes of several announces to one, which must stay well within the allowance.
         let is_too_much = next.observation.counters.above(kept).largest() > allowance::capacity(own.max_rate) / 4;
         let is_needed = step.is_milestone

@@ -69,7 +69,8 @@ impl Accounts {
 
     /// Tells the subscriber about changed accounts.
     fn publish(&mut self, ids: impl IntoIterator<Item = AccountId>) {
-        self.changes.take_if(|it| it.ids.len() > MAX_CHANGES || Arc::strong_count(&it.subscription.0) == 1);
+        self.changes
+            .take_if(|changes| changes.ids.len() > MAX_CHANGES || Arc::strong_count(&changes.subscription.0) == 1);
         if let Some(changes) = &mut self.changes {
             changes.ids.extend(ids);
         }
@@ -85,7 +86,7 @@ impl Accounts {
 
     pub(crate) fn take_changes(&mut self, subscription: &Subscription) -> Option<BTreeSet<AccountId>> {
         self.unsettled();
-        let changes = self.changes.as_mut().filter(|it| Arc::ptr_eq(&it.subscription.0, &subscription.0))?;
+        let changes = self.changes.as_mut().filter(|changes| Arc::ptr_eq(&changes.subscription.0, &subscription.0))?;
         Some(std::mem::take(&mut changes.ids))
     }
 

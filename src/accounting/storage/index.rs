@@ -185,9 +185,9 @@ impl Index {
     /// Returns the accounts in `ids`, in order.
     pub(super) fn accounts(&self, ids: RangeInclusive<AccountId>) -> impl Iterator<Item = (AccountId, Modified)> {
         let (start, end) = ids.into_inner();
-        let all = self.users.range(start.user..).flat_map(move |(&user, it)| {
+        let all = self.users.range(start.user..).flat_map(move |(&user, indexed)| {
             let first = if user == start.user { start.into() } else { Key::default() };
-            let accounts = it.accounts.range(first..);
+            let accounts = indexed.accounts.range(first..);
             accounts.map(move |(&Key { torrent, incarnation }, slot)| {
                 (AccountId { user, torrent, incarnation }, slot.modified)
             })
@@ -197,6 +197,6 @@ impl Index {
 
     /// Returns the digest of each user from `first` on who has accounts, in order.
     pub(super) fn digests(&self, first: u32) -> impl Iterator<Item = (u32, u64)> {
-        self.users.range(first..).map(|(user, it)| (*user, it.digest))
+        self.users.range(first..).map(|(user, indexed)| (*user, indexed.digest))
     }
 }

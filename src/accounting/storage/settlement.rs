@@ -72,9 +72,9 @@ impl Accounts {
     pub(crate) fn begin_settlement(&mut self, cut: Cut, sweep: Option<Sweep>) -> Settlement {
         let batches = self.unsettled().batches().to_vec();
         let mut work = Vec::new();
-        for (batch, it) in (0..).zip(&batches) {
-            let settled = (0..).zip(it.split_at(cut.through).0);
-            work.extend(settled.map(|(entry, it)| (it.account, Work::Add { batch, entry })));
+        for (batch, source) in (0..).zip(&batches) {
+            let settled = (0..).zip(source.split_at(cut.through).0);
+            work.extend(settled.map(|(entry, recorded)| (recorded.account, Work::Add { batch, entry })));
         }
         let entries = work.len();
         let mut sweep_from = None;
@@ -104,8 +104,8 @@ impl Accounts {
             }
         }
         // An archive of what is left after damage could displace the announces that other nodes still have.
-        let sweep =
-            sweep.map(|it| if self.checkpoint.has_loss() { Sweep { stable: LedgerTime::ZERO, ..it } } else { it });
+        let sweep = sweep
+            .map(|sweep| if self.checkpoint.has_loss() { Sweep { stable: LedgerTime::ZERO, ..sweep } } else { sweep });
         self.checkpoint.update(now, inputs, |history, mut entries| {
             if !entries.is_empty() {
                 // The order of arrival differs between nodes.

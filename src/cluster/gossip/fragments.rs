@@ -62,7 +62,7 @@ impl Reassembler {
             return Err(OpenError::Malformed);
         }
 
-        let known = self.incomplete.iter().position(|it| it.id == id && it.fragments.len() == count);
+        let known = self.incomplete.iter().position(|message| message.id == id && message.fragments.len() == count);
         let known = known.and_then(|at| self.incomplete.remove(at));
         let mut fragments = known.map_or_else(|| vec![Vec::new(); count], |known| known.fragments);
         fragments[index] = data.to_vec();

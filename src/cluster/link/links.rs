@@ -74,7 +74,8 @@ struct RunningLink {
 impl NodeLinks {
     /// The link to use.
     fn best(&self) -> &Arc<Link> {
-        let proven = self.proven.as_ref().filter(|it| it.link.is_connected(Class::Request) || it.link.is_revoked());
+        let proven =
+            self.proven.as_ref().filter(|proven| proven.link.is_connected(Class::Request) || proven.link.is_revoked());
         &proven.unwrap_or(&self.latest).link
     }
 
@@ -165,7 +166,7 @@ impl Links {
 
         let running =
             workers.links.values().flat_map(|node_links| node_links.proven.iter().chain([&node_links.latest]));
-        let targets: Vec<_> = running.map(|it| it.link.target().clone()).collect();
+        let targets: Vec<_> = running.map(|running| running.link.target().clone()).collect();
         if targets != workers.targets {
             self.inbound.set_members(&targets);
             workers.targets = targets;
@@ -248,7 +249,7 @@ impl Links {
         let Workers { accept, links, .. } = std::mem::replace(&mut *self.workers.lock(), stopped);
         self.links.store(Arc::default());
         let mut ended: Vec<_> =
-            links.into_values().flat_map(NodeLinks::all).map(|it| it.workers).chain([accept]).collect();
+            links.into_values().flat_map(NodeLinks::all).map(|running| running.workers).chain([accept]).collect();
         for tasks in ended.iter_mut() {
             tasks.abort_all();
         }

@@ -92,7 +92,8 @@ impl Pool {
 
     pub(super) fn status(&self) -> ClassStatus {
         let permanent = self.permanent();
-        let total = |counter: fn(&Channel) -> &AtomicU64| self.0.iter().map(|it| counter(it).load(Relaxed)).sum();
+        let total =
+            |counter: fn(&Channel) -> &AtomicU64| self.0.iter().map(|channel| counter(channel).load(Relaxed)).sum();
         ClassStatus {
             connected: permanent.connected.load(Relaxed),
             in_flight: self.0.iter().map(|channel| channel.pending.len()).sum(),

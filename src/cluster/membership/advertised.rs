@@ -158,7 +158,7 @@ fn replicate(text: &str) -> Option<Replicate> {
 
 fn site(text: &str) -> Option<Label> {
     let (mode, id) = text.split_once('-')?;
-    let mode = [Mode::Public, Mode::Private].into_iter().find(|it| it.as_str() == mode)?;
+    let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.as_str() == mode)?;
     Some(Label { id: id.parse().ok()?, mode })
 }
 
@@ -204,7 +204,9 @@ fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
 
 /// Encodes each suspicion as node, level and percentage, such as `eu-2:4:80,us-1:1:55`.
 fn suspicions_text(suspicions: &Suspicions) -> String {
-    let entry = |(node, it): (&NodeId, &Suspicion)| format!("{node}:{}:{}", it.level.quarters(), it.percent);
+    let entry = |(node, suspicion): (&NodeId, &Suspicion)| {
+        format!("{node}:{}:{}", suspicion.level.quarters(), suspicion.percent)
+    };
     suspicions.iter().take(MAX_SUSPICIONS).map(entry).collect::<Vec<_>>().join(",")
 }
 

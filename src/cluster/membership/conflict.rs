@@ -74,8 +74,8 @@ impl Conflict {
 
     /// Whether startup must fail. Clock skew does not qualify, because it can be corrected at run time.
     pub fn refuses_start(&self) -> bool {
-        let outvoted = |it: &Disagreement| it.outvoted && !matches!(it.difference, Difference::Clock { .. });
-        self.must_stop() || matches!(self, Self::Disagreement(it) if outvoted(it))
+        let outvoted = |vote: &Disagreement| vote.outvoted && !matches!(vote.difference, Difference::Clock { .. });
+        self.must_stop() || matches!(self, Self::Disagreement(vote) if outvoted(vote))
     }
 
     /// Whether only one other node disagrees.
@@ -87,8 +87,9 @@ impl Conflict {
     pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Disagreement(one), Self::Disagreement(two)) => {
-                let subject =
-                    |it: &Disagreement| (it.node.clone(), it.outvoted, std::mem::discriminant(&it.difference));
+                let subject = |disagreement: &Disagreement| {
+                    (disagreement.node.clone(), disagreement.outvoted, std::mem::discriminant(&disagreement.difference))
+                };
                 subject(one) == subject(two)
             }
             _ => self == other,
@@ -99,7 +100,7 @@ impl Conflict {
     pub fn is_outvoted(&self) -> bool {
         match self {
             Self::DuplicateId { .. } => true,
-            Self::Disagreement(it) => it.outvoted,
+            Self::Disagreement(disagreement) => disagreement.outvoted,
             Self::Gossip { .. } => false,
         }
     }
@@ -111,7 +112,7 @@ impl fmt::Display for Conflict {
             Self::DuplicateId { id, other, .. } => {
                 write!(f, "another node at {other} also has the id {id}: give each node a unique node.id")
             }
-            Self::Disagreement(it) => write!(f, "{it}"),
+            Self::Disagreement(disagreement) => write!(f, "{disagreement}"),
             Self::Gossip { restarts } => {
                 write!(f, "gossip failed {restarts} times within a minute: check the log and cluster.gossip_listen")
             }

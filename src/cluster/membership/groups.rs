@@ -100,7 +100,7 @@ impl IncompatibleGroups {
             };
             Some(Disagreement { node, agree: group.voters.len() - 1, difference, outvoted })
         });
-        ranked.max_by_key(|it| (it.outvoted, it.agree, Reverse(it.node.clone())))
+        ranked.max_by_key(|candidate| (candidate.outvoted, candidate.agree, Reverse(candidate.node.clone())))
     }
 }
 

@@ -152,7 +152,8 @@ impl View {
         if hold {
             keep_alive(&mut members, before, &rejected);
         }
-        let disagreement = others.disagreement(&agreeing, &neighbours).filter(|it| !it.outvoted || now >= VOTE_DELAY);
+        let disagreement =
+            others.disagreement(&agreeing, &neighbours).filter(|vote| !vote.outvoted || now >= VOTE_DELAY);
         let conflict = duplicate.or(disagreement.map(Conflict::Disagreement));
         let participates = !conflict.as_ref().is_some_and(Conflict::is_outvoted);
         members.insert(self.me.id.clone(), own.member(participates));

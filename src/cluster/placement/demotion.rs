@@ -45,8 +45,10 @@ impl Demotions {
         for name in regions {
             let region = Electorate::new(members.iter().filter(|member| member.region == *name));
             let staying = || region.members.iter().copied().filter(|member| !member.leaving);
-            let holders: Vec<&NodeId> = staying().filter(|it| !is_gateway(it)).map(|it| &it.id).collect();
-            let gateways: Vec<&NodeId> = staying().filter(|it| is_gateway(it)).map(|it| &it.id).collect();
+            let holders: Vec<&NodeId> =
+                staying().filter(|member| !is_gateway(member)).map(|member| &member.id).collect();
+            let gateways: Vec<&NodeId> =
+                staying().filter(|member| is_gateway(member)).map(|member| &member.id).collect();
 
             let in_region = region.outliers();
             let mut verdicts = vec![&in_region];
@@ -65,7 +67,8 @@ impl Demotions {
     fn demote_up_to_half(&mut self, nodes: &[&NodeId], verdicts: &[&Outliers<'_>]) {
         let mut outliers = Vec::new();
         for &node in nodes {
-            let highest = verdicts.iter().filter_map(|outliers| outliers.get(node)).min_by_key(|it| Reverse(it.level));
+            let highest =
+                verdicts.iter().filter_map(|outliers| outliers.get(node)).min_by_key(|verdict| Reverse(verdict.level));
             outliers.extend(highest.map(|demotion| (node.clone(), demotion.clone())));
         }
         // The sort is stable, so ties go by id.
@@ -106,8 +109,12 @@ impl<'a> Electorate<'a> {
             return vec![(&observer.id, *own)];
         }
         let is_linked = |id: &NodeId| self.get(id).is_some_and(|node| !is_gateway(node) || !is_gateway(observer));
-        let suspects: Vec<_> =
-            observer.suspicions.iter().map(|(id, it)| (id, *it)).filter(|it| is_linked(it.0)).collect();
+        let suspects: Vec<_> = observer
+            .suspicions
+            .iter()
+            .map(|(id, suspicion)| (id, *suspicion))
+            .filter(|entry| is_linked(entry.0))
+            .collect();
         let links = self.links(observer);
         // To a slow node, all others seem slow.
         let suspects_all = links >= 2 && suspects.len() == links;

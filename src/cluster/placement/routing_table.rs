@@ -85,7 +85,7 @@ impl RoutingTable {
         let mut table = Self {
             nodes: members.iter().map(TableNode::from).collect(),
             demotions: members.iter().map(|member| demotions.nodes.remove(&member.id)).collect(),
-            suspicions: members.iter().map(|member| suspicion(member).map(|it| it.level)).collect(),
+            suspicions: members.iter().map(|member| suspicion(member).map(|suspicion| suspicion.level)).collect(),
             slow_regions: demotions.slow_regions,
             me: NodeIndex(own.unwrap_or(members.len()) as u16),
             fingerprint: placement.fingerprint(),

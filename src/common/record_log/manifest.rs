@@ -74,7 +74,7 @@ impl Manifest {
         // Two bad sectors are far less likely than a disk that is unavailable.
         copies[0].bytes().or_else(|_| copies[1].bytes()).map_err(copies[1].failed())?;
         let mut versions = [copies[0].read()?, copies[1].read()?];
-        let [first, second] = versions.each_ref().map(|version| version.as_ref().map(|it| it.sequence));
+        let [first, second] = versions.each_ref().map(|version| version.as_ref().map(|manifest| manifest.sequence));
         if first > second {
             copies.reverse();
             versions.reverse();

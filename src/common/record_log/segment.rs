@@ -181,7 +181,9 @@ impl Segment {
                 whole = self.bytes(manifest, offset, header.size)?;
                 record = &whole;
             }
-            let Some((header, payload)) = header.and_then(|it| it.payload(record).map(|payload| (it, payload))) else {
+            let Some((header, payload)) =
+                header.and_then(|header| header.payload(record).map(|payload| (header, payload)))
+            else {
                 has_gap = true;
                 offset += 1;
                 continue;

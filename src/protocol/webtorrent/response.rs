@@ -100,7 +100,8 @@ impl Relayed<'_> {
 
 /// Returns the reply to a scrape.
 pub fn scrape_reply(swarms: impl IntoIterator<Item = (Id, Counts)>) -> String {
-    let file = |it: Counts| File { complete: it.seeders, incomplete: it.leechers, downloaded: it.completed };
+    let file =
+        |counts: Counts| File { complete: counts.seeders, incomplete: counts.leechers, downloaded: counts.completed };
     to_json(&Scrape { files: swarms.into_iter().map(|(info_hash, counts)| (info_hash, file(counts))).collect() })
 }
 

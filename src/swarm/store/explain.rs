@@ -234,7 +234,8 @@ impl<F: AddressFamily> Store<F> {
             }
         }
         let largest = |scope| {
-            let (peers, ip) = holders.iter().filter(|(it, _)| it.scope == scope).map(|(_, held)| *held).max()?;
+            let (peers, ip) =
+                holders.iter().filter(|(holder, _)| holder.scope == scope).map(|(_, held)| *held).max()?;
             let stands_out = peers >= MIN_CROWD && peers * SHARES > explanation.stored.peers;
             Some(Concentration { ip, peers, stands_out })
         };

@@ -93,7 +93,7 @@ impl<F: AddressFamily> Store<F> {
         let live = known.filter(|known| !known.expired(now, self.ttl));
         let winner = live.map_or(record, |live| live.merge(record, now));
         let changed = live.is_none_or(|live| winner.stamp != live.stamp);
-        let completes = delta && record.stamp.counted() && !live.is_some_and(|it| it.stamp.counted());
+        let completes = delta && record.stamp.counted() && !live.is_some_and(|known| known.stamp.counted());
         let at = self.put(hash, info_hash, at, known, winner);
         // Most deltas are fresh, and checking that first saves a cache miss.
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {

@@ -232,7 +232,9 @@ impl OpenStore {
 
     /// Reads and verifies a change, if it is stored.
     pub(super) fn read(&mut self, table: &str, version: Version) -> Result<Option<Vec<u8>>> {
-        let Some(&location) = self.locations.get(table).and_then(|it| it.get(&version)) else { return Ok(None) };
+        let Some(&location) = self.locations.get(table).and_then(|versions| versions.get(&version)) else {
+            return Ok(None);
+        };
         let bytes = self.read_record(location)?;
         let record: Record<'_> = rmp_serde::from_slice(&bytes).map_err(|_| MetadataError::Malformed)?;
         Ok(Some(record.change.to_vec()))

@@ -232,7 +232,8 @@ impl MetadataService {
                 continue;
             };
             let Some(link) = links.link(&node) else { continue };
-            let remote = self.remotes.lock().get(&node).map(|it| (it.digests.get(table).copied(), it.is_complete));
+            let remote =
+                self.remotes.lock().get(&node).map(|remote| (remote.digests.get(table).copied(), remote.is_complete));
             let attempt = (self.metadata.tables[table].digest(), remote);
             if futile.get(&node) == Some(&attempt) {
                 continue;
@@ -265,7 +266,8 @@ impl MetadataService {
 
     fn compare_digests(&self, from: &NodeId, digests: &BTreeMap<String, u64>) {
         let now = self.metadata.shared.clock.uptime();
-        let differs = |name: &str| digests.get(name).is_some_and(|it| *it != self.metadata.tables[name].digest());
+        let differs =
+            |name: &str| digests.get(name).is_some_and(|digest| *digest != self.metadata.tables[name].digest());
         let differing: Vec<&'static str> = self.queues.keys().copied().filter(|name| differs(name)).collect();
         {
             let mut remotes = self.remotes.lock();

@@ -79,7 +79,7 @@ fn longest_listen_queue(addr: SocketAddr) -> Option<i32> {
 /// Finds a counter in a table that has a line of names and a line of values for each group.
 fn counter(table: &str, group: &str, name: &str) -> Option<u64> {
     let mut lines = table.lines().filter(|line| line.starts_with(group));
-    let column = lines.next()?.split_ascii_whitespace().position(|it| it == name)?;
+    let column = lines.next()?.split_ascii_whitespace().position(|heading| heading == name)?;
     lines.next()?.split_ascii_whitespace().nth(column)?.parse().ok()
 }
 

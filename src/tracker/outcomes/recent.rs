@@ -63,7 +63,9 @@ impl Recent {
         let now = request.times.received;
         // Such a client may name any number of torrents, none of which has to do with the refusal.
         let is_about_address = matches!(reason, Reason::BlockedNetwork | Reason::ClientRateLimit | Reason::OverShare);
-        for subject in request.subjects().filter(|it| !(is_about_address && matches!(it, Subject::Torrent(_)))) {
+        for subject in
+            request.subjects().filter(|subject| !(is_about_address && matches!(subject, Subject::Torrent(_))))
+        {
             let (key, slot) = self.slot(subject, reason);
             let known = slot.read(now).filter(|_| slot.key.load(Relaxed) == key);
             let count = known.map_or(1, |(count, _)| count.saturating_add(1));

@@ -72,7 +72,9 @@ impl Watches {
             return None;
         }
         let wants = |watch: &&Watch| {
-            watch.expires > now && request.subjects().any(|it| it == watch.subject) && watch.limiter.allow(now)
+            watch.expires > now
+                && request.subjects().any(|subject| subject == watch.subject)
+                && watch.limiter.allow(now)
         };
         self.active.read().iter().find(wants).map(|watch| watch.id)
     }

@@ -57,7 +57,7 @@ impl ClientCertificate {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let units = certificate.subject().iter_organizational_unit();
-        let serial = units.filter_map(|unit| KeyId::parse(unit.as_str().ok()?)).map(|it| it.serial).min();
+        let serial = units.filter_map(|unit| KeyId::parse(unit.as_str().ok()?)).map(|key_id| key_id.serial).min();
         Some(Self {
             user: name.and_then(|name| name.parse().ok()).unwrap_or_default(),
             serial: serial.unwrap_or_default(),

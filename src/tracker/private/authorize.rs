@@ -245,7 +245,7 @@ impl Private {
     fn is_known_to_be_removed(&self, info_hash: InfoHash) -> bool {
         // The row is read afterwards, because a pull may end at any moment.
         self.has_current_torrents()
-            && self.directory.torrents.snapshot().index().get(&info_hash.0.into()).is_some_and(|it| !it.exists())
+            && self.directory.torrents.snapshot().index().get(&info_hash.0.into()).is_some_and(|row| !row.exists())
     }
 
     /// Takes a download slot if the announce needs one, and otherwise frees its client's. Returns `false` if it needs one

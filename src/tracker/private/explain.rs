@@ -35,7 +35,8 @@ impl Private {
         let users = self.directory.users.snapshot();
         let Some(user) = users.index().find(id) else { return Some(Reason::UnknownUser) };
         let groups = self.directory.groups.snapshot();
-        let is_group_disabled = user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|it| it.is_disabled));
+        let is_group_disabled =
+            user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|group| group.is_disabled));
         if user.access == UserAccess::Disabled || is_group_disabled {
             Some(Reason::DisabledUser)
         } else {

@@ -96,7 +96,11 @@ impl Private {
                 Replaced::Passkey { user, digest } => {
                     let Some(stored) = users.index().find(user) else { continue };
                     let row = user_rows.entry(user).or_insert_with(|| stored.clone());
-                    for passkey in row.passkeys.iter_mut().filter(|it| it.digest == digest && it.grace == Some(grace)) {
+                    for passkey in row
+                        .passkeys
+                        .iter_mut()
+                        .filter(|passkey| passkey.digest == digest && passkey.grace == Some(grace))
+                    {
                         passkey.grace = ended;
                     }
                 }

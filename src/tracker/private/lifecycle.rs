@@ -157,7 +157,8 @@ impl Private {
 
     /// Returns the other nodes on the roster.
     pub fn expected_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let is_other = |(id, it): &(String, _)| *id != self.me && matches!(it, Expectation::Running { .. });
+        let is_other =
+            |(id, expectation): &(String, _)| *id != self.me && matches!(expectation, Expectation::Running { .. });
         self.roster.list().into_iter().filter(is_other).map(|(id, _)| id.as_str().into())
     }
 
@@ -197,7 +198,7 @@ impl Private {
         let replicas = self.accounting.replicas();
         let tables = self.table_agreements();
         let is_source = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.is_complete);
-        let lacks_tables = tables.iter().any(|it| !it.has_synced && is_source(&it.node));
+        let lacks_tables = tables.iter().any(|copy| !copy.has_synced && is_source(&copy.node));
         if self.accounting.is_unverified() || lacks_tables {
             let is_behind = self.accounting.is_catching_up();
             found.push(Shortfall::CatchingUp { is_starting: self.is_starting.load(Relaxed) && is_behind });
@@ -286,7 +287,9 @@ impl Private {
             let has_everything = |replica: &Replica| {
                 replica.is_complete
                     && replica.agrees_through >= Some(through)
-                    && tables.iter().any(|it| it.node == replica.node && it.is_complete && it.equal_at >= Some(start))
+                    && tables
+                        .iter()
+                        .any(|copy| copy.node == replica.node && copy.is_complete && copy.equal_at >= Some(start))
             };
             if candidates.iter().any(has_everything) {
                 return Ok(());

@@ -255,9 +255,9 @@ impl Private {
                     id
                 }
             };
-            let factors = known.filter(|it| it.exists()).map(|it| it.factors).unwrap_or_default();
+            let factors = known.filter(|torrent| torrent.exists()).map(|torrent| torrent.factors).unwrap_or_default();
             let factors = override_factors(factors, spec.upload_factor, spec.download_factor);
-            let hybrid = spec.hybrid_info_hash.as_deref().map(parse_info_hash).transpose()?.map(|it| it.0);
+            let hybrid = spec.hybrid_info_hash.as_deref().map(parse_info_hash).transpose()?.map(|hash| hash.0);
             for key in [Some(hash), hybrid].into_iter().flatten().map(TorrentKey::from) {
                 let before = snapshot.index().get(&key);
                 if !spec.reinstate && before.is_some_and(|before| !before.exists()) {
@@ -315,7 +315,7 @@ impl Private {
     /// Returns the factors for all users and torrents: the better of the settings and of those set at run time.
     pub fn site_factors(&self) -> Factors {
         let configured = Factors { upload: self.settings.upload_factor, download: self.settings.download_factor };
-        self.directory.site_factors.snapshot().index().get(&()).map_or(configured, |it| configured.best(*it))
+        self.directory.site_factors.snapshot().index().get(&()).map_or(configured, |stored| configured.best(*stored))
     }
 
     /// Changes the factors for all users and torrents on all nodes, also if a site manages those.

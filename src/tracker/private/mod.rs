@@ -125,7 +125,7 @@ impl Private {
     /// If the ledger's actor cannot be spawned.
     pub async fn start(settings: &config::Settings, parts: PrivateParts<'_>) -> Result<Arc<Self>, SpawnErr> {
         let PrivateParts { tables, directory, storage, options, clock, cluster_key, cluster, process } = parts;
-        let (links, metadata) = cluster.map(|it| (it.links, it.metadata)).unzip();
+        let (links, metadata) = cluster.map(|cluster| (cluster.links, cluster.metadata)).unzip();
         let is_new = storage.is_new() && !tables.metadata.is_complete() && !tables.metadata.is_damaged();
         let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
         let ledger = LedgerParts {

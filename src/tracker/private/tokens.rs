@@ -143,8 +143,9 @@ fn derive_key(secret: &[u8; 32], key_id: &str) -> String {
 
 /// Verifies a token's signature with the secret that `find` returns.
 fn decode(token: &[u8], find: impl FnOnce(u32) -> Option<[u8; 32]>) -> Result<(Claims<f64>, KeyId), Refusal> {
-    let header =
-        Some(token).filter(|it| it.len() <= MAX_TOKEN_BYTES).and_then(|it| jsonwebtoken::decode_header(it).ok());
+    let header = Some(token)
+        .filter(|token| token.len() <= MAX_TOKEN_BYTES)
+        .and_then(|token| jsonwebtoken::decode_header(token).ok());
     let kid = header.and_then(|header| header.kid).ok_or(Refusal::InvalidToken)?;
     let key_id = KeyId::parse(&kid).ok_or(Refusal::InvalidToken)?;
     let key = derive_key(&find(key_id.secret).ok_or(Refusal::InvalidToken)?, &kid);
@@ -155,12 +156,13 @@ fn decode(token: &[u8], find: impl FnOnce(u32) -> Option<[u8; 32]>) -> Result<(C
 
 /// Returns the lowest generation of secrets that is not revoked.
 fn first_valid_generation(secrets: &RowMap<u32, TokenSecret>) -> u32 {
-    secrets.iter().map(|(_, it)| it.revokes_below).max().unwrap_or_default()
+    secrets.iter().map(|(_, secret)| secret.revokes_below).max().unwrap_or_default()
 }
 
 /// Whether a secret is revoked, or past its grace period.
 fn is_retired(secret: &TokenSecret, secrets: &RowMap<u32, TokenSecret>, now: Now) -> bool {
-    secret.generation < first_valid_generation(secrets) || secret.grace.is_some_and(|it| it.has_ended(now.wall_millis))
+    secret.generation < first_valid_generation(secrets)
+        || secret.grace.is_some_and(|grace| grace.has_ended(now.wall_millis))
 }
 
 /// Parses an arbitrary token and arbitrary claims. Not part of the API.
@@ -215,7 +217,8 @@ impl Private {
     /// Whether a token is authentic and not revoked, whatever its times are. For the simulation; not part of the API.
     #[doc(hidden)]
     pub fn is_token_unrevoked(&self, token: &str) -> bool {
-        self.verify_token(token.as_bytes(), self.clock.now()).is_ok_and(|it| it.restriction != Some(Refusal::Revoked))
+        self.verify_token(token.as_bytes(), self.clock.now())
+            .is_ok_and(|identity| identity.restriction != Some(Refusal::Revoked))
     }
 
     /// Returns the current signing key. Creates the first secret, which blocks on disk I/O.
@@ -225,9 +228,11 @@ impl Private {
         let now = self.clock.now();
         let seconds = now.wall_millis / 1000;
         // A time that is further ahead comes from a wrong clock.
-        let has_spread = |it: &TokenSecret| !(seconds + 1..=seconds + CLOCK_SKEW_SECONDS).contains(&it.signs_from);
-        let usable = secrets.iter().filter(|(_, it)| !is_retired(it, secrets, now));
-        let best = usable.max_by_key(|(id, it)| (has_spread(it), it.grace.is_none(), it.generation, *id));
+        let has_spread =
+            |secret: &TokenSecret| !(seconds + 1..=seconds + CLOCK_SKEW_SECONDS).contains(&secret.signs_from);
+        let usable = secrets.iter().filter(|(_, secret)| !is_retired(secret, secrets, now));
+        let best =
+            usable.max_by_key(|(id, secret)| (has_spread(secret), secret.grace.is_none(), secret.generation, *id));
         let Some((id, secret)) = best else { return self.rotate_token_secret(0) };
         let period = self.settings.token_key_rotation.as_secs();
         let period_end = (seconds / period + 1) * period;
@@ -245,8 +250,8 @@ impl Private {
         let snapshot = table.snapshot();
         let now = self.clock.now().wall_millis;
         let mut rows: Vec<_> = snapshot.index().iter().cloned().collect();
-        rows.sort_by_key(|(_, it)| it.generation);
-        let generation = rows.last().map_or(0, |(_, it)| it.generation).saturating_add(1);
+        rows.sort_by_key(|(_, secret)| secret.generation);
+        let generation = rows.last().map_or(0, |(_, secret)| secret.generation).saturating_add(1);
         let surplus: Vec<_> = rows.drain(..rows.len().saturating_sub(MAX_SECRETS - 1)).collect();
 
         let mut grace = Grace::starting(now, grace_seconds);

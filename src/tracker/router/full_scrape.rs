@@ -153,7 +153,8 @@ impl Router {
                     Some(link) => remote_page(link, family, cursor).await?,
                     None => self.local_page(family, cursor).await?,
                 };
-                let is_wanted = |it: &InfoHash| partitions.contains(self.owners.partition(self.owners.hash(it)));
+                let is_wanted =
+                    |info_hash: &InfoHash| partitions.contains(self.owners.partition(self.owners.hash(info_hash)));
                 info_hashes.extend(page.into_iter().filter(is_wanted));
             }
         }

@@ -115,7 +115,7 @@ impl Router {
         }
         Ok(groups
             .into_iter()
-            .map(|(node, records)| (node.map(|it| routes.table.node(it).id.clone()), records))
+            .map(|(node, records)| (node.map(|node| routes.table.node(node).id.clone()), records))
             .collect())
     }
 
@@ -143,7 +143,10 @@ impl Router {
             for swarm in record_codec::swarms(records) {
                 let swarm = swarm.map_err(|_| RejectReason::Malformed)?;
                 let partition = owners.partition(owners.hash(&swarm.info_hash));
-                if routes.as_ref().is_some_and(|it| !it.table.is_alone() && !it.table.is_held_here(partition)) {
+                if routes
+                    .as_ref()
+                    .is_some_and(|routes| !routes.table.is_alone() && !routes.table.is_held_here(partition))
+                {
                     return Err(RejectReason::NotHeld);
                 }
                 let batches = visits.entry(owners.owner_of(partition, owner_count)).or_default();

@@ -92,8 +92,8 @@ impl StaleCache {
         let mut entries = entries.lock();
         let is_fresh = |entry: &Entry| now.saturating_sub(entry.at) < REFRESH_INTERVAL;
         // Look up all entries first, so that CPU cache misses overlap. Empty peer lists are not worth caching.
-        replies.retain(|it| {
-            !it.peers.is_empty() && !entries.peek(&(it.hash, it.family, it.audience)).is_some_and(is_fresh)
+        replies.retain(|reply| {
+            !reply.peers.is_empty() && !entries.peek(&(reply.hash, reply.family, reply.audience)).is_some_and(is_fresh)
         });
         for SwarmReply { hash, family, audience, counts, peers } in replies {
             entries.put((hash, family, audience), Entry { at: now, counts, peers: peers.into() });

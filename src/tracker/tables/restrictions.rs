@@ -40,12 +40,12 @@ type RestrictionFields = (Writer, Level, u32, u32);
 impl Restrictions {
     /// Returns the strictest level that is in force.
     pub(super) fn level(&self) -> Option<Level> {
-        self.iter().filter(|it| it.imposed > it.lifted).map(|it| it.level).max()
+        self.iter().filter(|entry| entry.imposed > entry.lifted).map(|entry| entry.level).max()
     }
 
     /// Lifts all restrictions that this copy has.
     pub(super) fn lift(&mut self) {
-        let lifted: Vec<_> = self.iter().map(|it| Restriction { lifted: it.imposed, ..it }).collect();
+        let lifted: Vec<_> = self.iter().map(|entry| Restriction { lifted: entry.imposed, ..entry }).collect();
         *self = lifted.into();
     }
 
@@ -56,7 +56,8 @@ impl Restrictions {
             return;
         }
         self.lift();
-        let earlier = self.iter().find(|it| it.writer == writer && it.level == level).map_or(0, |it| it.imposed);
+        let earlier =
+            self.iter().find(|entry| entry.writer == writer && entry.level == level).map_or(0, |entry| entry.imposed);
         let new = Restriction { writer, level, imposed: earlier.saturating_add(1), lifted: earlier };
         self.merge(&vec![new].into());
     }
@@ -74,7 +75,7 @@ impl Restrictions {
 impl From<Vec<Restriction>> for Restrictions {
     /// Sorts the list and combines duplicates, so that equal values serialize to equal bytes.
     fn from(mut list: Vec<Restriction>) -> Self {
-        list.sort_by_key(|it| (it.writer, it.level));
+        list.sort_by_key(|entry| (entry.writer, entry.level));
         list.dedup_by(|next, kept| {
             let is_duplicate = (next.writer, next.level) == (kept.writer, kept.level);
             if is_duplicate {

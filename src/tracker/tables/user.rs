@@ -179,23 +179,26 @@ impl User {
 
         let Lineage { revoked_below, revoked, .. } = &mut self.lineage;
         let passkeys = &mut self.passkeys;
-        passkeys.sort_by_key(|it| (it.digest, Reverse(it.generation)));
+        passkeys.sort_by_key(|passkey| (passkey.digest, Reverse(passkey.generation)));
         passkeys.dedup_by(|next, kept| {
             if (next.digest, next.generation) == (kept.digest, kept.generation) {
                 kept.grace = Grace::shorter(kept.grace, next.grace);
             }
             next.digest == kept.digest
         });
-        passkeys.sort_by_key(|it| (Reverse(it.generation), it.digest));
+        passkeys.sort_by_key(|passkey| (Reverse(passkey.generation), passkey.digest));
         if let Some(surplus) = passkeys.get(allowed) {
             *revoked_below = surplus.generation.saturating_add(1).max(*revoked_below);
         }
 
-        revoked
-            .extend(passkeys.extract_if(.., |it| it.generation < *revoked_below).map(|it| (it.generation, it.digest)));
+        revoked.extend(
+            passkeys
+                .extract_if(.., |passkey| passkey.generation < *revoked_below)
+                .map(|passkey| (passkey.generation, passkey.digest)),
+        );
         revoked.sort_by_key(|&(generation, digest)| (digest, Reverse(generation)));
         revoked.dedup_by_key(|(_, digest)| *digest);
-        revoked.sort_by_key(|it| Reverse(*it));
+        revoked.sort_by_key(|entry| Reverse(*entry));
         revoked.truncate(MAX_REVOKED);
     }
 }

@@ -88,7 +88,10 @@ impl WebTorrent {
     /// Asks the owner of a torrent's WebRTC swarm for its counts.
     pub async fn swarm_status(&self, info_hash: InfoHash) -> SwarmStatus {
         let selection = self.registry.count(info_hash.into(), &mut TraceSlot::Missed).await;
-        SwarmStatus { owner: self.registry.owner_of(info_hash.into()), counts: selection.ok().map(|it| it.counts) }
+        SwarmStatus {
+            owner: self.registry.owner_of(info_hash.into()),
+            counts: selection.ok().map(|selection| selection.counts),
+        }
     }
 
     /// Returns the totals of the swarms that this node owns, without waiting for an actor.

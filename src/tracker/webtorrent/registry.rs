@@ -128,7 +128,9 @@ impl Selection {
             return;
         }
         for recipient in other.recipients {
-            if self.recipients.len() < wanted && self.recipients.iter().all(|it| it.peer_id != recipient.peer_id) {
+            if self.recipients.len() < wanted
+                && self.recipients.iter().all(|chosen| chosen.peer_id != recipient.peer_id)
+            {
                 self.recipients.push(recipient);
             }
         }

@@ -186,8 +186,11 @@ impl WebTorrentSession {
                 return None;
             };
             let kind = signal.kind;
-            let origin =
-                Origin { node: from_node, socket: signal.from_socket, trace: trace.as_ref().map(|it| it.context()) };
+            let origin = Origin {
+                node: from_node,
+                socket: signal.from_socket,
+                trace: trace.as_ref().map(|trace| trace.context()),
+            };
             let reason = self.pass_on(&signal, origin, self.tracker.outcomes.now());
             self.tracker.relay.record(kind, self.client.caller, reason, trace);
         }

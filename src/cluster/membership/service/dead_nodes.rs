@@ -47,15 +47,15 @@ impl DeadNodes {
     }
 
     fn record(&mut self, observed: &[ObservedNode], now: Duration) {
-        let others = observed.iter().filter(|it| it.advertised.is_ok() && *it.start.id != *self.me.as_str());
-        for dead in others.clone().filter(|it| !it.alive) {
+        let others = observed.iter().filter(|node| node.advertised.is_ok() && *node.start.id != *self.me.as_str());
+        for dead in others.clone().filter(|node| !node.alive) {
             match self.nodes.get_mut(&dead.start.id) {
                 Some(known) if known.observation.start == dead.start => known.observation.clone_from(dead),
                 Some(known) if known.observation.start.generation >= dead.start.generation => {}
                 _ => _ = self.nodes.insert(dead.start.id.clone(), DeadNode { observation: dead.clone(), since: now }),
             }
         }
-        for live in others.filter(|it| it.alive) {
+        for live in others.filter(|node| node.alive) {
             self.nodes.remove(&live.start.id);
         }
         self.nodes.retain(|_, node| now.saturating_sub(node.since) < RETENTION);

@@ -153,7 +153,7 @@ impl Worker {
         if !self.ticks.is_multiple_of(live) {
             return;
         }
-        if let Some(dead) = self.dead_nodes.address(self.ticks / live).filter(|it| !self.live_addrs.contains(it)) {
+        if let Some(dead) = self.dead_nodes.address(self.ticks / live).filter(|addr| !self.live_addrs.contains(addr)) {
             // Fails only if gossip has terminated, which `watch` detects.
             let _ = handle.gossip(dead);
         }

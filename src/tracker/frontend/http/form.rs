@@ -20,7 +20,7 @@ const MEDIA_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 /// Whether a request posts a form.
 pub(super) fn is_posted(request: &Request<impl RequestBody>) -> bool {
     let media_type = || request.headers().get(CONTENT_TYPE)?.as_bytes().get(..MEDIA_TYPE.len());
-    request.method() == Method::POST && media_type().is_some_and(|it| it.eq_ignore_ascii_case(MEDIA_TYPE))
+    request.method() == Method::POST && media_type().is_some_and(|found| found.eq_ignore_ascii_case(MEDIA_TYPE))
 }
 
 /// A form is too large, too slow, or invalid in a URL.

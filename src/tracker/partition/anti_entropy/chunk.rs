@@ -54,10 +54,11 @@ impl Reader for ChunkWriter {
 
 impl Visitor for ChunkWriter {
     fn visit<F: AddressFamily>(&mut self, ScannedSwarm { hash, info_hash, completed, records }: ScannedSwarm<'_, F>) {
-        let is_missing = |key: Option<&F::Key>| self.missing.as_ref().is_none_or(|it| it.contains::<F>(hash, key));
+        let is_missing =
+            |key: Option<&F::Key>| self.missing.as_ref().is_none_or(|missing| missing.contains::<F>(hash, key));
         let settled = self.selection.completed.filter(|_| is_missing(None));
         let is_wanted = |record: &&Record<F>| {
-            let backs_count = record.stamp.counted() && settled.is_some_and(|it| !it.contains(record.stamp));
+            let backs_count = record.stamp.counted() && settled.is_some_and(|settled| !settled.contains(record.stamp));
             let is_selected = || self.selection.contains(record.stamp) && is_missing(Some(&record.key));
             !record.expired(self.now, self.ttl) && (backs_count || is_selected())
         };

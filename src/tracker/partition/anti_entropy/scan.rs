@@ -130,7 +130,7 @@ impl ScanCursor {
     /// Decodes a cursor; `None` if malformed. Empty input decodes to [`ScanCursor::START`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let Some((&tag, rest)) = bytes.split_first() else { return Some(Self::START) };
-        let layout = Layout::ALL.into_iter().find(|it| it.key_len() == usize::from(tag))?;
+        let layout = Layout::ALL.into_iter().find(|layout| layout.key_len() == usize::from(tag))?;
         let Some((info_hash, rest)) = rest.split_first_chunk() else {
             return rest.is_empty().then_some(Self { layout, at: Position::Start });
         };

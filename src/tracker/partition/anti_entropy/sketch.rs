@@ -114,7 +114,9 @@ impl Sketch {
             && let Some(at) = candidates.pop()
         {
             let cell = self.0[at];
-            let Some(pure) = [cell, cell.negated()].into_iter().find(|it| *it == Cell::of(it.sum)) else { continue };
+            let Some(pure) = [cell, cell.negated()].into_iter().find(|signed| *signed == Cell::of(signed.sum)) else {
+                continue;
+            };
             let positions = self.positions(pure.sum);
             if !positions.contains(&at) {
                 continue;

@@ -231,8 +231,9 @@ impl Holdings {
         let diverged =
             |partition| table.assigned(partition).iter().any(|node| may_have_diverged(&table.node(*node).id));
         let surplus = self.held.iter().filter(|partition| !table.is_assigned_here(*partition));
-        let released: Vec<Partition> =
-            surplus.filter(|it| is_handed_over(table, *it, leaving) && (leaving || !diverged(*it))).collect();
+        let released: Vec<Partition> = surplus
+            .filter(|partition| is_handed_over(table, *partition, leaving) && (leaving || !diverged(*partition)))
+            .collect();
         for partition in released {
             tracing::debug!(event = "partition_released", %partition, "released partition");
             self.held.remove(partition);

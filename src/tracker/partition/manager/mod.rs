@@ -209,7 +209,7 @@ impl Actor for PartitionManager {
 /// Returns the span for a membership change; disabled if only the sets of held partitions changed.
 fn membership_span(before: &Members, after: &Members) -> tracing::Span {
     fn all(members: &Members) -> BTreeSet<(&NodeId, u64, bool, bool)> {
-        members.0.iter().map(|it| (&it.id, it.incarnation, it.alive, it.leaving)).collect()
+        members.0.iter().map(|member| (&member.id, member.incarnation, member.alive, member.leaving)).collect()
     }
     let before = all(before);
     let after = all(after);
@@ -280,7 +280,9 @@ impl ManagerState {
             if let Some(delay) = delay {
                 link.set_hedge_delay(delay);
             }
-            link.set_suspected(suspicions.get(&link.target().id).is_some_and(|it| it.level == Level::FULL));
+            link.set_suspected(
+                suspicions.get(&link.target().id).is_some_and(|suspicion| suspicion.level == Level::FULL),
+            );
         }
         if suspicions != self.suspicions {
             tracing::debug!(event = "suspicions_changed", ?suspicions, "the suspected nodes have changed");

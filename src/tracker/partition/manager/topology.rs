@@ -163,7 +163,7 @@ impl Topology {
         let remotes_changed = self.update_remotes(&targets);
         let mut reconnected = self.update_reachability(now);
         // A newly started node holds no partitions, so it cannot have diverged.
-        reconnected.retain(|id| !own.held.is_empty() && members.get(id).is_some_and(|it| !it.held.is_empty()));
+        reconnected.retain(|id| !own.held.is_empty() && members.get(id).is_some_and(|member| !member.held.is_empty()));
         self.reconnected_at.extend(reconnected.iter().map(|id| (id.clone(), now)));
 
         let members = self.effective_members(members, own);
@@ -190,7 +190,11 @@ impl Topology {
             let is_revoked = self.remotes.get(&member.id).is_none_or(|remote| remote.link.is_revoked());
             works
                 && !is_revoked
-                && !source.clocks().readings(now).iter().any(|it| it.node == member.id && it.exceeds_max_skew())
+                && !source
+                    .clocks()
+                    .readings(now)
+                    .iter()
+                    .any(|reading| reading.node == member.id && reading.exceeds_max_skew())
         };
         let forgotten = self.members.0.iter().filter(|member| gossip.get(&member.id).is_none()).filter(is_kept);
         let mut members = gossip.clone();
@@ -322,7 +326,8 @@ impl Topology {
         for node in table.indexes().filter(|node| !table.is_in_own_region(*node)) {
             let Some(remote) = routes.remote(node).filter(|remote| !remote.link.is_routable()) else { continue };
             let others = table.indexes().filter(|other| table.node(*other).region == table.node(node).region);
-            let mut reachable = others.filter_map(|other| routes.remote(other)).filter(|it| it.link.is_routable());
+            let mut reachable =
+                others.filter_map(|other| routes.remote(other)).filter(|remote| remote.link.is_routable());
             if let Some(other) = reachable.next() {
                 remote.queue.redirect_cross_region(&other.queue);
             }

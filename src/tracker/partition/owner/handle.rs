@@ -51,7 +51,11 @@ pub struct OwnerStatus {
 
 impl OwnerStatus {
     fn records(&self) -> usize {
-        self.totals.lock().iter().map(|it| it.leechers + it.partial_seeds + it.seeders + it.stopped).sum()
+        self.totals
+            .lock()
+            .iter()
+            .map(|totals| totals.leechers + totals.partial_seeds + totals.seeders + totals.stopped)
+            .sum()
     }
 }
 

@@ -113,7 +113,8 @@ impl<F: AddressFamily> Default for Entries<F> {
 impl<F: StoredFamily> Entries<F> {
     fn push(&mut self, key: SwarmKey, swarm: &SwarmRecords<'_>, age: u16) {
         let start = self.records.len();
-        self.records.extend(swarm.records::<F>().map(|it| AgedRecord { age: it.age.saturating_add(age), ..it }));
+        self.records
+            .extend(swarm.records::<F>().map(|record| AgedRecord { age: record.age.saturating_add(age), ..record }));
         self.entries.push(Entry { key, completed: swarm.completed, records: start..self.records.len() });
     }
 

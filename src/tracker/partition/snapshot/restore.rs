@@ -41,7 +41,8 @@ pub(super) fn restore(context: &Context, handles: &[OwnerHandle], only: Option<u
             |number| std::thread::Builder::new().name("restore".into()).spawn_scoped(scope, move || load(number));
         let threads: Vec<_> = numbers.iter().map(|number| (*number, spawn(*number))).collect();
         // Without a thread, the file is read here.
-        let joined = threads.into_iter().map(|(number, thread)| (number, thread.ok().and_then(|it| it.join().ok())));
+        let joined =
+            threads.into_iter().map(|(number, thread)| (number, thread.ok().and_then(|thread| thread.join().ok())));
         joined.map(|(number, loaded)| loaded.unwrap_or_else(|| load(number))).collect()
     });
 
