@@ -29,13 +29,13 @@ pub(crate) enum Applied {
 
 /// Changes whenever a file is written or replaced, or its permissions change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct FileVersion {
     inode: u64,
     len: u64,
     changed: (i64, i64),
 }
 
-impl Stamp {
+impl FileVersion {
     /// Fails for anything but a regular file, because a pipe cannot be read twice.
     fn of(path: &Path) -> io::Result<Self> {
         let metadata = fs::metadata(path)?;
@@ -53,22 +53,22 @@ struct LoadedFile {
     /// The hash of the content in use.
     loaded: u64,
     /// The last successful reading.
-    stamp: Stamp,
+    version: FileVersion,
     on_disk: u64,
 }
 
 impl LoadedFile {
     fn read(name: String, path: PathBuf) -> io::Result<Self> {
-        let stamp = Stamp::of(&path)?;
+        let version = FileVersion::of(&path)?;
         let loaded = hash(&path)?;
-        Ok(Self { name, path, loaded, stamp, on_disk: loaded })
+        Ok(Self { name, path, loaded, version, on_disk: loaded })
     }
 
     fn has_changed(&mut self) -> io::Result<bool> {
-        let stamp = Stamp::of(&self.path)?;
-        if stamp != self.stamp {
+        let version = FileVersion::of(&self.path)?;
+        if version != self.version {
             self.on_disk = hash(&self.path)?;
-            self.stamp = stamp;
+            self.version = version;
         }
         Ok(self.on_disk != self.loaded)
     }
@@ -152,8 +152,8 @@ pub struct SettingsFile {
     path: PathBuf,
     flags: Vec<String>,
     loaded: Settings,
-    /// The stamp at the last successful reading, if any.
-    stamp: Option<Stamp>,
+    /// The version at the last successful reading, if any.
+    version: Option<FileVersion>,
     /// The settings that a restart would change.
     changed: Vec<String>,
 }
@@ -161,17 +161,17 @@ pub struct SettingsFile {
 impl SettingsFile {
     /// `loaded` is the result of `path`, the environment and `flags`. Returns `None` unless `path` is a regular file.
     pub fn new(path: PathBuf, flags: Vec<String>, loaded: Settings) -> Option<Self> {
-        path.is_file().then(|| Self { path, flags, loaded, stamp: None, changed: Vec::new() })
+        path.is_file().then(|| Self { path, flags, loaded, version: None, changed: Vec::new() })
     }
 
     /// Compares settings rather than bytes, so that comments and overridden values do not count.
     fn change(&mut self) -> Option<String> {
         let path = self.path.display();
-        let stamp = match Stamp::of(&self.path) {
-            Ok(stamp) => stamp,
+        let version = match FileVersion::of(&self.path) {
+            Ok(version) => version,
             Err(error) => return Some(format!("{path} can no longer be read: {error}")),
         };
-        if self.stamp != Some(stamp) {
+        if self.version != Some(version) {
             // The error may quote a secret.
             let Ok(on_disk) = tidings_config::load_node(Some(&self.path), &self.flags) else {
                 return Some(format!("{path} is unusable, so a restart would fail: run `tidings config check {path}`"));
@@ -180,7 +180,7 @@ impl SettingsFile {
             let changed = on_disk.entries().into_iter().filter(|(name, value)| loaded.get(name) != Some(value));
             self.changed =
                 changed.map(|(name, _)| name).filter(|name| !STARTUP_ONLY.contains(&name.as_str())).collect();
-            self.stamp = Some(stamp);
+            self.version = Some(version);
         }
         let changed = self.changed.join(", ");
         (!changed.is_empty()).then(|| format!("{path} has changed {changed} since it was loaded: restart the node"))
