@@ -58,7 +58,10 @@ impl Staged {
         for (staged, path) in &self.moves {
             fs::rename(staged, path)?;
         }
-        std::mem::take(&mut self.moves).iter().try_for_each(|(_, path)| sync_dir(parent(path)))
+        for (_, path) in std::mem::take(&mut self.moves) {
+            sync_dir(parent(&path))?;
+        }
+        Ok(())
     }
 }
 

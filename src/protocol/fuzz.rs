@@ -93,7 +93,7 @@ fn write(out: &mut Vec<u8>, value: &Value<'_>) {
         Value::Bytes(bytes) => write_bytes(out, bytes),
         Value::List(values) => {
             out.push(b'l');
-            for value in values.iter() {
+            for value in values {
                 write(out, value);
             }
             out.push(b'e');

@@ -154,7 +154,7 @@ impl Index {
                 }
             }
             Self::Split(split) => {
-                for part in split.parts.iter() {
+                for part in &split.parts {
                     part.visit_all(visit);
                 }
             }

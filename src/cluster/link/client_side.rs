@@ -189,7 +189,7 @@ impl<'a> ClientSide<'a> {
 impl Drop for ClientSide<'_> {
     /// Records unanswered pings as lost.
     fn drop(&mut self) {
-        for _ in self.unanswered.iter() {
+        for _ in &self.unanswered {
             self.channel.round_trips.add(None);
         }
     }

@@ -250,7 +250,7 @@ impl Links {
         self.links.store(Arc::default());
         let mut ended: Vec<_> =
             links.into_values().flat_map(NodeLinks::all).map(|running| running.workers).chain([accept]).collect();
-        for tasks in ended.iter_mut() {
+        for tasks in &mut ended {
             tasks.abort_all();
         }
         for mut workers in ended {

@@ -133,7 +133,7 @@ mod tests {
 
     fn group(nodes: &[(&str, bool, u64)]) -> Group {
         let mut group = Group::default();
-        for (node, established, incarnation) in nodes.iter() {
+        for (node, established, incarnation) in nodes {
             group.insert((*node).into(), *established, *incarnation);
         }
         group

@@ -177,7 +177,7 @@ fn trap_17_scrape_keeps_order_and_duplicates() {
     let counts = [9, 1, 9, 4].map(|seeders| Counts { seeders, ..Counts::default() });
     let reply = written(|out| {
         write_scrape(out, TRANSACTION);
-        for counts in counts.iter() {
+        for counts in &counts {
             write_scrape_entry(out, counts);
         }
     });

@@ -48,7 +48,7 @@ impl Index {
             Self::Narrow(table) => table.range(range, stripes, hash_of, visit),
             Self::Table(table) => table.range(range, stripes, hash_of, visit),
             Self::Split(split) => {
-                for part in split.parts.iter() {
+                for part in &split.parts {
                     part.range(range, stripes, hash_of, visit);
                 }
             }
@@ -88,9 +88,10 @@ impl<E: Entry> Table<E> {
             }
         };
         if self.entries.len() <= FULL_SCAN_THRESHOLD {
-            return for position in self.positions() {
+            for position in self.positions() {
                 check(position, stripes);
-            };
+            }
+            return;
         }
         for stripe in (0..STRIPES).filter(|stripe| stripes >> stripe & 1 == 1) {
             let [first, last] = [range.start(), range.end()].map(|order| {

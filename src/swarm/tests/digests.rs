@@ -9,7 +9,7 @@ fn recompute<F: AddressFamily>(store: &Store<F>, partition: Partition) -> Digest
     for (hash, info_hash) in store.swarms_between(partition, &(0..=u32::MAX), u16::MAX) {
         let (completed, records) = store.swarm_of(hash, &info_hash).unwrap();
         digest.update_completed::<F>(hash, 0, completed);
-        for record in records.iter() {
+        for record in records {
             digest.insert(hash, record);
         }
     }

@@ -100,7 +100,7 @@ proptest! {
         // A fourth store copies the first, as in a handoff.
         let mut fourth = store::<V4>();
         for (info_hash, counts, records) in (0..first.len()).rev().filter_map(|at| first.swarm(at)) {
-            for record in records.iter() {
+            for record in records {
                 fourth.merge(info_hash, *record, now);
             }
             fourth.merge_completed(&info_hash, counts.completed);

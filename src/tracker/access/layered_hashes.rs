@@ -67,7 +67,7 @@ impl LayeredHashes {
 
     /// Warms the cache for lookups of `hashes`.
     pub fn prefetch(&self, hashes: &[InfoHash]) {
-        for layer in self.layers.iter() {
+        for layer in &self.layers {
             layer.added.prefetch(hashes);
         }
     }

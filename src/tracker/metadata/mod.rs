@@ -174,7 +174,10 @@ impl Metadata {
     /// # Errors
     /// If that cannot be stored.
     pub fn accept_loss(&self) -> Result<(), MetadataError> {
-        self.tables.values().try_for_each(|table| table.accept_loss())
+        for table in self.tables.values() {
+            table.accept_loss()?;
+        }
+        Ok(())
     }
 
     /// Declares the tables complete as they are, which [accepts any loss](Self::accept_loss). Blocks on disk I/O.
@@ -283,7 +286,9 @@ impl Metadata {
     fn repair(&self) -> Result<(), MetadataError> {
         if self.shared.store.lock()?.has_damaged_files() {
             self.shared.store.lock()?.rescue_recent()?;
-            self.tables.values().try_for_each(|table| table.repair_from_memory())?;
+            for table in self.tables.values() {
+                table.repair_from_memory()?;
+            }
             self.reclaim()?;
         }
         Ok(())

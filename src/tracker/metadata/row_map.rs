@@ -106,7 +106,7 @@ impl<K: Clone + Ord + Send + Sync, V: Clone + Send + Sync> Index<K, V> for RowMa
     }
 
     fn delete(&mut self, keys: Vec<K>) {
-        for key in keys.iter() {
+        for key in &keys {
             self.remove(key);
         }
     }

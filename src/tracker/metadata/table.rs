@@ -497,7 +497,10 @@ impl<S: Schema> Table<S> {
     /// Visits the stored changes with versions from `oldest` on, newest first.
     fn scan(&self, oldest: Version, mut visit: impl FnMut(Change<S>) -> Result<()>) -> Result<()> {
         let versions: Vec<_> = self.shared.store.lock()?.versions(S::NAME, oldest).collect();
-        versions.into_iter().rev().try_for_each(|version| visit(Change::decode(&self.read(version)?)?))
+        for version in versions.into_iter().rev() {
+            visit(Change::decode(&self.read(version)?)?)?;
+        }
+        Ok(())
     }
 
     /// Reads a stored change. The other tables can use the store between two of these.

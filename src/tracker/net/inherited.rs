@@ -94,7 +94,10 @@ impl InheritedSockets {
 /// Fails if the service manager cannot be notified.
 pub fn store(sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
     let state = [NotifyState::FdStore, NotifyState::FdName(FD_NAME)];
-    sockets.chunks(MAX_FDS_PER_MESSAGE).try_for_each(|sockets| sd_notify::notify_with_fds(&state, sockets))
+    for sockets in sockets.chunks(MAX_FDS_PER_MESSAGE) {
+        sd_notify::notify_with_fds(&state, sockets)?;
+    }
+    Ok(())
 }
 
 /// Empties the service manager's file descriptor store, if there is one, so that the ports can be bound anew.

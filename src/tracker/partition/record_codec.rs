@@ -62,7 +62,7 @@ impl RecordBatch {
     pub fn push<F: AddressFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[Record<F>], now: Second) {
         self.bytes.reserve(MAX_HEADER_LEN + records.len() * stride(F::LAYOUT));
         self.head(F::LAYOUT, info_hash, completed, records.len());
-        for record in records.iter() {
+        for record in records {
             self.record(record, now);
         }
     }

@@ -302,7 +302,7 @@ async fn distant_lossy_nodes_do_not_flap() {
         }
         until(10, "all alive", || nodes.iter().all(|node| alive(node).len() == size)).await;
         let mut views: Vec<_> = nodes.iter().map(Membership::members).collect();
-        for view in views.iter_mut() {
+        for view in &mut views {
             view.mark_unchanged();
         }
         sleep(Duration::from_secs(300)).await;

@@ -49,8 +49,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
                 return Poll::Ready(Ok(()));
             }
             let mut repaired = Vec::with_capacity(chunk.len() + 64);
-            for byte in chunk[clean..].iter() {
-                this.repair.push(*byte, &mut repaired);
+            for &byte in &chunk[clean..] {
+                this.repair.push(byte, &mut repaired);
             }
             this.pending = Bytes::from(repaired);
             buf.set_filled(start + clean);

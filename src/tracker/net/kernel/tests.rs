@@ -16,7 +16,7 @@ fn echo(listen: &str, destination: &str) {
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     client.connect(destination).unwrap();
     let sent: Vec<Vec<u8>> = (1u8..=9).map(|n| vec![n; usize::from(n) * 10]).collect();
-    for data in sent.iter() {
+    for data in &sent {
         assert_eq!(client.send(data).unwrap(), data.len());
     }
 

@@ -73,7 +73,7 @@ impl Reader for Recomputed {}
 impl Visitor for Recomputed {
     fn visit<F: AddressFamily>(&mut self, ScannedSwarm { hash, completed, records, .. }: ScannedSwarm<'_, F>) {
         let digest = &mut self.0[F::LAYOUT as usize];
-        for record in records.iter() {
+        for record in records {
             digest.insert(hash, record);
         }
         digest.update_completed::<F>(hash, 0, completed.unwrap_or(0));

@@ -209,7 +209,7 @@ impl Holdings {
 
     /// Marks partitions whose data was lost as missing.
     pub(crate) fn lose(&mut self, is_lost: impl Fn(Partition) -> bool) {
-        for (partition, pull) in self.pulls.iter_mut() {
+        for (partition, pull) in &mut self.pulls {
             pull.lost |= is_lost(*partition);
         }
         let lost: Vec<Partition> = self.held.iter().filter(|partition| is_lost(*partition)).collect();

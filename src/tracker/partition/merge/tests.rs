@@ -125,8 +125,8 @@ proptest! {
             node.merge_deltas(&delta, 0);
         }
         for (seconds, seeder) in before {
-            for it in [&mut origin, &mut node] {
-                it.advance(seconds * 1_000);
+            for copy in [&mut origin, &mut node] {
+                copy.advance(seconds * 1_000);
             }
             copies.extend(origin.announce(false, 0, 1, Event::Started, seeder));
             copies.push(copy(&origin));
@@ -136,8 +136,8 @@ proptest! {
         // A delayed batch reports at least its actual delay.
         let mut passed = 0;
         for (index, as_delta, more, wait) in arrivals {
-            for it in [&mut origin, &mut node] {
-                it.advance(wait);
+            for copy in [&mut origin, &mut node] {
+                copy.advance(wait);
             }
             passed += wait.div_ceil(1_000) as u32;
             let bytes = index.get(&copies);

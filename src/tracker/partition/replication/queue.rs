@@ -204,8 +204,11 @@ impl QueueState {
             (batch.record_count, batch.bytes) = (kept.records, kept.bytes().to_vec());
         }
         // The oldest batch stays even if empty: the node is still that far behind.
-        if kept.is_empty() && self.waiting.range(..position).next().is_some() {
-            for trace in self.waiting.remove(&position).into_iter().flat_map(|batch| batch.traces) {
+        if kept.is_empty()
+            && self.waiting.range(..position).next().is_some()
+            && let Some(batch) = self.waiting.remove(&position)
+        {
+            for trace in batch.traces {
                 trace.finish();
             }
         }
@@ -268,7 +271,7 @@ impl DeltaQueue {
         while state.bytes() > self.limit - self.limit / 8
             && let Some(mut batch) = state.pop()
         {
-            for trace in batch.traces.iter_mut() {
+            for trace in &mut batch.traces {
                 trace.fail(ErrorType::QueueFull);
             }
             state.counts.dropped += batch.record_count as u64;
@@ -461,7 +464,7 @@ impl InFlightBatch {
     /// Drops the batch and flags a gap, so that anti-entropy repairs the loss.
     fn undeliverable(&mut self) {
         let Some(mut batch) = self.batch.take() else { return };
-        for trace in batch.traces.iter_mut() {
+        for trace in &mut batch.traces {
             trace.fail(ErrorType::MergeFailed);
         }
         let successor = {
@@ -479,7 +482,7 @@ impl InFlightBatch {
     fn requeue(&mut self, error: ErrorType) {
         self.ask_stand_in();
         let Some(mut batch) = self.batch.take() else { return };
-        for trace in batch.traces.iter_mut() {
+        for trace in &mut batch.traces {
             trace.end_call(Some(error));
         }
         // The client does not wait for the retry: the owner has the announce, and the replica will receive it.

@@ -189,9 +189,10 @@ impl DataDir {
         }
         corrupt.sort_unstable_by(|a, b| b.cmp(a));
         let is_old = |time: u64| time.saturating_add(CORRUPT_RETENTION_MILLIS) < wall_millis;
-        let old = corrupt.iter().enumerate().filter(|(at, (time, _))| *at >= MAX_CORRUPT_FILES || is_old(*time));
-        for (_, (_, path)) in old {
-            let _ = fs::remove_file(path);
+        for (rank, (time, path)) in corrupt.iter().enumerate() {
+            if rank >= MAX_CORRUPT_FILES || is_old(*time) {
+                let _ = fs::remove_file(path);
+            }
         }
         Ok(())
     }

@@ -65,7 +65,9 @@ impl SnapshotFile {
 
     /// Appends the changes that were taken from the owner at `now`.
     pub(super) fn append_log(&mut self, log: &ChangeLog, now: Now) -> io::Result<()> {
-        log.frames.iter().try_for_each(|frame| self.append(frame))?;
+        for frame in &log.frames {
+            self.append(frame)?;
+        }
         self.is_outdated |= log.has_gap;
         if !self.is_outdated {
             self.complete_until = now.wall_millis;

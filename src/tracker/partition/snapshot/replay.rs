@@ -122,7 +122,7 @@ impl<F: StoredFamily> Entries<F> {
         let mut counts = RestoreCounts::default();
         for entries in self.entries.chunks(PREFETCHED_SWARMS) {
             let store = F::store(partitions);
-            for Entry { key, .. } in entries.iter() {
+            for Entry { key, .. } in entries {
                 store.prefetch_swarm(key.hash, &key.info_hash);
             }
             for Entry { key, records, .. } in entries {

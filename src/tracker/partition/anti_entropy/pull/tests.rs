@@ -131,7 +131,7 @@ fn start(node: &mut Node, number: u32) -> Vec<u8> {
 }
 
 fn advance(nodes: &mut [Node; 2], millis: u64) {
-    for node in nodes.iter_mut() {
+    for node in nodes {
         node.advance(millis);
     }
 }
@@ -175,7 +175,7 @@ proptest! {
         let mut nodes =
             [Node::new(PartitionCount::new(1), 5, WALL), Node::new(PartitionCount::new(1), 65_000, WALL + skew)];
         for (at, v6, swarm, number, event, seeder, millis, lost) in announces {
-            for node in nodes.iter_mut() {
+            for node in &mut nodes {
                 node.advance(millis);
             }
             let swarm = if number > 60 { 0 } else { swarm };
@@ -184,7 +184,7 @@ proptest! {
             }
         }
         // Age all changes past the digest lag on both clocks.
-        for node in nodes.iter_mut() {
+        for node in &mut nodes {
             node.advance(9_000);
         }
         let world = World::new(nodes, budget, |_, _| {});
@@ -358,7 +358,7 @@ fn restored_copy_is_handed_off_without_a_scan() {
     let mut late = None::<Vec<u8>>;
     // A renewal is in flight during each of the first samples.
     let world = World::new(populated(|_| false), 500, move |a, b| {
-        for delta in late.take() {
+        if let Some(delta) = late.take() {
             b.merge_deltas(&delta, 0);
         }
         visits += 1;
@@ -449,12 +449,12 @@ fn hint_that_reaches_the_source_during_a_repair_counts_once() {
         let mut third = Node::new(PartitionCount::new(1), 5, WALL);
         let started = start(&mut third, 3);
         let hint = third.announce(false, 0, 3, Event::Completed, true).unwrap();
-        for node in nodes.iter_mut() {
+        for node in &mut nodes {
             node.merge_deltas(&started, 0);
         }
         // Enough records for the comparison to single out epochs.
         for delta in (10..1_000).map(|number| start(&mut third, number)) {
-            for node in nodes.iter_mut() {
+            for node in &mut nodes {
                 node.merge_deltas(&delta, 0);
             }
         }
