@@ -1,4 +1,4 @@
-# Builds an image that contains only the static binaries, and a keepalived image for docker-compose.yml.
+# Builds an image that contains only the static binaries and their licences, and a keepalived image for docker-compose.yml.
 #
 #   docker build -t tidings .
 #
@@ -21,6 +21,7 @@ RUN deploy/docker/build --files && mv target/image /image && rm -rf target
 # deploy/docker/prebuilt.Dockerfile repeats this stage.
 FROM scratch AS tidings
 COPY --from=build /image/tidings* /usr/bin/
+COPY --from=build /image/licences/ /licences/
 # Empty mount points, from which volumes inherit their owner.
 COPY --from=build --chown=65532:65532 /image/owned/ /
 # An unprivileged UID that is normally unused on hosts.

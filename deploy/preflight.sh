@@ -11,6 +11,10 @@ step() {
     echo "== $1 (at $((SECONDS / 60)) min $((SECONDS % 60)) s)"
 }
 
+cargo_version() {
+    sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml
+}
+
 # Usage: require PROGRAM REMEDY
 require() {
     PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null || fail "$1 is missing; $2"

@@ -7,42 +7,30 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    # Adds pipefail.
+    shell: bash
+
 jobs:
   build:
     strategy:
       matrix:
-        include:
-          - {arch: amd64, runner: ubuntu-24.04}
-          - {arch: arm64, runner: ubuntu-24.04-arm}
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
-    permissions:
-      contents: read
-      packages: write
-    env:
-      ARCH: ${{ matrix.arch }}
-      FEATURES: edge,kafka,route53,unit3d
     steps:
       - uses: actions/checkout@v4
-      - name: Check that the tag matches the version
-        run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: cargo install --locked cargo-deb@3.6.2
-      - name: Build the static binary and the package
-        run: |
-          deploy/debian/build
-          mkdir dist
-          cp target/debian/*.deb dist/
-          tar -czf "dist/tidings-$GITHUB_REF_NAME-linux-$ARCH.tar.gz" LICENSE-* -C target/image tidings tidings-edge
+      - run: sudo apt-get update && sudo apt-get install -y lintian
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: release
+          create-args: --channel conda-forge kubernetes-helm=4.2.0 syft=1.44.0
+      - run: micromamba run --name release deploy/release "${GITHUB_REF_NAME#v}"
       - uses: actions/upload-artifact@v4
         with:
-          name: dist-${{ matrix.arch }}
-          path: dist/
-      - name: Push the image
-        run: |
-          IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"${{ github.token }}"
-          docker build --target tidings --tag "$IMAGE:$GITHUB_REF_NAME-$ARCH" --file deploy/docker/prebuilt.Dockerfile target/image
-          docker push "$IMAGE:$GITHUB_REF_NAME-$ARCH"
+          name: ${{ matrix.runner }}
+          path: target/artifacts
 
   publish:
     needs: build
@@ -51,20 +39,28 @@ jobs:
     permissions:
       contents: write
       packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/download-artifact@v4
         with:
-          pattern: dist-*
-          merge-multiple: true
+          path: builds
+      - name: Merge the builds, which both have the chart and the source
+        run: |
+          for build in builds/*; do
+            (cd "$build" && sha256sum --check SHA256SUMS)
+            cp "$build"/tidings* .
+          done
+          sha256sum tidings* >SHA256SUMS
       - name: Publish the multi-architecture image
         run: |
-          IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"${{ github.token }}"
-          docker buildx imagetools create --tag "$IMAGE:${GITHUB_REF_NAME#v}" --tag "$IMAGE:latest" \
-            "$IMAGE:$GITHUB_REF_NAME-amd64" "$IMAGE:$GITHUB_REF_NAME-arm64"
-      - name: Create the release
-        env:
-          GH_TOKEN: ${{ github.token }}
-        run: |
-          sha256sum tidings* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes tidings* SHA256SUMS
+          version=${GITHUB_REF_NAME#v}
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          for arch in amd64 arm64; do
+            docker load --input "tidings-$version-linux-$arch.image.tar.gz"
+            docker tag "tidings:$version" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes tidings* SHA256SUMS

@@ -1,6 +1,7 @@
 # The images of the top-level Dockerfile, from the files that deploy/docker/build writes to target/image/.
 FROM scratch AS tidings
 COPY tidings* /usr/bin/
+COPY licences/ /licences/
 # Empty mount points, from which volumes inherit their owner.
 COPY --chown=65532:65532 owned/ /
 # An unprivileged UID that is normally unused on hosts.

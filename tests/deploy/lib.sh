@@ -56,8 +56,8 @@ extract_binary() {
 
 build_package() {
     extract_binary
-    BINARY=$WORK/tidings deploy/debian/build >/dev/null
-    cp "$(ls -t target/debian/*.deb | head -n 1)" "$WORK/tidings.deb"
+    docker cp "$PREFIX-image:/licences" "$WORK/"
+    cp "$(BINARY=$WORK/tidings deploy/debian/build)" "$WORK/tidings.deb"
 }
 
 # Runs a command on host 1, 2 or 3.

@@ -9,7 +9,7 @@ use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, docker};
 
 /// Complete contents of the image.
-const FILES: [&str; 17] = [
+const FILES: [&str; 21] = [
     "all-keys/",
     "all-keys/ap-1/",
     "all-keys/ap-2/",
@@ -20,6 +20,10 @@ const FILES: [&str; 17] = [
     "all-keys/us-2/",
     "data/",
     "keys/",
+    "licences/",
+    "licences/LICENSE-APACHE",
+    "licences/LICENSE-MIT",
+    "licences/THIRD-PARTY-NOTICES",
     "usr/",
     "usr/bin/",
     "usr/bin/tidings",
