@@ -1,5 +1,5 @@
 image:
-  # No image is published yet. Build one with deploy/docker/build and push it to your registry.
+  # No public registry has the image. Push that of the release to your own, or load it on every node.
   repository: tidings
   # Defaults to the chart's appVersion.
   tag: ""
