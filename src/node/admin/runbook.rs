@@ -91,8 +91,8 @@ mod tests {
     #[test]
     fn headings_have_anchors_and_other_pages_are_named() {
         assert_eq!(
-            render("## 2. Fail over\n\nSee [a](#node_down) and [b](keys.md#renewal).\n"),
-            "<h2 id=\"2-fail-over\">2. Fail over</h2>\n<p>See <a href=\"#node_down\">a</a> and b [keys.md#renewal].</p>\n"
+            render("## 2. Fail over\n\nSee [a](#node_down) and [b](keys.md#offline-ca).\n"),
+            "<h2 id=\"2-fail-over\">2. Fail over</h2>\n<p>See <a href=\"#node_down\">a</a> and b [keys.md#offline-ca].</p>\n"
         );
     }
 }

@@ -1,4 +1,8 @@
-//! Checks that relative links point to existing files and headings.
+//! Checks that links, and the pages that code and deployment files name, point to existing files and headings.
+
+use std::path::Path;
+
+use tidings_telemetry::slo::INSTALLED_GUIDES;
 
 use super::{files, read, root};
 
@@ -14,9 +18,8 @@ fn relative_links_resolve() {
         for link in links(&read(page)) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            let found = target.exists() && (anchor.is_empty() || anchors(&read(&target)).contains(&anchor.to_owned()));
             checked += 1;
-            if !found {
+            if !exists(&target, anchor) {
                 broken.push(format!("{} -> {link}", page.display()));
             }
         }
@@ -24,6 +27,53 @@ fn relative_links_resolve() {
 
     assert!(checked > 0, "no links found");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn pages_named_in_code_exist() {
+    let mut sources = Vec::new();
+    for dir in ["src", "deploy"] {
+        for extension in ["", "js", "json", "rs", "service", "tf", "tftpl", "toml", "tpl", "txt", "yaml", "yml"] {
+            sources.extend(files(&root().join(dir), extension));
+        }
+    }
+    sources.extend(files(&root().join("cluster-configs"), "conf"));
+
+    let mut checked = 0;
+    let mut broken = Vec::new();
+    for source in &sources {
+        let bytes = std::fs::read(source).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        let words = text.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c));
+        for link in words.filter_map(|word| named_page(word.trim_end_matches('.'))) {
+            let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
+            checked += 1;
+            if !exists(&root().join(file), anchor) {
+                broken.push(format!("{} -> {link}", source.display()));
+            }
+        }
+    }
+
+    assert!(checked > 0, "no pages found");
+    assert!(broken.is_empty(), "missing pages:\n{}", broken.join("\n"));
+}
+
+/// Returns the path from the repository root, if `word` names a page in the source, in the package or on a node.
+fn named_page(word: &str) -> Option<String> {
+    if word.starts_with("docs/") {
+        Some(word.to_owned())
+    } else if let Some(page) = word.strip_prefix(INSTALLED_GUIDES) {
+        Some(format!("docs/guide{page}"))
+    } else if let Some((_, anchor)) = word.split_once("/runbook#") {
+        Some(format!("docs/guide/runbook.md#{anchor}"))
+    } else {
+        word.contains(".md#").then(|| format!("docs/guide/{word}"))
+    }
+}
+
+/// An empty `anchor` stands for the whole file.
+fn exists(file: &Path, anchor: &str) -> bool {
+    file.exists() && (anchor.is_empty() || anchors(&read(file)).contains(&anchor.to_owned()))
 }
 
 /// Returns the targets of inline links, except absolute URLs.
