@@ -96,9 +96,9 @@ run_short_forms() {
         missing=
         for need in ${needs//,/}; do
             [[ -v is_met[$need] ]] || is_met[$need]=$(has "$need" && echo true || echo false)
-            ${is_met[$need]} || missing+=" $need"
+            ${is_met[$need]} || missing+=", $need"
         done
-        [[ -z $missing ]] || left_out+=("$name: needs$missing")
+        [[ -z $missing ]] || left_out+=("$name: needs ${missing#, }")
         [[ -z $missing && $kind != acceptance ]] || filter+=" - test(=$name)"
     done <<<"$ignored"
     nextest run --filterset "$filter" "${@:2}"

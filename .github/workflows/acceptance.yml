@@ -22,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # deploy-upgrade builds the previous version.
+          # deploy-upgrade builds the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install -y docker.io docker-compose && service docker start
