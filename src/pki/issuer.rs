@@ -273,7 +273,8 @@ mod tests {
     #[test]
     fn token_cannot_impersonate_a_node() {
         let (dir, secret) = cluster();
-        let (dir, (_, other)) = (dir.path(), create_token(dir.path(), DAY).unwrap());
+        let dir = dir.path();
+        let (_, other) = create_token(dir, DAY).unwrap();
         join(dir, &secret, "b", false).unwrap();
         join(dir, &secret, "b", false).expect("a retry");
         for (secret, id, is_member) in

@@ -300,7 +300,8 @@ mod tests {
 
         #[test]
         fn accepted_changes_leave_an_address(from in (0u8..20, 0u8..20), to in (0u8..20, 0u8..20)) {
-            let (current, desired) = (records(from.0, from.1, "us"), records(to.0, to.1, "us"));
+            let current = records(from.0, from.1, "us");
+            let desired = records(to.0, to.1, "us");
             if check(&current, &desired, false).is_ok() {
                 prop_assert!((from.0 == 0 || to.0 > 0) && (from.1 == 0 || to.1 > 0));
                 for (before, after) in [(from.0, to.0), (from.1, to.1)] {

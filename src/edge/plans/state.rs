@@ -398,7 +398,8 @@ mod tests {
                 0..40,
             ),
         ) {
-            let (mut state, mut now) = (DesiredState::default(), NOW);
+            let mut state = DesiredState::default();
+            let mut now = NOW;
             for (at, routes, weight, approvals, break_glass, later) in plans {
                 now += later;
                 state.expire(now);

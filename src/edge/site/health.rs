@@ -174,7 +174,8 @@ mod tests {
             lengths in prop::collection::vec(1u64..40_000, 1..400),
         ) {
             let mut left = lengths.iter().cycle();
-            let (mut until, mut passes) = (Duration::ZERO, true);
+            let mut until = Duration::ZERO;
+            let mut passes = true;
             let checks = |now| {
                 while now >= until {
                     until += Duration::from_millis(*left.next().unwrap());

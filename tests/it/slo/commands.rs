@@ -154,7 +154,8 @@ impl Fixture {
 
     /// Causes faults, and checks that the runbook's commands confirm them.
     fn faults(&mut self, runbook: &str) {
-        let (eu, probe) = ("tidings status --admin 10.77.1.1:7070", "tidings probe --target udp://eu.example.org:6969");
+        let eu = "tidings status --admin 10.77.1.1:7070";
+        let probe = "tidings probe --target udp://eu.example.org:6969";
         let neighbour = "tidings status --admin 10.77.1.2:7070";
 
         self.cluster.signal("eu-1", Signal::STOP);

@@ -115,8 +115,8 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     let mut db = Database::create(&network, users, TORRENTS);
     let trap = Arc::<CommitTrap>::default();
     let relay_addr = SocketAddr::new(db.addr.ip(), 3307);
-    let (eu, listener) =
-        (network.namespaces().region("eu").file(), network.enter("eu", || TcpListener::bind(relay_addr).unwrap()));
+    let eu = network.namespaces().region("eu").file();
+    let listener = network.enter("eu", || TcpListener::bind(relay_addr).unwrap());
     thread::spawn({
         let trap = trap.clone();
         let database = db.addr;
