@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use maud::{DOCTYPE, Markup, html};
+use maud::{Markup, html};
 use serde::Serialize;
 use tidings_api::{NodesReport, WebTorrentSummary};
 use tidings_tracker::frontend::http::StatisticsPages;
 
+use crate::admin::html::document;
 use crate::admin::{ClusterTotals, Context, TtlCache, gather_nodes};
 
 /// The pages are public, so the request rate must not determine the fan-out rate.
@@ -98,36 +99,26 @@ impl Statistics {
         ];
         let mut programs: Vec<_> = self.programs.iter().collect();
         programs.sort_by(|a, b| b.1.total_cmp(a.1));
-        let page = html! {
-            (DOCTYPE)
-            html lang="en" {
-                head {
-                    meta charset="utf-8";
-                    meta name="viewport" content="width=device-width, initial-scale=1";
-                    title { "Tracker statistics" }
-                    style { (STYLE) }
-                }
-                body {
-                    h1 { "Tracker statistics" }
-                    (table(&rows))
-                    @if let Some(webtorrent) = &self.webtorrent {
-                        h2 { "WebTorrent" }
-                        (webtorrent.table())
-                    }
-                    @if !programs.is_empty() {
-                        h2 { "Clients" }
-                        table {
-                            @for (program, share) in &programs {
-                                tr {
-                                    th scope="row" { (program.replace('_', " ")) }
-                                    td { (format!("{:.2} %", *share * 100.0)) }
-                                }
-                            }
+        let body = html! {
+            h1 { "Tracker statistics" }
+            (table(&rows))
+            @if let Some(webtorrent) = &self.webtorrent {
+                h2 { "WebTorrent" }
+                (webtorrent.table())
+            }
+            @if !programs.is_empty() {
+                h2 { "Clients" }
+                table {
+                    @for (program, share) in &programs {
+                        tr {
+                            th scope="row" { (program.replace('_', " ")) }
+                            td { (format!("{:.2} %", *share * 100.0)) }
                         }
                     }
                 }
             }
         };
+        let page = document("Tracker statistics", &html! { style { (STYLE) } }, &body);
         // Serializing numbers and strings cannot fail.
         let json = serde_json::to_vec_pretty(self).unwrap_or_default();
         StatisticsPages { json: json.into(), html: page.into_string().into() }

@@ -9,6 +9,7 @@ mod console;
 mod context;
 mod fanout;
 pub(crate) mod health;
+pub(crate) mod html;
 mod last_replies;
 mod load;
 mod members;

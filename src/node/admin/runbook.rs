@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderValue};
 use axum::response::Response;
-use maud::{DOCTYPE, PreEscaped, html};
+use maud::{PreEscaped, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use tidings_telemetry::slo::INSTALLED_GUIDES;
 
+use super::html::document;
 use super::response::uncached;
 
 pub(super) const PATH: &str = "/runbook";
@@ -31,28 +32,17 @@ pub(super) async fn show() -> Response {
 }
 
 fn page() -> String {
-    let page = html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { "Runbook – Tidings" }
-                style { (PreEscaped(STYLE)) }
-            }
-            body {
-                main { (PreEscaped(render(MARKDOWN))) }
-                footer {
-                    hr;
-                    p {
-                        "File names in brackets refer to " code { (INSTALLED_GUIDES) } " in the Debian package, and to "
-                        code { "docs/guide" } " in the source."
-                    }
-                }
+    let body = html! {
+        main { (PreEscaped(render(MARKDOWN))) }
+        footer {
+            hr;
+            p {
+                "File names in brackets refer to " code { (INSTALLED_GUIDES) } " in the Debian package, and to "
+                code { "docs/guide" } " in the source."
             }
         }
     };
-    page.into_string()
+    document("Runbook – Tidings", &html! { style { (PreEscaped(STYLE)) } }, &body).into_string()
 }
 
 /// Renders Markdown with an anchor for each heading. A link to another page becomes its text and that page's name.

@@ -1,7 +1,9 @@
 //! Layout and navigation shared by all console pages.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{Markup, html};
 use tidings_config::Settings;
+
+use crate::admin::html::document;
 
 /// A page of the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,32 +63,25 @@ impl View {
 pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content: &Markup) -> Markup {
     let node = &settings.node.id;
     let views = View::ALL.into_iter().filter(|view| *view != View::Users || settings.private.enabled);
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (view.title()) " – " (node) " – Tidings" }
-                link rel="icon" href="/console/icon.svg";
-                link rel="stylesheet" href="/console/console.css";
-                script src="/console/console.js" defer {}
-            }
-            body {
-                a.skip href="#main" { "Skip to content" }
-                header {
-                    p.brand { img src="/console/icon.svg" alt="" width="22" height="22"; strong { "Tidings" } " at " (node) }
-                    nav aria-label="Views" {
-                        @for other in views {
-                            a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {
-                                (other.title())
-                            }
-                        }
+    let head = html! {
+        link rel="icon" href="/console/icon.svg";
+        link rel="stylesheet" href="/console/console.css";
+        script src="/console/console.js" defer {}
+    };
+    let body = html! {
+        a.skip href="#main" { "Skip to content" }
+        header {
+            p.brand { img src="/console/icon.svg" alt="" width="22" height="22"; strong { "Tidings" } " at " (node) }
+            nav aria-label="Views" {
+                @for other in views {
+                    a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {
+                        (other.title())
                     }
-                    p #live.muted { @if live.is_some() { "snapshot" } }
                 }
-                main #main tabindex="-1" data-live=[live] { (content) }
             }
+            p #live.muted { @if live.is_some() { "snapshot" } }
         }
-    }
+        main #main tabindex="-1" data-live=[live] { (content) }
+    };
+    document(&format!("{} – {node} – Tidings", view.title()), &head, &body)
 }
