@@ -39,7 +39,8 @@ pub(super) fn is_rejected(context: &Context, member: &MemberStatus) -> bool {
     reading.is_some_and(|reading| reading.exceeds_max_skew() || member.incarnation == 0)
 }
 
-fn forgotten(id: String, region: String, address: String) -> MemberStatus {
+/// Returns the status of a member of which only the roster knows.
+pub(crate) fn forgotten(id: String, region: String, address: String) -> MemberStatus {
     MemberStatus {
         id,
         region,

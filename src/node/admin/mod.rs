@@ -12,7 +12,7 @@ pub(crate) mod health;
 pub(crate) mod html;
 mod last_replies;
 mod load;
-mod members;
+pub(crate) mod members;
 mod metrics;
 mod probe;
 mod readiness;

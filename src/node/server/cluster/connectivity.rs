@@ -280,6 +280,7 @@ impl LastingFaults {
 mod tests {
     use super::Holders::{NoneReachable, OnlyThisNode, Reachable};
     use super::*;
+    use crate::admin::members::forgotten;
 
     #[test]
     fn silence_counts_only_while_a_holder_is_reachable() {
@@ -305,22 +306,8 @@ mod tests {
     fn rejection_names_an_outsider_unless_a_member_has_taken_the_address() {
         let addr = SocketAddr::from(([192, 0, 2, 1], 7072));
         let layer = |refusal: Option<&str>, state| {
-            let member = MemberStatus {
-                id: "eu-3".into(),
-                region: "eu".into(),
-                address: addr.to_string(),
-                state,
-                replicate: Replicate::Full,
-                incarnation: 1,
-                demoted: false,
-                owned: 0,
-                held: 0,
-                lag_seconds: None,
-                queued_bytes: 0,
-                dropped_records: 0,
-                delivered_records: 0,
-                delivered_bytes: 0,
-            };
+            let member =
+                MemberStatus { state, incarnation: 1, ..forgotten("eu-3".into(), "eu".into(), addr.to_string()) };
             outsider("eu-2".into(), addr, refusal.map(String::from), &[member]).map(|fault| fault.layer())
         };
         assert_eq!(layer(Some("TLS"), MemberState::Left), Some(FaultLayer::Admission));
