@@ -39,7 +39,9 @@ pub(in crate::admin) struct LookupQuery {
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admin) enum LookupError {
-    #[error("expected an info hash of 40 hexadecimal digits, a magnet link or an IP address")]
+    #[error(
+        "expected an info hash of 40 hexadecimal digits (or 20 characters, with WebTorrent), a magnet link or an IP address"
+    )]
     Subject,
     #[error("no user has this name or ID, and it is not an info hash, a magnet link or an IP address")]
     UnknownUser,
