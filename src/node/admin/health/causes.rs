@@ -77,6 +77,8 @@ impl Entry {
 
     /// Whether this is a differing connection ID key and `effect` its result. Clients take their IDs from node to node,
     /// so that shows on any of them.
+    ///
+    /// Conditions arrive from other nodes, and only their text has the item that differs and the reason.
     fn invalidates_connection_ids(&self, effect: &Self) -> bool {
         self.kind == Some(Kind::ConfigDrift)
             && self.condition.cause.contains(CONNECTION_ID_KEYS)
