@@ -69,7 +69,8 @@ impl Demo {
     /// Performs an action and asserts that the cluster converged with no client errors or lost peers.
     fn act(&self, args: &[&str]) -> Value {
         let report = self.control(args);
-        assert!(report["convergence_seconds"].is_number(), "{report}");
+        let expected = if args.contains(&"--slow") { "not_needed" } else { "reached" };
+        assert_eq!(report["convergence"]["state"], expected, "{report}");
         assert_eq!(report["clients"]["errors"], 0, "{report}");
         assert!(report["clients"]["responses"].as_u64() > Some(0), "{report}");
         assert!(report["peers"]["acknowledged"].as_u64() > Some(0), "{report}");

@@ -17,7 +17,7 @@ use super::clients::Clients;
 use super::cuts::Cuts;
 use super::nodes::Nodes;
 use super::relay::Relay;
-use super::report::{ActionReport, Status};
+use super::report::{ActionReport, Convergence, Status};
 use super::request::{Request, Response};
 use super::topology::{MAX_NODES, NodeSpec, Topology};
 use crate::top::{Source, View};
@@ -33,6 +33,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// A slow node alternates between these two times, as under a CPU quota of 20 %.
 const SLOW_STOPPED_TIME: Duration = Duration::from_millis(80);
 const SLOW_RUNNING_TIME: Duration = Duration::from_millis(20);
+
+/// What every active node must report before the cluster counts as converged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The correct membership.
+    Membership,
+    /// That, and all its assigned partitions.
+    Partitions,
+}
 
 /// A running demo. Confined to the main thread, because child processes die with the thread that spawned them.
 pub(super) struct Demo {
@@ -95,17 +104,23 @@ impl Demo {
         };
         clients.mark();
         let started = Instant::now();
-        let (action, require_partitions) = match self.act(request).await {
+        let (action, goal) = match self.act(request).await {
             Ok(done) => done,
             Err(error) => return Response::Rejected(format!("{error:#}")),
         };
-        let converged = self.wait_for_convergence(require_partitions, started).await;
+        let convergence = match goal {
+            Some(goal) => match self.wait_for_convergence(goal, started).await {
+                Some(time) => Convergence::Reached { seconds: time.as_secs_f64() },
+                None => Convergence::TimedOut,
+            },
+            None => Convergence::NotNeeded,
+        };
         sleep(SETTLE_TIME.saturating_sub(started.elapsed())).await;
         let peers = clients.census(|region| Some(self.node_for(region)?.announce())).await;
         let credit = clients.audit(|region| self.nodes.borrow().admin_client(&self.node_for(region)?).ok()).await;
         Response::Done(ActionReport {
             action,
-            convergence_seconds: converged.map(|time| time.as_secs_f64()),
+            convergence,
             clients: clients.stats_since_mark(),
             peers,
             credit,
@@ -113,13 +128,13 @@ impl Demo {
         })
     }
 
-    /// Returns a description of the action, and whether convergence includes holding all assigned partitions.
-    async fn act(&self, request: &Request) -> anyhow::Result<(String, bool)> {
+    /// Returns a description of the action, and what to wait for after it.
+    async fn act(&self, request: &Request) -> anyhow::Result<(String, Option<Goal>)> {
         match request {
             Request::Kill { node } => {
                 self.ensure_running(node)?;
                 self.signal(node, Signal::KILL);
-                Ok((format!("{node} was killed."), false))
+                Ok((format!("{node} was killed."), Some(Goal::Membership)))
             }
             Request::Pause { node } => {
                 self.ensure_running(node)?;
@@ -127,7 +142,7 @@ impl Demo {
                     bail!("{node} is already paused; use `tidings demo resume {node}`");
                 }
                 self.signal(node, Signal::STOP);
-                Ok((format!("{node} was paused."), false))
+                Ok((format!("{node} was paused."), Some(Goal::Membership)))
             }
             Request::Slow { node } => {
                 self.ensure_running(node)?;
@@ -135,7 +150,8 @@ impl Demo {
                     bail!("{node} is already slow; use `tidings demo resume {node}`");
                 }
                 self.nodes.borrow_mut().slow_down(node);
-                Ok((format!("{node} was slowed down."), false))
+                // It stays a member and keeps its copies, and not every cluster has enough nodes to demote it.
+                Ok((format!("{node} was slowed down."), None))
             }
             Request::Resume { node } => {
                 self.ensure_running(node)?;
@@ -143,7 +159,7 @@ impl Demo {
                     bail!("{node} is neither paused nor slow");
                 }
                 self.signal(node, Signal::CONT);
-                Ok((format!("{node} was resumed."), true))
+                Ok((format!("{node} was resumed."), Some(Goal::Partitions)))
             }
             Request::Restart { node } => self.restart(node).await,
             Request::Cut { region } => {
@@ -151,24 +167,24 @@ impl Demo {
                 if !self.cuts.cut(region) {
                     bail!("{region} is already cut off; use `tidings demo heal`");
                 }
-                Ok((format!("{region} was cut off from the other regions."), false))
+                Ok((format!("{region} was cut off from the other regions."), Some(Goal::Membership)))
             }
             Request::Heal => {
                 if !self.cuts.heal() {
                     bail!("no region is cut off");
                 }
-                Ok(("All regions were reconnected.".into(), true))
+                Ok(("All regions were reconnected.".into(), Some(Goal::Partitions)))
             }
             Request::Join { region } => self.join(region).await,
             Request::Status | Request::Quit => bail!("not an action"),
         }
     }
 
-    async fn restart(&self, id: &str) -> anyhow::Result<(String, bool)> {
+    async fn restart(&self, id: &str) -> anyhow::Result<(String, Option<Goal>)> {
         self.ensure_exists(id)?;
         if self.nodes.borrow().stopped().iter().any(|stopped| stopped == id) {
             self.start(id)?;
-            return Ok((format!("{id} was restarted."), true));
+            return Ok((format!("{id} was restarted."), Some(Goal::Partitions)));
         }
         self.stopping.borrow_mut().push(id.to_owned());
         self.signal(id, Signal::CONT);
@@ -186,10 +202,10 @@ impl Demo {
         self.stopping.borrow_mut().retain(|stopping| stopping != id);
         self.start(id)?;
         let note = if gracefully { "" } else { " after its graceful shutdown timed out" };
-        Ok((format!("{id} was restarted{note}."), true))
+        Ok((format!("{id} was restarted{note}."), Some(Goal::Partitions)))
     }
 
-    async fn join(&self, region: &str) -> anyhow::Result<(String, bool)> {
+    async fn join(&self, region: &str) -> anyhow::Result<(String, Option<Goal>)> {
         let region = self.region(region)?;
         if self.topology.borrow().nodes.len() >= MAX_NODES {
             bail!("the demo is limited to {MAX_NODES} nodes; use `tidings demo restart NODE` to reuse one");
@@ -205,7 +221,7 @@ impl Demo {
         if let Some(clients) = &*self.clients.borrow() {
             clients.set_trackers(region, &self.topology.borrow().trackers(region));
         }
-        Ok((format!("{} joined at udp://{}/announce.", node.id, node.announce()), true))
+        Ok((format!("{} joined at udp://{}/announce.", node.id, node.announce()), Some(Goal::Partitions)))
     }
 
     /// Stops and continues the slow nodes in turn. Never returns.
@@ -255,16 +271,15 @@ impl Demo {
         }
     }
 
-    /// Waits until every active node has the correct membership and, with `require_partitions`, all its partitions.
-    /// Returns the time since `started`, or `None` on timeout.
-    pub(super) async fn wait_for_convergence(&self, require_partitions: bool, started: Instant) -> Option<Duration> {
+    /// Waits until every active node has reached `goal`. Returns the time since `started`, or `None` on timeout.
+    pub(super) async fn wait_for_convergence(&self, goal: Goal, started: Instant) -> Option<Duration> {
         let convergence = async {
             loop {
                 let active = self.nodes.borrow().active();
                 let clients: Vec<_> = active.iter().map(|node| client(node).with_timeout(STATUS_TIMEOUT)).collect();
                 let statuses = join_all(clients.iter().map(ApiClient::cluster)).await;
                 let agree = |(node, status): (&NodeSpec, &Result<ClusterStatus, _>)| {
-                    status.as_ref().is_ok_and(|status| self.has_converged(node, status, &active, require_partitions))
+                    status.as_ref().is_ok_and(|status| self.has_converged(node, status, &active, goal))
                 };
                 if active.iter().zip(&statuses).all(agree) {
                     return started.elapsed();
@@ -276,13 +291,7 @@ impl Demo {
     }
 
     /// Whether `node` reports as up exactly the active nodes that it can reach.
-    fn has_converged(
-        &self,
-        node: &NodeSpec,
-        status: &ClusterStatus,
-        active: &[NodeSpec],
-        require_partitions: bool,
-    ) -> bool {
+    fn has_converged(&self, node: &NodeSpec, status: &ClusterStatus, active: &[NodeSpec], goal: Goal) -> bool {
         // A standalone node reports no cluster.
         let Some(cluster) = &status.cluster else { return self.topology.borrow().nodes.len() == 1 };
         let sees_up = |id: &str| cluster.members.iter().any(|it| it.id == id && it.state == MemberState::Up);
@@ -292,7 +301,7 @@ impl Demo {
         let topology = self.topology.borrow();
         let mut others = topology.nodes.iter().filter(|other| other.id != node.id);
         let holds = cluster.assigned > 0 && cluster.held == cluster.assigned;
-        others.all(|other| sees_up(&other.id) == is_up(other)) && (holds || !require_partitions)
+        others.all(|other| sees_up(&other.id) == is_up(other)) && (holds || goal == Goal::Membership)
     }
 
     /// Picks an active node for a region's census, preferably in that region.

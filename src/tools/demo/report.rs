@@ -12,9 +12,7 @@ use crate::top::{NodeView, View};
 pub struct ActionReport {
     /// A sentence describing the action.
     pub action: String,
-    /// Time until all active nodes had the correct membership and, except after a kill, pause or cut, all their
-    /// partitions. `None` on timeout.
-    pub convergence_seconds: Option<f64>,
+    pub convergence: Convergence,
     /// Statistics of all regions since the action started.
     pub clients: ClientStats,
     /// `None` if a node did not respond to the census, or the tracker is private.
@@ -23,6 +21,18 @@ pub struct ActionReport {
     pub credit: Option<CreditCounts>,
     /// Replies sent without a replica's acknowledgement because it timed out, since the demo started.
     pub unreplicated_replies: u64,
+}
+
+/// Whether all active nodes reached the correct membership and, except after a kill, pause or cut, all their partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum Convergence {
+    Reached {
+        seconds: f64,
+    },
+    TimedOut,
+    /// The action changes neither.
+    NotNeeded,
 }
 
 /// Client statistics over a time window.
@@ -80,9 +90,12 @@ impl Status {
 
 impl fmt::Display for ActionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.convergence_seconds {
-            Some(seconds) => writeln!(f, "{} The cluster converged in {seconds:.1} s.", self.action)?,
-            None => writeln!(f, "{} The cluster has not converged yet.", self.action)?,
+        match self.convergence {
+            Convergence::Reached { seconds } => {
+                writeln!(f, "{} The cluster converged in {seconds:.1} s.", self.action)?
+            }
+            Convergence::TimedOut => writeln!(f, "{} The cluster has not converged yet.", self.action)?,
+            Convergence::NotNeeded => writeln!(f, "{}", self.action)?,
         }
         write!(f, "  Clients since then: {}", self.clients)?;
         if let Some(CreditCounts { acknowledged_bytes, missing_bytes }) = self.credit {
@@ -157,7 +170,7 @@ mod tests {
         let clients = ClientStats { seconds: 3.0, responses: 900, errors: 0, retries: 4, max_latency_seconds: 0.1204 };
         let mut report = ActionReport {
             action: "eu-1 was killed.".into(),
-            convergence_seconds: Some(0.52),
+            convergence: Convergence::Reached { seconds: 0.52 },
             clients,
             peers: Some(PeerCounts { acknowledged: 6000, missing: 0 }),
             credit: None,
@@ -170,7 +183,10 @@ mod tests {
         );
         report.peers = Some(PeerCounts { acknowledged: 6000, missing: 5 });
         assert!(report.to_string().ends_with("missing. 7 replies were sent unreplicated after a replica timed out."));
-        (report.convergence_seconds, report.peers) = (None, None);
+        report.convergence = Convergence::NotNeeded;
+        assert!(report.to_string().starts_with("eu-1 was killed.\n  Clients"));
+        report.convergence = Convergence::TimedOut;
+        report.peers = None;
         assert!(report.to_string().contains("The cluster has not converged yet."));
         assert!(report.to_string().ends_with("losses were not measured, because a node did not respond."));
     }

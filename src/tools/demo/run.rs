@@ -14,7 +14,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::clients::Clients;
-use super::cluster::Demo;
+use super::cluster::{Demo, Goal};
 use super::control;
 use super::cuts::Cuts;
 use super::members;
@@ -67,7 +67,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
     spawn_local(control::serve(listener, demo.clone(), events.clone()));
     let ready = tokio::select! {
         () = signals.next() => return Ok(()),
-        ready = demo.wait_for_convergence(true, started) => ready,
+        ready = demo.wait_for_convergence(Goal::Partitions, started) => ready,
         failed = failed_start(&demo) => return Err(failed),
     };
     let Some(ready) = ready else {
