@@ -7,7 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::binary::binary;
-use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 use tidings_testkit::wait::{wait_for, wait_until};
@@ -36,7 +36,7 @@ impl Scenario {
     fn start(network: Network) -> Self {
         let files = TempDir::new().unwrap();
         let disk = Disk::mount(files.path().join("ap-2"));
-        let settings = ["node.snapshot_interval=1s", "telemetry.sample_ratio=1"];
+        let settings = ["node.snapshot_interval=1s", "telemetry.sample_ratio=1", NO_HEDGING];
         let cluster = Cluster::new(network, &settings);
         write_certificate(files.path(), &cluster.network.ip("ap-1").to_string(), 2100);
         let ca = files.path().join("cert.pem");
