@@ -37,7 +37,7 @@ enum Action {
     Add(Nodes),
     /// Renew node certificates
     Renew(Renew),
-    /// Revoke node certificates, excluding the nodes from the cluster
+    /// Exclude nodes of an offline CA from the cluster. With join tokens, use `tidings cluster revoke`
     Revoke(Revoke),
     /// Rotate a shared key or the certificate authority
     Rotate(Rotate),
