@@ -70,7 +70,7 @@ impl FileFacts {
         let clock = SystemClock::start();
         let now = i64::try_from(clock.now().wall_millis / 1000).unwrap_or(i64::MAX);
         if let Some(dir) = &settings.cluster.keys_dir {
-            for name in [KEY, GOSSIP_KEYS, SECRET].iter() {
+            for name in [KEY, GOSSIP_KEYS, SECRET] {
                 it.private(dir.join(name), true);
             }
             it.certificate(dir.join(CERT), CertificateKind::Node, now);

@@ -44,7 +44,7 @@ impl Scenario {
         let probes = [("udp_announce", ap.clone()), ("dns", ap), ("certificate", https)];
         let monitoring = Monitoring::start(&cluster, &probes, &ca);
         let mut scenario = Self { monitoring, cluster, disk, files };
-        for node in SIX_NODES.iter() {
+        for node in SIX_NODES {
             scenario.start_node(node);
         }
         scenario.cluster.wait_ready();

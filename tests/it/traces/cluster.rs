@@ -131,7 +131,7 @@ fn a_forwarded_announce_is_one_trace() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    for node in SIX_NODES.iter() {
+    for node in SIX_NODES {
         cluster.start_node(node);
     }
     cluster.wait_ready();

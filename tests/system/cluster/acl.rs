@@ -106,7 +106,7 @@ fn changes_survive_network_partitions_and_restarts() {
     let expected = exported("eu-1");
     assert!(expected.contains(&two) && expected.contains(&three), "{expected}");
 
-    for node in SIX_NODES.iter() {
+    for node in SIX_NODES {
         cluster.signal(node, Signal::KILL);
     }
     start(&mut cluster);

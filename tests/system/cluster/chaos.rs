@@ -149,7 +149,7 @@ fn run_seed(seed: u64, figures: &mut Figures) {
     let seconds = choose(20, 75);
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
     let mut cluster = Cluster::new(network, &["cluster.ack=replica"]);
-    for node in SIX_NODES.iter() {
+    for node in SIX_NODES {
         cluster.start_node(node);
     }
     cluster.wait_ready();

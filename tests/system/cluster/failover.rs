@@ -86,7 +86,7 @@ fn owner_ack_loses_only_unflushed_peers() {
 fn detects_injected_peer_loss() {
     let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
     cluster.environment.push((faults::LOSE_PEERS_VAR, "1"));
-    for node in SIX_NODES.iter() {
+    for node in SIX_NODES {
         cluster.start_node(node);
     }
     cluster.wait_ready();

@@ -63,7 +63,7 @@ fn rejects_unauthenticated_and_replayed_gossip() {
         captured.push(received);
     }
     cluster.signal("eu-1", Signal::KILL);
-    for node in SIX_NODES.iter() {
+    for node in SIX_NODES {
         cluster.start_node(node);
     }
     cluster.wait_ready();

@@ -50,7 +50,7 @@ fn regions_converge_after_partition() {
     for &rate in choose(&[500][..], &[200, 800]) {
         let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
         let mut cluster = Cluster::new(network, &["limits.max_hint_queue_size=64KiB"]);
-        for node in NODES.iter() {
+        for node in NODES {
             cluster.start_node(node);
         }
         cluster.wait_ready();

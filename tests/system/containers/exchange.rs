@@ -35,7 +35,7 @@ fn clients_exchange_a_file_across_regions_after_failover() {
     let directory = TempDir::new().unwrap();
     let [seeds, downloads, config] = ["seeds", "downloads", "config"].map(|name| directory.path().join(name));
     let watched = config.join("watched");
-    for path in [&seeds, &downloads, &watched].iter() {
+    for path in [&seeds, &downloads, &watched] {
         std::fs::create_dir_all(path).unwrap();
     }
     // Not private, because aria2 uses UDP trackers only with its DHT on. It finds no other DHT node.

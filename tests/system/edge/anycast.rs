@@ -28,7 +28,7 @@ fn gap(
 ) -> (Duration, [Duration; 2]) {
     let started = clients.each_ref().map(Client::now);
     event(sites);
-    for service in SERVICES.iter() {
+    for service in SERVICES {
         sites.wait_chosen(service, chosen);
     }
     let switched = clients.each_ref().map(Client::now);
@@ -50,7 +50,7 @@ fn clients_fail_over_and_back() {
     let _guard = exclusive();
     let mut sites = Sites::start();
     sites.wait_preferred();
-    for service in SERVICES.iter() {
+    for service in SERVICES {
         sites.wait_chosen(service, 1);
     }
     let clients = sites.router.enter(|| {
@@ -137,7 +137,7 @@ fn clients_fail_over_and_back() {
     }
     figures.zero("samples without a route while all trackers are down", absent);
     sites.sites[SITES - 1].restart_tracker();
-    for service in SERVICES.iter() {
+    for service in SERVICES {
         sites.wait_chosen(service, SITES);
     }
     figures.assert_passed();

@@ -108,7 +108,7 @@ fn run_scenario(sites: &mut Sites) {
 
     let mut figures = Figures::default();
     timeline.add("site 1 loses its BGP sessions");
-    for session in ["upstream", "upstream6"].iter() {
+    for session in ["upstream", "upstream6"] {
         sites.sites[0].birdc(&["disable", session]);
     }
     sites.wait_chosen(SERVICE, 2);
@@ -130,7 +130,7 @@ fn run_scenario(sites: &mut Sites) {
     figures.within("longest gap during the outage", gap, Duration::from_secs(1));
 
     sites.router.ip(&["link", "set", "s1", "up"]);
-    for session in ["upstream", "upstream6"].iter() {
+    for session in ["upstream", "upstream6"] {
         sites.sites[0].birdc(&["enable", session]);
     }
     timeline.add("region 1 reconnected");

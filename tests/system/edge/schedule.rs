@@ -166,7 +166,7 @@ fn random_faults_never_remove_last_route() {
     println!("SEED={seed}");
     let _guard = exclusive();
     let mut sites = Sites::start();
-    for service in ["198.51.100.1", "2001:db8:5::1"].iter() {
+    for service in ["198.51.100.1", "2001:db8:5::1"] {
         sites.wait_chosen(service, 1);
     }
     // The router logs each route that it adds to its kernel or removes from it.

@@ -70,7 +70,7 @@ fn lost_cluster_is_restored_from_the_topic() {
     load.args(
         format!("--peers {peers} --swarms {} --mode open --rate {} --duration 5s", peers / 25, peers / 25).split(' '),
     );
-    for node in NODES.iter() {
+    for node in NODES {
         load.args(["--target", &format!("udp://{}", old.announce(node))]);
     }
     load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());

@@ -126,11 +126,11 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     let settings = [&url, &key, "private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
     let mut site = Site::start(network, &[], &settings);
     site.environment.extend(is_planted.then_some((DOUBLE_COUNT_VAR, "1")));
-    for node in NODES.iter() {
+    for node in NODES {
         site.launch(node, &[]);
     }
     site.wait_ready();
-    for node in NODES.iter() {
+    for node in NODES {
         site.wait_for_access(node, &passkey(users), TORRENTS);
     }
 

@@ -378,7 +378,7 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
         || mint(&site.json("eu-1", "private token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
     let credentials = Mutex::new(vec![passkey(1), token()]);
     let is_done = AtomicBool::new(false);
-    for node in NODES.iter() {
+    for node in NODES {
         site.wait_for_access(node, &credentials.lock()[1], 1);
     }
     let mut figures = Figures::default();
@@ -435,7 +435,7 @@ fn credentials_appear_in_no_output() {
     let mut site =
         Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
     site.environment.push(("TIDINGS_LOG", "trace"));
-    for node in ["eu-1", "eu-2"].iter() {
+    for node in ["eu-1", "eu-2"] {
         site.launch(node, &[]);
     }
     site.wait_ready();

@@ -54,7 +54,7 @@ fn totals_equal_what_the_clients_reported() {
     site.try_run("eu-1", "private torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#))
         .unwrap();
     site.populate("eu-1", users, 0);
-    for node in NODES.iter() {
+    for node in NODES {
         site.wait_for_access(node, &passkey(users), 2);
     }
     let nodes = NODES.map(|node| site.announce(node));

@@ -107,7 +107,7 @@ fn exchange(
     while_seeding: impl FnOnce(&Tracker<'_>),
 ) {
     let [seeds, downloads] = ["seeds", "downloads"].map(|name| directory.join(name));
-    for path in [&seeds, &downloads].iter() {
+    for path in [&seeds, &downloads] {
         std::fs::create_dir(path).unwrap();
     }
     torrent.write(&directory.join("it.torrent"));

@@ -57,7 +57,7 @@ fn transfer(pairs: &[[Client; 2]]) {
     let settings =
         [&url, &key, "announce.trusted_proxies=['10.77.1.0/24']", "announce.interval=10s", "announce.min_interval=5s"];
     let mut site = Site::start(network, &NODES, &settings);
-    for node in NODES.iter() {
+    for node in NODES {
         site.wait_for_access(node, &passkey(1), 1);
     }
 

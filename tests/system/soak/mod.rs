@@ -161,13 +161,13 @@ fn copies_stay_equal_for_an_hour() {
             events.push((minute(), event));
             apply(&mut cluster, event);
         }
-        for node in NODES.iter() {
+        for node in NODES {
             samples.take(&cluster, node, minute());
         }
         sleep(choose(Duration::from_secs(1), Duration::from_secs(5)));
     }
     fs::write(dir.join("soak.svg"), plot::render(&samples, &events)).unwrap();
-    for node in NODES.iter() {
+    for node in NODES {
         fs::write(dir.join(format!("{node}.log")), cluster.log(node)).unwrap();
     }
     let (Activity { announces, retries, unacknowledged, progress }, population) = clients.join().unwrap();

@@ -42,7 +42,7 @@ fn memory_returns_after_network_partition() {
     let paths = [("eu", "us", 80), ("us", "ap", 160), ("eu", "ap", 280)];
     let paths = paths.map(|(a, b, millis)| (a, b, Wan::round_trip_millis(millis).loss_percent(0.1)));
     let mut cluster = Cluster::new(Network::wan(&paths), &[LISTEN_ON_LOOPBACK]);
-    for node in NODES.iter() {
+    for node in NODES {
         cluster.start_node(node);
     }
     cluster.wait_ready();
