@@ -151,6 +151,7 @@ fn nobody_acts_as_another_peer() {
     // Its address is of the other family, so it is another host.
     let mut impostor = Client::connect(tracker.http[1]);
     assert_refused(&impostor.request(&announce("t", "seeder", 1, 1)), "t", "peer id");
+    wait_until("the refusal is counted", || requests(&tracker, "peer_id_in_use") > 0.0);
     impostor.request(&with(announce("t", "seeder", 0, 0), "event", json!("stopped")));
     assert_eq!(impostor.scrape("t"), [1, 0]);
 
@@ -226,6 +227,15 @@ fn invalid_message_gets_a_refusal_or_a_close() {
     assert_eq!(client.close_code(), 1007);
     assert_eq!(requests(&tracker, "bad_parameter"), 4.0);
     assert_eq!(requests(&tracker, "malformed"), 6.0);
+}
+
+#[test]
+fn upgrade_that_a_proxy_has_stripped_is_recorded() {
+    let tracker = start(&[BEHIND_PROXY]);
+    let headers = "x-forwarded-for: 198.51.100.1\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let reply = http::get_with(tracker.http[0], "/", headers).text();
+    assert!(reply.contains("removed the Upgrade header"), "{reply}");
+    wait_until("the refusal is counted", || requests(&tracker, "upgrade_stripped") == 1.0);
 }
 
 #[test]

@@ -229,6 +229,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn send_failure_tells_a_firewall_from_a_missing_route() {
+        for (errno, reason) in [
+            (libc::EPERM, Reason::SendDenied),
+            (libc::ENETUNREACH, Reason::SendUnroutable),
+            (libc::EADDRNOTAVAIL, Reason::SendUnroutable),
+            (libc::ENOBUFS, Reason::SendFailed),
+        ] {
+            assert_eq!(send_failure(&io::Error::from_raw_os_error(errno)), reason, "{errno}");
+        }
+    }
+
+    #[test]
     fn only_an_unsent_reply_to_a_verified_address_is_a_failure() {
         let denied = io::Error::from_raw_os_error(libc::EPERM);
         let reasons = [0, 1, 2, 3].map(|action| unsent_reason(&[0, 0, 0, action, 9], &denied));

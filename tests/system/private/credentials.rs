@@ -37,6 +37,13 @@ fn string(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
+fn wait_until_counted(site: &Site, node: &str, reasons: &[&str]) {
+    for reason in reasons {
+        let label = format!("reason=\"{reason}\"");
+        wait_until(&format!("{reason} is counted"), || site.metric(node, "tidings_requests_total", &[&label]) > 0.0);
+    }
+}
+
 #[track_caller]
 fn assert_refused(site: &Site, target: &str, reason: &str) {
     let reply = site.request("eu-1", target);
@@ -129,6 +136,7 @@ fn every_url_form_works_and_nothing_is_public() {
         }
     }
     assert!(site.request("eu-2", &target(&key, 1, "")).contains(b"tracker stale"));
+    wait_until_counted(&site, "eu-2", &["no_credential"]);
 }
 
 #[test]
@@ -203,6 +211,7 @@ fn known_user_can_always_stop() {
     );
     let fresh = string(&site.json("eu-1", "private token create user3")["token"]);
     assert!(site.request("eu-1", &target(&fresh, 1, "")).contains(b"8:completei1e"), "the stopped peers have left");
+    wait_until_counted(&site, "eu-1", &["seed_only", "disabled_user", "expired_credential"]);
 }
 
 #[test]
@@ -238,6 +247,7 @@ fn tokens_are_checked() {
     ] {
         assert_refused(&site, &target(&token, 2, ""), reason);
     }
+    wait_until_counted(&site, "eu-1", &["unknown_user", "wrong_torrent"]);
     let scrape = format!("/scrape/{}?info_hash={}", token(scoped), escaped(&info_hash(2)));
     assert_eq!(site.request("eu-1", &scrape).text(), "d5:filesdee");
 
@@ -281,6 +291,7 @@ fn tls_can_be_required_behind_a_proxy() {
     assert!(failure(&site, "x-forwarded-proto: https\r\n").contains("requires HTTPS"), "the proxy is not trusted");
     let udp = Client::new(site.announce("eu-1"));
     assert!(udp.error(&udp_announce(&udp, &format!("/announce/{}", passkey(1)), 0)).contains("requires HTTPS"));
+    wait_until_counted(&site, "eu-1", &["tls_required"]);
 
     site.signal("eu-1", Signal::KILL);
     site.launch("eu-1", &["announce.trusted_proxies=['127.0.0.0/8']".into()]);
