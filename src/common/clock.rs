@@ -122,6 +122,12 @@ impl Pauses {
         let ended = self.ended.load(Relaxed);
         ended > nanos(then) && nanos(now).saturating_sub(ended) < nanos(BACKLOG_WINDOW)
     }
+
+    /// Like [`Self::since`], for a request whose time of arrival is unknown.
+    #[inline]
+    pub fn has_just_ended(&self, now: Duration) -> bool {
+        self.since(Duration::ZERO, now)
+    }
 }
 
 fn nanos(time: Duration) -> u64 {

@@ -60,9 +60,9 @@ impl<'a> Admission<'a> {
     /// Applies the lists of torrents and client software, which costs the client nothing.
     #[inline(always)]
     pub(crate) fn check_lists(&self, info_hash: &InfoHash, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
-        if !self.lists.permits_peer_id(|| raw.peer_id())
-            || raw.user_agent().is_some_and(|agent| !self.lists.permits_user_agent(agent))
-        {
+        let is_blocked_client = !self.lists.permits_peer_id(|| raw.peer_id())
+            || raw.user_agent().is_some_and(|agent| !self.lists.permits_user_agent(agent));
+        if is_blocked_client {
             return Err(Refusal::BlockedClient);
         }
         if !self.lists.permits(info_hash) {
@@ -85,7 +85,8 @@ impl<'a> Admission<'a> {
             return Err(Refusal::BlockedNetwork);
         }
         if !faults::FREE_REQUESTS.is_on() {
-            rates.charge(self.access.host(ip), payer, cost, self.uptime, emergency.rate_limit_divisor(self.uptime))?;
+            let divisor = emergency.rate_limit_divisor(self.uptime);
+            rates.charge(self.access.host(ip), payer, cost, self.uptime, divisor)?;
         }
         if cost == Cost::Other { Ok(()) } else { self.check_emergency() }
     }

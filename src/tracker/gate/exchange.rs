@@ -23,10 +23,17 @@ pub(crate) struct Exchange {
     caller: Caller,
     permit: Option<Permit>,
     pub(crate) trace: TraceSlot,
-    /// The result of routing, and when it ended.
-    routed: Option<(Result<Source, Reason>, Duration)>,
+    routed: Option<Routed>,
     recorded: Option<Recorded>,
     is_ended: bool,
+}
+
+/// How the routing of a request has ended.
+#[derive(Clone, Copy)]
+struct Routed {
+    result: Result<Source, Reason>,
+    /// An uptime.
+    ended: Duration,
 }
 
 impl Exchange {
@@ -67,7 +74,7 @@ impl Exchange {
         match (&result, self.routed) {
             (Ok(Served { shortfall: Some(warning), .. }), _) => self.warn(*warning),
             (Ok(_), _) => {}
-            (Err(Refusal::Unavailable), Some((Err(reason), _))) => self.refuse(reason),
+            (Err(Refusal::Unavailable), Some(Routed { result: Err(reason), .. })) => self.refuse(reason),
             (Err(refusal), _) => self.refuse(refusal.reason()),
         }
         result
@@ -84,8 +91,11 @@ impl Exchange {
         let trace = std::mem::replace(&mut self.trace, meanwhile);
         let routed = router.announce_traced(announce, self.caller, user, trace, self.request.times).await;
         self.trace = routed.trace;
-        self.routed =
-            Some((routed.reply.as_ref().map(|reply| reply.source).map_err(|reason| *reason), self.outcomes.now()));
+        let result = match &routed.reply {
+            Ok(reply) => Ok(reply.source),
+            Err(reason) => Err(*reason),
+        };
+        self.routed = Some(Routed { result, ended: self.outcomes.now() });
         routed.reply.map_err(|_| Unavailable)
     }
 
@@ -105,7 +115,7 @@ impl Exchange {
 
     /// Notes that an owner has replied to an announce that took another way than [`Self::serve`].
     pub(crate) fn answered_by(&mut self, source: Source) {
-        self.routed = Some((Ok(source), self.outcomes.now()));
+        self.routed = Some(Routed { result: Ok(source), ended: self.outcomes.now() });
     }
 
     /// Records that the reply has been written.
@@ -129,13 +139,16 @@ impl Exchange {
     }
 
     fn source(&self) -> Source {
-        self.routed.and_then(|(source, _)| source.ok()).unwrap_or(Source::Owner)
+        match self.routed {
+            Some(Routed { result: Ok(source), .. }) => source,
+            _ => Source::Owner,
+        }
     }
 
     fn finish_announce(&mut self) {
         let now = match (&self.recorded, self.routed) {
             // Nothing has waited since, so a second clock reading would add nothing. IPv6 replies wait for IPv4 peers.
-            (None, Some((_, ended))) if self.caller.ip.is_ipv4() => ended,
+            (None, Some(routed)) if self.caller.ip.is_ipv4() => routed.ended,
             _ => self.outcomes.now(),
         };
         let received = self.request.times.received;
@@ -178,30 +191,33 @@ impl Exchange {
     fn end_unserved(&mut self, reason: Reason, message: Option<TrackerMessage>) {
         self.is_ended = true;
         self.start_trace(Tail::of(reason));
-        let mut trace = self.trace.take();
-        if let Some(trace) = &mut trace {
-            self.add_accounting(trace);
-            if let Some(message) = message {
-                trace.root().set(key::REFUSAL, message.to_string());
+        let slot = match self.trace.take() {
+            Some(mut trace) => {
+                self.add_accounting(&mut trace);
+                if let Some(message) = message {
+                    trace.root().set(key::REFUSAL, message.to_string());
+                }
+                TraceSlot::Traced(trace)
             }
-        }
-        self.outcomes.refuse(&self.request, reason, trace.map_or(TraceSlot::Missed, TraceSlot::Traced));
+            None => TraceSlot::Missed,
+        };
+        self.outcomes.refuse(&self.request, reason, slot);
     }
 
     /// Tries to start a trace after the fact, if there is none.
     fn start_trace(&mut self, tail: Tail) {
         if !self.trace.is_traced()
             && let Some(trace) = self.outcomes.trace(&mut self.trace, &self.request, tail)
-            && let Some((_, ended)) = self.routed
+            && let Some(routed) = self.routed
         {
-            trace.steps().step_at(span::PROCESS, ended);
+            trace.steps().step_at(span::PROCESS, routed.ended);
         }
     }
 
     /// Whether a node that is connected has failed to store the announce. One that is down is reported as such.
     fn has_failed_write(&self) -> bool {
-        let timeline = self.recorded.as_ref().and_then(Recorded::timeline);
-        timeline.is_some_and(|it| it.writes.iter().any(|write| write.error.is_some_and(|it| it != NOT_CONNECTED)))
+        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return false };
+        timeline.writes.iter().filter_map(|write| write.error).any(|error| error != NOT_CONNECTED)
     }
 
     /// Adds the spans of accounting, which ran beside the routing.

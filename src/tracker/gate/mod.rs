@@ -17,7 +17,7 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 pub(crate) use self::exchange::Exchange;
 use crate::access::{Access, Admission, Cost, Payer, RawAnnounce, Refusal, software};
 use crate::outcomes::{Outcomes, Request, TraceSlot};
-use crate::private::{Authorization, Credential, Permit, Private, PrivateAnnounce};
+use crate::private::{AnnounceUrl, Authorization, Credential, Permit, Private, PrivateAnnounce};
 
 /// Admits requests that were received together. It holds an `ArcSwap` guard, so do not keep it across an `.await`.
 pub(crate) struct Gate<'a> {
@@ -35,8 +35,7 @@ pub(crate) struct Sender<'a> {
     pub caller: Caller,
     pub address: Address,
     pub credential: Credential<'a>,
-    /// Host and path of the URL, as far as they are known.
-    pub url: [&'a [u8]; 2],
+    pub url: AnnounceUrl<'a>,
     /// The trace context of a trusted probe.
     pub parent: Option<Parent>,
     /// Identifies the client software in the trace of a refusal. [`Gate::admit`] takes it from the operation.
@@ -73,7 +72,7 @@ impl Sender<'_> {
             caller,
             address: Address::Client,
             credential: Credential::None,
-            url: [&[], &[]],
+            url: AnnounceUrl { host: &[], path: &[] },
             parent: None,
             raw: None,
         }
@@ -127,7 +126,9 @@ impl<'a> Gate<'a> {
     /// # Errors
     /// As for [`Self::admit`].
     pub(crate) fn serve(&self, sender: &Sender<'_>, action: Action) -> Result<(), Refusal> {
-        self.admit(sender, Operation::Other(action)).map(Exchange::finish)
+        let exchange = self.admit(sender, Operation::Other(action))?;
+        exchange.finish();
+        Ok(())
     }
 
     /// Admits a WebSocket ping or pong, which is counted only if it is refused.
@@ -136,7 +137,10 @@ impl<'a> Gate<'a> {
     /// As for [`Self::admit`].
     pub(crate) fn admit_frame(&self, sender: &Sender<'_>) -> Result<(), Refusal> {
         let request = Request::other(Action::Other, sender.caller, self.received);
-        self.charge(sender, Cost::Other).map_err(|refusal| self.record(&request, sender, refusal))
+        if let Err(refusal) = self.charge(sender, Cost::Other) {
+            return Err(self.record(&request, sender, refusal));
+        }
+        Ok(())
     }
 
     /// Charges and records a request that cannot be served. Returns what its client is told, which is another refusal if
@@ -148,15 +152,23 @@ impl<'a> Gate<'a> {
         announce: Option<Announce>,
         refusal: Refusal,
     ) -> Refusal {
-        let refusal = self.charge(sender, Cost::Other).err().unwrap_or(refusal);
-        self.record(&Request { announce, ..Request::other(action, sender.caller, self.received) }, sender, refusal)
+        let request = Request { announce, ..Request::other(action, sender.caller, self.received) };
+        match self.charge(sender, Cost::Other) {
+            Ok(()) => self.record(&request, sender, refusal),
+            Err(flood_control) => self.record(&request, sender, flood_control),
+        }
     }
 
     /// Records the refusal of a request that has been charged, and returns it.
     pub(crate) fn record(&self, request: &Request, sender: &Sender<'_>, refusal: Refusal) -> Refusal {
-        self.outcomes.refuse_with(request, refusal.reason(), self.sample(request, sender, false), |trace| {
+        let chosen = false;
+        let slot = self.sample(request, sender, chosen);
+        self.outcomes.refuse_with(request, refusal.reason(), slot, |trace| {
             trace.root().set(key::REFUSAL, refusal.to_string());
-            if let Some(software) = sender.raw.and_then(|raw| software(&raw.peer_id()?)) {
+            if let Some(raw) = sender.raw
+                && let Some(peer_id) = raw.peer_id()
+                && let Some(software) = software(&peer_id)
+            {
                 trace.root().set(key::SOFTWARE, software);
             }
         });
@@ -209,26 +221,24 @@ impl<'a> Gate<'a> {
         times: &mut BatchTimes,
     ) -> Authorization<Option<Permit>> {
         let Sender { caller: Caller { ip, transport, .. }, credential, url, .. } = *sender;
-        // The swarms of health checks need no credential.
-        let private_for = |hashes: &[InfoHash]| self.private.filter(|_| !hashes.iter().all(health_check::is_reserved));
+
         let verdict = match operation {
             Operation::Announce(announce, raw) => {
                 // The UDP frontends sample whole batches.
                 if transport != Transport::Udp {
                     self.access.stats().sample(ip, || raw.peer_id(), self.outcomes.clock());
                 }
-                if let Some(private) = private_for(&[announce.info_hash]) {
+                if let Some(private) = self.private_for(&[announce.info_hash]) {
                     times.admitted = Some(self.outcomes.traces().now());
                     let request = PrivateAnnounce { announce, raw, ip, credential, url };
                     let Authorization { user, verdict } = private.authorize(&request, &self.admission);
                     times.dispatched = self.outcomes.traces().now();
                     return Authorization { user, verdict: verdict.map(Some) };
                 }
-                self.charge(sender, Cost::of_announce(announce.event))
-                    .and_then(|()| self.admission.check_announce(ip, &announce.info_hash, announce.event, raw))
+                self.check_public(sender, announce, raw)
             }
             Operation::Scrape(info_hashes) => {
-                if let Some(private) = private_for(info_hashes) {
+                if let Some(private) = self.private_for(info_hashes) {
                     let Authorization { user, verdict } =
                         private.authorize_scrape(credential, ip, &self.admission, info_hashes);
                     return Authorization { user, verdict: verdict.map(|()| None) };
@@ -246,6 +256,17 @@ impl<'a> Gate<'a> {
             Operation::Other(_) => self.charge(sender, Cost::Request),
         };
         Authorization { user: None, verdict: verdict.map(|()| None) }
+    }
+
+    /// Returns private mode if it must authorize a request. The swarms of health checks need no credential.
+    fn private_for(&self, info_hashes: &[InfoHash]) -> Option<&'a Arc<Private>> {
+        let private = self.private?;
+        if info_hashes.iter().all(health_check::is_reserved) { None } else { Some(private) }
+    }
+
+    fn check_public(&self, sender: &Sender<'_>, announce: &Announce, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
+        self.charge(sender, Cost::of_announce(announce.event))?;
+        self.admission.check_announce(sender.caller.ip, &announce.info_hash, announce.event, raw)
     }
 
     fn charge(&self, sender: &Sender<'_>, cost: Cost) -> Result<(), Refusal> {

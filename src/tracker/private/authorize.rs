@@ -28,8 +28,31 @@ pub(crate) struct PrivateAnnounce<'a> {
     /// The client's address, before any translation.
     pub ip: IpAddr,
     pub credential: Credential<'a>,
-    /// Host and path of the announce URL, as far as they are known.
-    pub url: [&'a [u8]; 2],
+    pub url: AnnounceUrl<'a>,
+}
+
+/// The URL to which a client has announced. A part that is unknown is empty.
+#[derive(Clone, Copy)]
+pub(crate) struct AnnounceUrl<'a> {
+    pub host: &'a [u8],
+    pub path: &'a [u8],
+}
+
+impl AnnounceUrl<'_> {
+    /// Tells apart the URLs under which one client announces.
+    fn fingerprint(&self) -> u16 {
+        let mut hasher = SipHasher13::new();
+        hasher.write(self.host);
+        hasher.write(self.path);
+        hasher.finish() as u16
+    }
+}
+
+/// A request with an authentic credential, after it has been charged.
+struct Charged {
+    identity: Identity,
+    /// The result of flood control. A `stopped` succeeds despite it.
+    refusal: Option<Refusal>,
 }
 
 /// The answer of private mode to a request.
@@ -81,17 +104,20 @@ impl Private {
     ) -> Authorization<Permit> {
         let PrivateAnnounce { announce, raw, ip, credential, .. } = *request;
         let now = self.clock.now();
-        let (identity, mut admitted) =
-            match self.admit(credential, ip, Cost::of_announce(announce.event), admission, now) {
-                Ok(admitted) => admitted,
-                Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
-            };
+        let cost = Cost::of_announce(announce.event);
+        let Charged { identity, mut refusal } = match self.charge(credential, ip, cost, admission, now) {
+            Ok(charged) => charged,
+            Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
+        };
         // A request that fails anyway costs its torrent nothing.
-        if admitted.is_ok() && identity.restriction.is_none() {
-            admitted = admission.check_announce(ip, &announce.info_hash, announce.event, raw);
+        if refusal.is_none() && identity.restriction.is_none() {
+            refusal = admission.check_announce(ip, &announce.info_hash, announce.event, raw).err();
         }
-        let permit = |Decision { client, effect, entry }| Permit { private: self.clone(), client, effect, entry };
-        Authorization { user: identity.user, verdict: self.decide(request, &identity, admitted.err(), now).map(permit) }
+        let verdict = match self.decide(request, &identity, refusal, now) {
+            Ok(Decision { client, effect, entry }) => Ok(Permit { private: self.clone(), client, effect, entry }),
+            Err(refusal) => Err(refusal),
+        };
+        Authorization { user: identity.user, verdict }
     }
 
     /// Like [`Self::authorize`] for a scrape, from which it removes the torrents that the client may not see.
@@ -102,12 +128,12 @@ impl Private {
         admission: &Admission<'_>,
         info_hashes: &mut Vec<InfoHash>,
     ) -> Authorization<()> {
-        let (identity, admitted) =
-            match self.admit(credential, ip, Cost::Scrape(info_hashes.len()), admission, self.clock.now()) {
-                Ok(admitted) => admitted,
-                Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
-            };
-        if let Some(refusal) = admitted.err().or(identity.restriction) {
+        let cost = Cost::Scrape(info_hashes.len());
+        let Charged { identity, refusal } = match self.charge(credential, ip, cost, admission, self.clock.now()) {
+            Ok(charged) => charged,
+            Err(refusal) => return Authorization { user: None, verdict: Err(refusal) },
+        };
+        if let Some(refusal) = refusal.or(identity.restriction) {
             return Authorization { user: identity.user, verdict: Err(refusal) };
         }
         let is_approved = |torrent: Torrent| torrent.status == TorrentStatus::Approved;
@@ -115,15 +141,15 @@ impl Private {
         Authorization { user: identity.user, verdict: Ok(()) }
     }
 
-    /// Returns the holder of an authentic credential, and the result of charging the request.
-    fn admit(
+    /// Authenticates a request and charges it: to its user, or else to its host.
+    fn charge(
         &self,
         credential: Credential<'_>,
         ip: IpAddr,
         cost: Cost,
         admission: &Admission<'_>,
         now: Now,
-    ) -> Result<(Identity, Result<(), Refusal>), Refusal> {
+    ) -> Result<Charged, Refusal> {
         match self.authenticate(credential, now) {
             Ok(identity) => {
                 let payer = match (identity.user, identity.restriction) {
@@ -131,7 +157,7 @@ impl Private {
                     (Some(user), Some(_)) => Payer::RestrictedUser(user),
                     (None, _) => Payer::Host,
                 };
-                Ok((identity, admission.charge(ip, payer, cost)))
+                Ok(Charged { identity, refusal: admission.charge(ip, payer, cost).err() })
             }
             Err(refusal) => {
                 admission.charge(ip, Payer::Host, cost)?;
@@ -156,7 +182,9 @@ impl Private {
         let transfer = request.transfer()?;
         let info_hash = request.announce.info_hash;
         let torrent = self.torrent_for(identity, info_hash);
-        if let (Err(Refusal::UnknownTorrent | Refusal::DeletedTorrent), Some(user)) = (&torrent, identity.user)
+        let is_unregistered = matches!(torrent, Err(Refusal::UnknownTorrent | Refusal::DeletedTorrent));
+        if is_unregistered
+            && let Some(user) = identity.user
             && self.directory.has_site()
         {
             self.unregistered.note(user, info_hash);
@@ -226,9 +254,14 @@ impl Private {
         let torrents = self.directory.torrents.snapshot();
         let find = |hash: InfoHash| torrents.index().get(&hash.0.into());
         let row = find(info_hash);
-        if let Some(scope) = identity.scope.filter(|scope| *scope != info_hash) {
+        if let Some(scope) = identity.scope
+            && scope != info_hash
+        {
             // A token covers both hashes of a hybrid torrent.
-            let is_same_torrent = find(scope).zip(row).is_some_and(|(scope, row)| scope.exists() && scope.id == row.id);
+            let is_same_torrent = match (find(scope), row) {
+                (Some(covered), Some(announced)) => covered.exists() && covered.id == announced.id,
+                _ => false,
+            };
             if !is_same_torrent {
                 return Err(Refusal::WrongTorrent);
             }
@@ -243,9 +276,12 @@ impl Private {
 
     /// Whether no other node can have registered a removed torrent again.
     fn is_known_to_be_removed(&self, info_hash: InfoHash) -> bool {
+        if !self.has_current_torrents() {
+            return false;
+        }
         // The row is read afterwards, because a pull may end at any moment.
-        self.has_current_torrents()
-            && self.directory.torrents.snapshot().index().get(&info_hash.0.into()).is_some_and(|row| !row.exists())
+        let torrents = self.directory.torrents.snapshot();
+        torrents.index().get(&info_hash.0.into()).is_some_and(|row| !row.exists())
     }
 
     /// Takes a download slot if the announce needs one, and otherwise frees its client's. Returns `false` if it needs one
@@ -285,14 +321,10 @@ impl Private {
             let is_visible = !matches!(effect, Effect::Expel(_));
             client = Some(Box::new(request.client(transfer, is_visible)));
         }
-        let mut url = SipHasher13::new();
-        for part in request.url {
-            url.write(part);
-        }
         let stream = stream(transfer, torrent);
         let report = Report {
             stream,
-            url: url.finish() as u16,
+            url: request.url.fingerprint(),
             event: request.announce.event,
             counters: Counters::new(transfer.uploaded, transfer.downloaded, transfer.corrupt),
             left: transfer.left,

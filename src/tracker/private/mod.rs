@@ -34,7 +34,7 @@ use tidings_protocol::InfoHash;
 
 pub use self::authenticate::ClientCertificate;
 pub(crate) use self::authenticate::{Channel, Credential};
-pub(crate) use self::authorize::{Authorization, PrivateAnnounce};
+pub(crate) use self::authorize::{AnnounceUrl, Authorization, PrivateAnnounce};
 pub use self::lifecycle::{CompletionError, HandoverError, Neighbours, Shortfall};
 pub use self::manage::{ManageError, Withdrawal};
 pub(crate) use self::permit::{Permit, Served};

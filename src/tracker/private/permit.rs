@@ -148,7 +148,10 @@ impl Permit {
     }
 
     fn counters_for_events(&self) -> Option<ByteCounters> {
-        let (_, Report { counters, left, .. }) = self.entry.as_ref().filter(|_| self.private.has_events)?;
+        if !self.private.has_events {
+            return None;
+        }
+        let (_, Report { counters, left, .. }) = self.entry.as_ref()?;
         Some(ByteCounters { uploaded: counters.uploaded, downloaded: counters.downloaded(), left: *left })
     }
 }

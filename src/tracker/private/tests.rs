@@ -78,7 +78,7 @@ impl Request {
             raw: RawAnnounce::Http { query: query.as_bytes(), user_agent: Some(self.agent.as_bytes()) },
             ip: self.ip,
             credential: self.passkey.map_or(Credential::None, |it| Credential::Secret(it.as_bytes(), self.channel)),
-            url: [b"tracker.test", b"/announce"],
+            url: super::AnnounceUrl { host: b"tracker.test", path: b"/announce" },
         })
     }
 }

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::ops::Range;
-use std::time::Duration;
 
 use futures_util::future::join;
 use tidings_common::clock::Pauses;
@@ -18,6 +17,7 @@ use crate::gate::{Exchange, Operation, Sender};
 /// Retry delay for rate-limited requests and unavailable owners (BEP 31), in seconds. libtorrent ignores shorter ones.
 /// It is spread, or the refused torrents of a client would all return at once and be refused again.
 const RETRY_SECONDS: Range<u32> = 300..600;
+const TYPICAL_FAILURE_BYTES: usize = 128;
 
 /// An admitted announce.
 pub(super) struct HttpAnnounce {
@@ -46,22 +46,26 @@ impl HttpAnnounce {
         let raw = RawAnnounce::Http { query, user_agent };
         let refuse = |refusal| gate.refuse(&Sender { raw: Some(raw), ..*sender }, Action::Announce, None, refusal);
         pauses.observe(gate.received());
-        if pauses.since(Duration::ZERO, gate.received()) {
+        if pauses.has_just_ended(gate.received()) {
             return Err(refuse(Refusal::Late));
         }
-        let parsed = AnnounceQuery::parse(query).map_err(|error| refuse(error.into()))?;
+        let parsed = match AnnounceQuery::parse(query) {
+            Ok(parsed) => parsed,
+            Err(error) => return Err(refuse(error.into())),
+        };
         let options = &context.options;
         let client = sender.caller.ip;
+        let num_want = match parsed.num_want {
+            _ if parsed.event == Event::Stopped => 0,
+            Some(requested) => u16::try_from(requested).unwrap_or(u16::MAX).min(options.max_peers),
+            None => options.default_peers,
+        };
         let announce = health_check::anonymize(Announce {
             info_hash: parsed.info_hash,
             peer: options.external.peer(client, parsed.port),
             event: parsed.event,
             seeder: parsed.seeder,
-            num_want: match (parsed.event, parsed.num_want) {
-                (Event::Stopped, _) => 0,
-                (_, Some(number)) => number.try_into().unwrap_or(u16::MAX).min(options.max_peers),
-                (_, None) => options.default_peers,
-            },
+            num_want,
         });
         let exchange = gate.admit(sender, Operation::Announce(&announce, raw))?;
         Ok(Self { exchange, announce, client, is_compact: parsed.compact })
@@ -88,7 +92,8 @@ impl HttpAnnounce {
         reply.counts.completed = reply.counts.completed.max(served.completed);
 
         // A warning means that the client has been kept out of the swarm, so it should ask again soon.
-        let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
+        let is_provisional = reply.stale || served.warning.is_some();
+        let freshness = Freshness::of(is_provisional, &announce, &reply.peers.compact);
         let intervals = access.emergency().intervals(exchange.received());
         let interval = intervals.choose_traced(freshness, random(), &mut exchange.trace);
         let fields = bencode::AnnounceReply {
@@ -114,19 +119,25 @@ impl HttpAnnounce {
 /// Returns the bencoded reply to a refused announce or scrape. It must be sent with status 200, because many clients
 /// hide the failure reason for any other status (trap 28).
 pub(super) fn failure(context: &HttpContext, refusal: Refusal) -> Vec<u8> {
-    let retry = refusal.is_transient().then(|| {
-        let jitter = (u64::from((context.random)()) * RETRY_SECONDS.len() as u64) >> 32;
-        RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
-    });
-    let mut body = Vec::with_capacity(128);
+    let retry = if refusal.is_transient() { Some(retry_in((context.random)())) } else { None };
+    let mut body = Vec::with_capacity(TYPICAL_FAILURE_BYTES);
     bencode::write_failure(&mut body, refusal.message(), retry);
     body
 }
 
+/// Maps a uniform random number to [`RETRY_SECONDS`].
+fn retry_in(random: u32) -> RetryIn {
+    let jitter = (u64::from(random) * RETRY_SECONDS.len() as u64) >> u32::BITS;
+    RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
+}
+
 /// Truncates two compact peer lists to `num_want` peers in total. Each family gets half, plus what the other leaves.
 fn share_num_want(num_want: usize, ipv4: &mut Vec<u8>, ipv6: &mut Vec<u8>) {
-    let ipv4_count = ipv4.len() / Family::V4.stride();
-    let ipv6_count = (ipv6.len() / Family::V6.stride()).min(num_want - ipv4_count.min(num_want / 2));
+    let ipv4_available = ipv4.len() / Family::V4.stride();
+    let ipv6_available = ipv6.len() / Family::V6.stride();
+    let ipv4_share = ipv4_available.min(num_want / 2);
+    let ipv6_count = ipv6_available.min(num_want - ipv4_share);
+    let ipv4_count = ipv4_available.min(num_want - ipv6_count);
     ipv6.truncate(ipv6_count * Family::V6.stride());
-    ipv4.truncate(ipv4_count.min(num_want - ipv6_count) * Family::V4.stride());
+    ipv4.truncate(ipv4_count * Family::V4.stride());
 }

@@ -48,6 +48,11 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const HTTP_2_PREFACE: &[u8] = b"PRI ";
 /// Maximum concurrent HTTP/2 streams. Clients assume this value until they receive SETTINGS (RFC 9113 §6.5.2).
 const MAX_STREAMS: u32 = 100;
+/// Output that HTTP/2 buffers for each stream.
+const MAX_SEND_BUFFER_BYTES: usize = 64 << 10;
+/// HTTP/2 flow control of request bodies.
+const STREAM_WINDOW_BYTES: u32 = 16 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 10;
 /// Maximum size of the request line and headers. Also the size of hyper's buffer, which must be at least 8 KiB.
 pub(super) const MAX_HEADER_BYTES: usize = 16 << 10;
 
@@ -146,8 +151,11 @@ impl Protocols {
         http1.writev(false);
         // Announce replies are never cached, so a date would only make them larger.
         http1.auto_date_header(false);
-        let config =
-            context.tls.as_ref().and_then(|tls| if is_mutual { tls.mutual_config() } else { Some(tls.config()) });
+        let config = match &context.tls {
+            Some(tls) if is_mutual => tls.mutual_config(),
+            Some(tls) => Some(tls.config()),
+            None => None,
+        };
         let tls = context.tls.clone().zip(config);
         let turns = Arc::new(Turns::new(context.outcomes.shared_clock()));
         Self { context, pauses, http1, tls, turns, is_mutual }
@@ -211,7 +219,9 @@ impl Protocols {
         let sender = session.sender();
         let refuse = |caller, reason| self.context.outcomes.refuse_client(caller, Action::Other, reason, 1);
         match end {
-            End::Malformed => _ = self.context.gate().refuse(&sender, Action::Other, None, if_malformed),
+            End::Malformed => {
+                self.context.gate().refuse(&sender, Action::Other, None, if_malformed);
+            }
             End::NoProxyHeader => refuse(sender.caller, Reason::MissingProxyHeader),
             End::Closed | End::TimedOut if session.connection.activity.messages() == 0 => {
                 // Proxies open connections in advance, and for health checks.
@@ -363,9 +373,9 @@ impl Protocols {
             .timer(TokioTimer::new())
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEADER_BYTES as u32)
-            .max_send_buf_size(64 * 1024)
-            .initial_stream_window_size(16 * 1024)
-            .initial_connection_window_size(64 * 1024)
+            .max_send_buf_size(MAX_SEND_BUFFER_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .keep_alive_interval(None);
         let (reader, writer) = tokio::io::split(stream);
         let stream = tokio::io::join(LateEnd::new(reader), writer);

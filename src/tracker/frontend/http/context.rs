@@ -57,8 +57,10 @@ pub struct HttpOptions {
     /// The web pages that may open WebSockets.
     pub origins: AllowedOrigins,
     pub external: ExternalAddrs,
-    /// Node id and region, reported on request.
-    pub answered_by: [HeaderValue; 2],
+    /// Reported to probes.
+    pub node_id: HeaderValue,
+    /// Reported to probes.
+    pub region: HeaderValue,
 }
 
 impl HttpOptions {
@@ -88,7 +90,8 @@ impl HttpOptions {
             },
             origins: AllowedOrigins::new(&announce.webtorrent_origins),
             external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
-            answered_by: [name(&node.id), name(&node.region)],
+            node_id: name(&node.id),
+            region: name(&node.region),
         })
     }
 }

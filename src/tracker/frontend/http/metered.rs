@@ -42,8 +42,10 @@ pub(super) struct Metered<S: Accepted> {
     memory: Memory,
     /// Bytes since a read was last pending.
     read_in_turn: usize,
-    /// Bytes since the last complete message, and the number of messages at that time.
-    unfinished: (usize, u32),
+    /// Bytes since the last complete message.
+    unfinished: usize,
+    /// The number of complete messages at the last read.
+    messages: u32,
     longest_message: usize,
     longest_write: usize,
     is_stalled: bool,
@@ -57,7 +59,8 @@ impl<S: Accepted> Metered<S> {
             memory: connection.charge(0),
             connection,
             read_in_turn: 0,
-            unfinished: (0, 0),
+            unfinished: 0,
+            messages: 0,
             longest_message: 0,
             longest_write: 0,
             is_stalled: false,
@@ -68,11 +71,13 @@ impl<S: Accepted> Metered<S> {
     fn count_read(&mut self, bytes: usize) {
         self.read_in_turn += bytes;
         let messages = self.connection.activity.messages();
-        let earlier = if messages == self.unfinished.1 { self.unfinished.0 } else { 0 };
+        if messages != self.messages {
+            self.messages = messages;
+            self.unfinished = 0;
+        }
         // No protocol keeps more.
-        let unfinished = (earlier + bytes).min(MAX_MESSAGE_BYTES);
-        self.unfinished = (unfinished, messages);
-        self.longest_message = self.longest_message.max(unfinished);
+        self.unfinished = (self.unfinished + bytes).min(MAX_MESSAGE_BYTES);
+        self.longest_message = self.longest_message.max(self.unfinished);
         self.charge();
     }
 

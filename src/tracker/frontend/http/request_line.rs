@@ -110,8 +110,10 @@ enum Position {
     Space,
     /// After the target.
     Version,
-    /// In the headers; `true` while the line is empty.
-    Headers(bool),
+    /// In the headers, on a line that is empty so far.
+    EmptyLine,
+    /// Within a header.
+    Header,
     /// Not HTTP/1, or a body: nothing is repaired any more.
     Off,
 }
@@ -141,19 +143,18 @@ impl Repair {
                     }
                     continue;
                 }
-                Position::Version | Position::Headers(_) => {
+                Position::Version | Position::EmptyLine | Position::Header => {
                     // Only an empty line changes the state, so skip whole lines.
                     let rest = &chunk[index..];
-                    let line = memchr(b'\n', rest);
-                    let empty = self.position == Position::Headers(true)
-                        && rest[..line.unwrap_or(rest.len())].iter().all(|byte| *byte == b'\r');
-                    self.position = match (line, empty) {
-                        (Some(_), true) => Position::Start,
-                        (Some(_), false) => Position::Headers(true),
-                        (None, _) if self.position == Position::Version => Position::Version,
-                        (None, empty) => Position::Headers(empty),
+                    let Some(end) = memchr(b'\n', rest) else {
+                        if self.position == Position::EmptyLine && !is_blank(rest) {
+                            self.position = Position::Header;
+                        }
+                        return chunk.len();
                     };
-                    index += line.map_or(rest.len(), |line| line + 1);
+                    let ends_head = self.position == Position::EmptyLine && is_blank(&rest[..end]);
+                    self.position = if ends_head { Position::Start } else { Position::EmptyLine };
+                    index += end + 1;
                     continue;
                 }
                 Position::Path if matches!(byte, b'?' | b' ') => return index,
@@ -210,14 +211,17 @@ impl Repair {
             (Position::Method, b'A'..=b'Z') => Position::Method,
             (Position::Method, _) => Position::Off,
             (Position::Target, b'\r') => Position::Version,
-            (Position::Target | Position::Version, b'\n') => Position::Headers(true),
-            (Position::Headers(true), b'\n') => Position::Start,
-            (Position::Headers(_), b'\n') => Position::Headers(true),
-            (Position::Headers(true), b'\r') => Position::Headers(true),
-            (Position::Headers(_), _) => Position::Headers(false),
+            (Position::Target | Position::Version | Position::Header, b'\n') => Position::EmptyLine,
+            (Position::EmptyLine, b'\n') => Position::Start,
+            (Position::EmptyLine, b'\r') => Position::EmptyLine,
+            (Position::EmptyLine, _) => Position::Header,
             (at, _) => at,
         };
     }
+}
+
+fn is_blank(line: &[u8]) -> bool {
+    line.iter().all(|byte| *byte == b'\r')
 }
 
 /// Whether a target that starts with a slash needs no repair.

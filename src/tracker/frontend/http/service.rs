@@ -29,7 +29,7 @@ use super::{form, scrape, site, websocket};
 use crate::access::{RawAnnounce, Refusal};
 use crate::gate::{Address, Operation, Sender};
 use crate::net::yield_once;
-use crate::private::{Channel, ClientCertificate, Credential, Private};
+use crate::private::{AnnounceUrl, Channel, ClientCertificate, Credential, Private};
 use crate::webtorrent::{self, WebTorrentSession};
 
 /// Body of `GET /`.
@@ -120,8 +120,11 @@ impl Session {
             sender.parent = headers.get(TRACEPARENT).and_then(|parent| Parent::parse(parent.to_str().ok()?));
         }
         if self.context.private.is_some() {
-            let host = uri.authority().map(|it| it.as_str().as_bytes()).or(headers.get(HOST).map(|it| it.as_bytes()));
-            sender.url = [host.unwrap_or_default(), uri.path().as_bytes()];
+            let host = match uri.authority() {
+                Some(authority) => authority.as_str().as_bytes(),
+                None => headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default(),
+            };
+            sender.url = AnnounceUrl { host, path: uri.path().as_bytes() };
             sender.credential = self.credential(uri, headers);
         }
         sender
@@ -148,16 +151,16 @@ impl Session {
             _ => self.respond(&request, form).await?,
         };
         if is_probe {
-            let [node, region] = self.context.options.answered_by.clone();
-            response.headers_mut().insert(NODE_HEADER, node);
-            response.headers_mut().insert(REGION_HEADER, region);
+            let options = &self.context.options;
+            response.headers_mut().insert(NODE_HEADER, options.node_id.clone());
+            response.headers_mut().insert(REGION_HEADER, options.region.clone());
         }
         if !is_http_1 && let ReplyBody::Full(bytes) = response.body_mut() {
             // HTTP/2 keeps a body after its stream's task has ended, for as long as the client withholds the window.
             *bytes = self.connection.charge_until_dropped(std::mem::take(bytes));
         }
         // A client that is refused whatever it sends has no use for its connection, unlike a proxy.
-        let shut_out = response.extensions().get::<ShutOut>().filter(|_| !self.behind_proxy);
+        let shut_out = if self.behind_proxy { None } else { response.extensions().get::<ShutOut>() };
         if !is_http_1 && matches!(shut_out, Some(ShutOut(Refusal::BlockedNetwork))) {
             self.connection.close();
         }
@@ -185,7 +188,10 @@ impl Session {
         let client = self.client(headers);
         // The streams of HTTP/2 belong to several clients at once.
         let is_lent = self.behind_proxy && request.version() < Version::HTTP_2;
-        let loan = client.ok().filter(|_| is_lent).map(|client| self.connection.lend(context.access.host(client)));
+        let loan = match client {
+            Ok(client) if is_lent => Some(self.connection.lend(context.access.host(client))),
+            _ => None,
+        };
         if loan.is_some() {
             // Ends the proxy's turn.
             yield_once().await;
@@ -205,9 +211,8 @@ impl Session {
             }
             (&Method::GET | &Method::POST, Action::Announce, _) => self.announce(&sender, query, headers).await,
             (&Method::GET | &Method::POST, Action::Scrape, _) => {
-                scrape::serve(context, &self.connection, &sender, query.as_bytes())
-                    .await
-                    .map(|body| with_content_type("text/plain", body))
+                let body = scrape::serve(context, &self.connection, &sender, query.as_bytes()).await;
+                body.map(|body| with_content_type("text/plain", body))
             }
             // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
             (_, Action::Other, _) if names_torrent(request.uri()) => {
@@ -295,8 +300,9 @@ impl Session {
             return refuse(if may_be_proxy { Refusal::UpgradeStripped } else { BAD_UPGRADE });
         }
         let is_well_formed = request.version() == Version::HTTP_11 && request.body().is_end_stream();
-        let Some(accept) = websocket::accept_key(headers).filter(|_| is_well_formed) else {
-            return refuse(BAD_UPGRADE);
+        let accept = match websocket::accept_key(headers) {
+            Some(accept) if is_well_formed => accept,
+            _ => return refuse(BAD_UPGRADE),
         };
         let origin = headers.get(ORIGIN);
         if origin.is_some_and(|origin| !self.context.options.origins.allows(origin.as_bytes())) {
@@ -324,8 +330,8 @@ impl Session {
 
     async fn site_request(&self, private: &Private, request: Request<impl RequestBody>) -> Response<ReplyBody> {
         let client = self.site_client(request.headers());
-        let caller = self.sender_of(&request, self.client(request.headers()).ok());
-        let mut sender = Sender { address: caller.address, ..Sender::new(caller.caller) };
+        let Sender { caller, address, .. } = self.sender_of(&request, self.client(request.headers()).ok());
+        let mut sender = Sender { address, ..Sender::new(caller) };
         if site::is_authentic(private, client, request.uri().path()) {
             sender.address = Address::Trusted;
         }
@@ -365,7 +371,8 @@ impl Session {
             return Credential::Certificate(*certificate);
         }
         let is_proxied = self.behind_proxy || self.has_proxy_header;
-        let is_tls = match is_proxied.then(|| headers.get(&FORWARDED_PROTO)).flatten() {
+        let forwarded_scheme = if is_proxied { headers.get(&FORWARDED_PROTO) } else { None };
+        let is_tls = match forwarded_scheme {
             Some(scheme) => scheme.as_bytes().eq_ignore_ascii_case(b"https"),
             // Behind an HTTP proxy, this connection says nothing about the client's.
             None => !self.behind_proxy && self.is_tls.load(Relaxed),

@@ -23,7 +23,7 @@ use super::request_line::is_clean_target;
 use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
 use crate::access::Refusal;
 use crate::gate::Sender;
-use crate::private::{Channel, Credential};
+use crate::private::{AnnounceUrl, Channel, Credential};
 
 /// Size of the first read of a connection. Announces take about 400 bytes.
 pub(super) const MAX_REQUEST_BYTES: usize = 2048;
@@ -89,7 +89,7 @@ impl<'a> Head<'a> {
                 return None;
             }
         }
-        (closes && action_of(path) == Action::Announce).then_some(head)
+        if closes && action_of(path) == Action::Announce { Some(head) } else { None }
     }
 }
 
@@ -107,7 +107,7 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
         let query = head.query.as_bytes();
         let mut sender = Sender::new(caller(ip));
         if context.private.is_some() {
-            sender.url = [head.host.unwrap_or_default(), path];
+            sender.url = AnnounceUrl { host: head.host.unwrap_or_default(), path };
             sender.credential = Credential::in_url(path, query, Channel::Cleartext);
         }
         let announce = HttpAnnounce::admit(context, pauses, &sender, query, head.user_agent);
@@ -144,11 +144,8 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
 fn response(is_http_11: bool, header: Option<[&str; 2]>, body: &[u8]) -> Vec<u8> {
     const MAX_HEAD_BYTES: usize = 96;
     let mut out = Vec::with_capacity(MAX_HEAD_BYTES + body.len());
-    out.extend_from_slice(if is_http_11 {
-        b"HTTP/1.1 200 OK\r\nconnection: close\r\n"
-    } else {
-        b"HTTP/1.0 200 OK\r\n"
-    });
+    let start = if is_http_11 { "HTTP/1.1 200 OK\r\nconnection: close\r\n" } else { "HTTP/1.0 200 OK\r\n" };
+    out.extend_from_slice(start.as_bytes());
     if let Some([name, value]) = header {
         for part in [name, ": ", value, "\r\n"] {
             out.extend_from_slice(part.as_bytes());

@@ -68,7 +68,10 @@ impl LazyStream {
 impl Accepted for LazyStream {
     fn read_first<'a>(&mut self, buffer: &'a mut [u8]) -> &'a [u8] {
         // After an error, the next read reports the end.
-        let length = self.socket.as_mut().and_then(|socket| socket.read(buffer).ok()).unwrap_or(0);
+        let length = match &mut self.socket {
+            Some(socket) => socket.read(buffer).unwrap_or(0),
+            None => 0,
+        };
         self.has_read = true;
         &buffer[..length]
     }
@@ -78,14 +81,20 @@ impl Accepted for LazyStream {
     }
 
     fn retransmissions(&self) -> Retransmissions {
-        let socket = self.socket.as_ref().map(AsFd::as_fd).or(self.registered.as_ref().map(AsFd::as_fd));
-        socket.map(retransmissions).unwrap_or_default()
+        match (&self.socket, &self.registered) {
+            (Some(socket), _) => retransmissions(socket.as_fd()),
+            (None, Some(stream)) => retransmissions(stream.as_fd()),
+            (None, None) => Retransmissions::default(),
+        }
     }
 }
 
 /// Returns `None` if the operation has to wait.
 fn unless_blocked<T>(result: io::Result<T>) -> Option<io::Result<T>> {
-    Some(result).filter(|result| !matches!(result, Err(error) if error.kind() == io::ErrorKind::WouldBlock))
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+        result => Some(result),
+    }
 }
 
 impl AsyncRead for LazyStream {
@@ -99,7 +108,8 @@ impl AsyncRead for LazyStream {
             && let Some(socket) = &mut self.socket
             && let Some(read) = unless_blocked(socket.read(buf.initialize_unfilled()))
         {
-            return Poll::Ready(read.map(|length| buf.advance(length)));
+            buf.advance(read?);
+            return Poll::Ready(Ok(()));
         }
         self.register()?.poll_read(cx, buf)
     }

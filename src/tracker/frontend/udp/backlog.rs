@@ -21,7 +21,8 @@ impl Backlog {
 
     /// Notes that more datagrams may be waiting at the uptime `now`.
     pub(super) fn report(&mut self, access: &Access, now: Duration) {
-        let length = now.saturating_sub(*self.began.get_or_insert(now));
+        let began = *self.began.get_or_insert(now);
+        let length = now.saturating_sub(began);
         access.report_fill(length.div_duration_f32(MAX_BACKLOG), now);
     }
 }

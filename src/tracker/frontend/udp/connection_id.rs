@@ -45,15 +45,16 @@ impl ConnectionIds {
 
     /// Whether `id` looks as if a node had issued it, with whatever key. One in 25,000 random ids does.
     pub(super) fn is_plausible(id: ConnectionId, now: u32) -> bool {
-        now.abs_diff((id.0 >> 32) as u32) <= MAX_PLAUSIBLE_OFFSET
+        now.abs_diff(issued_at(id)) <= MAX_PLAUSIBLE_OFFSET
     }
 
     /// Whether `id` was issued for `ip` and has not expired.
     pub fn check(&self, id: ConnectionId, ip: IpAddr, now: u32) -> bool {
-        let issued = (id.0 >> 32) as u32;
+        let issued = issued_at(id);
         let claimed = id.0 as u32;
         let age = now.wrapping_sub(issued);
-        let is_current = age <= MAX_AGE || age.wrapping_neg() <= MAX_CLOCK_SKEW;
+        let ahead = issued.wrapping_sub(now);
+        let is_current = age <= MAX_AGE || ahead <= MAX_CLOCK_SKEW;
         // No constant-time comparison: a 32-bit compare cannot be timed remotely within the three-minute lifetime.
         is_current && self.keys.iter().any(|key| tag(key, ip, issued) == claimed)
     }
@@ -66,6 +67,11 @@ impl Hash for ConnectionIds {
             state.write(&key.key());
         }
     }
+}
+
+/// Returns the Unix time in an id.
+const fn issued_at(id: ConnectionId) -> u32 {
+    (id.0 >> 32) as u32
 }
 
 fn tag(key: &SipHasher24, ip: IpAddr, seconds: u32) -> u32 {

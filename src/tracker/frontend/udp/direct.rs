@@ -180,7 +180,8 @@ impl UdpFrontend {
         // Otherwise each datagram would still wake the thread.
         self.polled.unregister();
         // The pause began with the batch. tokio sleeps for whole milliseconds, and one more than it is asked to.
-        let left = pause.saturating_sub(self.context.clock.uptime().saturating_sub(drained_at));
+        let elapsed = self.context.clock.uptime().saturating_sub(drained_at);
+        let left = pause.saturating_sub(elapsed);
         let millis = left.div_duration_f64(MIN_PAUSE).round() as u32;
         sleep(MIN_PAUSE * millis.saturating_sub(1)).await;
     }
@@ -197,8 +198,12 @@ impl UdpFrontend {
         let handler = Handler::new(&context, now, late, context.reply_bytes);
         if handler.lists().filters_torrents() {
             self.info_hashes.clear();
-            let datagrams = (0..count).map(|at| self.receiver.datagram(at));
-            self.info_hashes.extend(datagrams.filter_map(|(data, _)| udp::announced_hash(data)));
+            for at in 0..count {
+                let (data, _) = self.receiver.datagram(at);
+                if let Some(info_hash) = udp::announced_hash(data) {
+                    self.info_hashes.push(info_hash);
+                }
+            }
             handler.lists().prefetch(&self.info_hashes);
         }
         let outbox = self.outbox.clone();
@@ -206,11 +211,12 @@ impl UdpFrontend {
         let mut sample = self.sampler.sample(count).peekable();
         for at in 0..count {
             let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
-            if sample.next_if_eq(&at).is_some()
-                && let (data, from) = self.receiver.datagram(at)
-                && let Some(remote) = from.remote()
-            {
-                handler.count_client(data, remote.ip(), action);
+            let is_sampled = sample.next_if_eq(&at).is_some();
+            if is_sampled {
+                let (data, from) = self.receiver.datagram(at);
+                if let Some(remote) = from.remote() {
+                    handler.count_client(data, remote.ip(), action);
+                }
             }
         }
         // Counted at once, because all threads share the counters.

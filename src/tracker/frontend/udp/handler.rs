@@ -18,7 +18,7 @@ use super::repeats::Repeats;
 use crate::access::{AccessLists, Cost, Freshness, Payer, RawAnnounce, Refusal};
 use crate::gate::{Address, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
-use crate::private::{Channel, Credential};
+use crate::private::{AnnounceUrl, Channel, Credential};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
@@ -203,22 +203,29 @@ impl<'a> Handler<'a> {
         ip: IpAddr,
         countdown: &mut Countdown,
     ) -> Disposition {
-        let udp::Announce { transaction_id, event, .. } = *request;
-        let admission = self.gate.admission();
-        let admitted = admission
-            .charge(ip, Payer::Host, Cost::of_announce(event))
-            .and_then(|()| admission.check_announce(ip, &request.info_hash, event, RawAnnounce::Udp { datagram }));
-        if let Err(refusal) = admitted {
-            let sender = Sender { raw: Some(RawAnnounce::Udp { datagram }), ..self.sender(request, ip) };
+        let transaction_id = request.transaction_id;
+        let raw = RawAnnounce::Udp { datagram };
+        if let Err(refusal) = self.check_public(request, raw, ip) {
+            let sender = Sender { raw: Some(raw), ..self.sender(request, ip) };
             self.gate.record(&self.describe(request, ip), &sender, refusal);
             return error(Action::Announce, refusal, transaction_id, datagram.len());
         }
         let chosen = countdown.hit();
-        let mut trace = TraceSlot::Unsampled;
-        if chosen || self.has_watches || self.may_have_parent(request) || self.gateway == Some(ip) {
-            trace = self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen);
-        }
+        let may_be_traced = chosen || self.has_watches || self.may_have_parent(request) || self.gateway == Some(ip);
+        let trace = if may_be_traced {
+            self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen)
+        } else {
+            TraceSlot::Unsampled
+        };
         Disposition::Batch(BatchedAnnounce { transaction_id, announce: self.normalize(request, ip), trace })
+    }
+
+    /// Charges a public announce, and applies the access rules.
+    #[inline(always)]
+    fn check_public(&self, request: &udp::Announce<'_>, raw: RawAnnounce<'_>, ip: IpAddr) -> Result<(), Refusal> {
+        let admission = self.gate.admission();
+        admission.charge(ip, Payer::Host, Cost::of_announce(request.event))?;
+        admission.check_announce(ip, &request.info_hash, request.event, raw)
     }
 
     /// Of the common clients, only libtorrent sends the URL with its credential (BEP 41).
@@ -229,7 +236,7 @@ impl<'a> Handler<'a> {
         let url: Vec<u8> = request.options.url_data().flatten().copied().collect();
         let (path, query) = split_url(&url);
         let credential = Credential::in_url(path, query, Channel::Cleartext);
-        let sender = Sender { credential, url: [&[], path], ..self.sender(request, ip) };
+        let sender = Sender { credential, url: AnnounceUrl { host: &[], path }, ..self.sender(request, ip) };
         match self.gate.admit(&sender, Operation::Announce(&announce, RawAnnounce::Udp { datagram })) {
             Ok(exchange) => {
                 Disposition::Task(Box::new(Pending { exchange, transaction_id, work: Work::Announce(announce) }))
@@ -243,7 +250,8 @@ impl<'a> Handler<'a> {
     fn normalize(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Announce {
         let context = self.context;
         let peer = context.external.peer(ip, request.port);
-        let max_peers = udp::max_peers(peer.family(), self.max_reply_bytes).min(context.max_peers.into()) as u16;
+        let peers_that_fit = udp::max_peers(peer.family(), self.max_reply_bytes);
+        let max_peers = peers_that_fit.min(context.max_peers.into()) as u16;
         let num_want = match request.num_want {
             // BEP 15 specifies -1 for the default, but many clients send 0.
             ..=0 => context.default_peers,
@@ -269,14 +277,15 @@ impl<'a> Handler<'a> {
 
     fn sender(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Sender<'static> {
         let is_trusted = self.may_have_parent(request) && self.context.traces.trusts(ip);
-        let parent = is_trusted.then(|| Parent::in_url(request.options.url_data())).flatten();
+        let parent = if is_trusted { Parent::in_url(request.options.url_data()) } else { None };
         Sender { parent, ..Sender::new(Caller::udp(ip)) }
     }
 
     /// Records a datagram from an unverified address, which gets no reply.
     #[cold]
     fn record(&self, action: Action, ip: IpAddr, refusal: Refusal) {
-        self.gate.record(&outcomes::Request::other(action, Caller::udp(ip), self.now.uptime), &unverified(ip), refusal);
+        let request = outcomes::Request::other(action, Caller::udp(ip), self.now.uptime);
+        self.gate.record(&request, &unverified(ip), refusal);
     }
 
     #[inline(never)]
@@ -287,10 +296,8 @@ impl<'a> Handler<'a> {
                 return error(Action::Scrape, refusal, transaction_id, bytes);
             }
             let text = ErrorText::Identity(Box::new(self.context.answered_by.clone()));
-            return Disposition::Error(
-                Action::Scrape,
-                ErrorReply { transaction_id, text, max_bytes: self.max_reply_bytes },
-            );
+            let reply = ErrorReply { transaction_id, text, max_bytes: self.max_reply_bytes };
+            return Disposition::Error(Action::Scrape, reply);
         }
         let max_hashes = udp::max_scrape(self.max_reply_bytes);
         let mut info_hashes = info_hashes.iter().take(max_hashes).copied().map(InfoHash).collect();
@@ -368,7 +375,8 @@ impl Pending {
             Work::Announce(announce) => {
                 let served = exchange.serve(&context.router, announce).await.ok()?;
                 let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-                let freshness = Freshness::of(reply.stale || served.warning.is_some(), &announce, &reply.peers.compact);
+                let is_provisional = reply.stale || served.warning.is_some();
+                let freshness = Freshness::of(is_provisional, &announce, &reply.peers.compact);
                 let intervals = context.access.emergency().intervals(exchange.received());
                 let interval = intervals.choose_traced(freshness, rand::random(), &mut exchange.trace);
                 udp::write_announce(out, transaction_id, interval, &reply.counts);
@@ -383,7 +391,8 @@ impl Pending {
                 udp::write_scrape(out, transaction_id);
                 // Entries are positional, so denied torrents are reported as empty instead of being omitted.
                 for (info_hash, counts) in info_hashes.iter().zip(counts) {
-                    udp::write_scrape_entry(out, &if lists.permits(info_hash) { counts } else { Counts::default() });
+                    let shown = if lists.permits(info_hash) { counts } else { Counts::default() };
+                    udp::write_scrape_entry(out, &shown);
                 }
             }
         }

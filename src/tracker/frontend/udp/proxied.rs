@@ -64,19 +64,16 @@ impl ProxiedFrontend {
             let now = self.context.clock.now();
             let source = proxy.ip().to_canonical();
             let is_trusted = self.proxies.iter().any(|net| net.contains(&source));
-            let Some((&header, client, datagram)) = spp::split(&buffer[..length]).filter(|_| is_trusted) else {
-                let reason = match &buffer[..length] {
-                    datagram if is_proxied(datagram) => Reason::UntrustedProxyHeader,
-                    datagram if is_trusted && udp::parse_request(datagram).is_ok() => Reason::MissingProxyHeader,
-                    _ => Reason::Discarded,
-                };
-                self.context.discard(source, reason, now.uptime);
+            let packet = &buffer[..length];
+            let parts = if is_trusted { spp::split(packet) } else { None };
+            let Some((&header, client, datagram)) = parts else {
+                self.context.discard(source, discard_reason(packet, is_trusted), now.uptime);
                 continue;
             };
             repeats.count(1, now.uptime);
             backlog.report(&self.context.access, now.uptime);
             self.pauses.observe(now.uptime);
-            let late = self.pauses.since(Duration::ZERO, now.uptime);
+            let late = self.pauses.has_just_ended(now.uptime);
             let disposition = {
                 let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
                 let disposition = handler.handle(datagram, client.ip(), None);
@@ -117,6 +114,17 @@ impl ProxiedFrontend {
                 }
             }
         }
+    }
+}
+
+/// Returns why a packet is not a request that a trusted proxy has relayed.
+fn discard_reason(packet: &[u8], is_trusted: bool) -> Reason {
+    if is_proxied(packet) {
+        Reason::UntrustedProxyHeader
+    } else if is_trusted && udp::parse_request(packet).is_ok() {
+        Reason::MissingProxyHeader
+    } else {
+        Reason::Discarded
     }
 }
 

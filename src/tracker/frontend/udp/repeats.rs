@@ -66,10 +66,11 @@ impl Repeats {
         {
             return Some(weight);
         }
-        let transaction = u32::from_ne_bytes(*datagram.get(TRANSACTION_OFFSET..)?.first_chunk()?);
-        let weight = self.sample(transaction, source)?;
+        let transaction_id = datagram.get(TRANSACTION_OFFSET..)?.first_chunk()?;
+        let weight = self.sample(u32::from_ne_bytes(*transaction_id), source)?;
         let request = datagram.get(CONNECTION_ID_BYTES..datagram.len().min(ANNOUNCE_REQUEST_LEN))?;
-        self.is_repeat(self.hasher.hash_one((source, request)), MIN_DELAY, now).then_some(weight)
+        let hash = self.hasher.hash_one((source, request));
+        if self.note(hash, MIN_DELAY, now) { Some(weight) } else { None }
     }
 
     /// libtorrent, which alone sends its URL (BEP 41), announces `started` until it gets a reply.
@@ -79,15 +80,16 @@ impl Repeats {
         if !matches!(event, STARTED | STOPPED) {
             return None;
         }
-        let weight = self.sample(u32::from_ne_bytes(*udp::announced_hash(datagram)?.0.first_chunk()?), source)?;
+        let info_hash = udp::announced_hash(datagram)?;
+        let weight = self.sample(u32::from_ne_bytes(*info_hash.0.first_chunk()?), source)?;
         let Ok(Request::Announce(announce)) = udp::parse_request(datagram) else { return None };
-        announce.options.url_data().next()?;
+        let _url = announce.options.url_data().next()?;
         let hash = self.hasher.hash_one((source, announce.info_hash.0, announce.port));
         if event == STOPPED {
             *self.slot(hash) = Slot::default();
             return None;
         }
-        self.is_repeat(hash, MIN_RESTART_DELAY, now).then_some(weight)
+        if self.note(hash, MIN_RESTART_DELAY, now) { Some(weight) } else { None }
     }
 
     /// Returns the weight of a request, if it is in the sample. Its repetitions have the same `key`.
@@ -96,8 +98,8 @@ impl Repeats {
         self.sampling.weight(self.hasher.hash_one(u64::from(key) << 16 | u64::from(source.port())))
     }
 
-    /// Notes a request that is in the sample.
-    fn is_repeat(&mut self, hash: u64, min_delay: Duration, now: Duration) -> bool {
+    /// Notes a request that is in the sample. Returns whether it is a repetition.
+    fn note(&mut self, hash: u64, min_delay: Duration, now: Duration) -> bool {
         let slot = self.slot(hash);
         let seen = now.as_millis() as u32;
         let delay = Duration::from_millis(seen.wrapping_sub(slot.seen).into());
