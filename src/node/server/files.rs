@@ -42,14 +42,15 @@ impl Files {
         let data = check_data(settings)?;
         let keys = Keys::load(settings, clock)?;
         let secret = Secret::load(settings)?;
-        let tls = match (&settings.tls.cert_file, &settings.tls.key_file) {
-            (Some(cert), Some(key)) => Some(Arc::new(Tls::load(cert, key)?.with_http2(settings.tls.http2))),
-            _ if settings.tls.shared => Some(Arc::new(Tls::shared()?.with_http2(settings.tls.http2))),
+        let mut tls = match (&settings.tls.cert_file, &settings.tls.key_file) {
+            (Some(cert), Some(key)) => Some(Tls::load(cert, key)?.with_http2(settings.tls.http2)),
+            _ if settings.tls.shared => Some(Tls::shared()?.with_http2(settings.tls.http2)),
             _ => None,
         };
-        if let (Some(tls), Some(file)) = (&tls, &settings.private.client_ca_file) {
+        if let (Some(tls), Some(file)) = (&mut tls, &settings.private.client_ca_file) {
             tls.load_client_cas(file)?;
         }
+        let tls = tls.map(Arc::new);
         let site = Site::claim(settings, data, &secret, adopted)?;
         if let Some(dir) = &data_dir {
             dir.claim(site.label)?;

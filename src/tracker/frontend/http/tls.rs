@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -59,7 +59,7 @@ fn explain(error: &rustls::Error) -> String {
 pub struct Tls {
     config: Arc<ServerConfig>,
     /// Requires a client certificate.
-    mutual: OnceLock<Arc<ServerConfig>>,
+    mutual: Option<Arc<ServerConfig>>,
     current: Arc<CurrentCertificate>,
     /// `None` if the certificate is distributed through the cluster.
     files: Option<Files>,
@@ -123,7 +123,7 @@ impl Tls {
             .with_cert_resolver(current.clone());
         config.alpn_protocols = alpn_protocols(true);
         config.ticketer = ring::Ticketer::new()?;
-        Ok(Self { config: Arc::new(config), mutual: OnceLock::new(), current, files })
+        Ok(Self { config: Arc::new(config), mutual: None, current, files })
     }
 
     /// Sets whether clients are offered HTTP/2, which is the default. Call it before [`Self::load_client_cas`].
@@ -138,7 +138,7 @@ impl Tls {
     }
 
     /// Reads the CAs, in PEM, whose certificates the mutual TLS listener accepts.
-    pub fn load_client_cas(&self, path: &Path) -> Result<(), TlsError> {
+    pub fn load_client_cas(&mut self, path: &Path) -> Result<(), TlsError> {
         let build = || {
             let provider = tidings_common::tls::server_provider();
             let mut roots = RootCertStore::empty();
@@ -153,12 +153,12 @@ impl Tls {
         config.alpn_protocols.clone_from(&self.config.alpn_protocols);
         // A resumed session would outlive its certificate.
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        self.mutual.get_or_init(|| Arc::new(config));
+        self.mutual = Some(Arc::new(config));
         Ok(())
     }
 
     pub(super) fn mutual_config(&self) -> Option<Arc<ServerConfig>> {
-        self.mutual.get().cloned()
+        self.mutual.clone()
     }
 
     pub(super) fn has_certificate(&self) -> bool {
