@@ -49,11 +49,15 @@ pub const SCRAPE_REQUEST_HEADER_LEN: usize = 16;
 const CONNECT_MAGIC: u64 = 0x0417_2710_1980;
 
 /// The actions of BEP 15.
-mod action {
-    pub(crate) const CONNECT: u32 = 0;
-    pub(crate) const ANNOUNCE: u32 = 1;
-    pub(crate) const SCRAPE: u32 = 2;
-    pub(crate) const ERROR: u32 = 3;
+pub mod action {
+    /// Requests or grants a connection id.
+    pub const CONNECT: u32 = 0;
+    /// An announce or its reply.
+    pub const ANNOUNCE: u32 = 1;
+    /// A scrape or its reply.
+    pub const SCRAPE: u32 = 2;
+    /// The reply to a request that has failed.
+    pub const ERROR: u32 = 3;
 }
 
 /// An opaque token, issued by the tracker, that proves that a client's source address is not spoofed.

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_protocol::udp;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::RequestTrace;
 use tidings_telemetry::trace::names::span;
@@ -116,7 +117,7 @@ impl Writer<'_> {
     /// Queues the reply that `write` appends, for the socket at index `socket`.
     pub fn reply(&mut self, socket: u8, to: &Endpoint, write: impl FnOnce(&mut Vec<u8>)) {
         // Discard any partial reply left by a writer that panicked.
-        let start = self.queue.replies.last().map_or(0, |reply| reply.end);
+        let start = self.queue.start_of(self.queue.replies.len());
         self.queue.bytes.truncate(start);
         write(&mut self.queue.bytes);
         let end = self.queue.bytes.len();
@@ -148,6 +149,11 @@ impl Writer<'_> {
 }
 
 impl Queue {
+    /// Returns the offset in `bytes` of the reply at `index`, which may be the next one to be written.
+    #[inline]
+    fn start_of(&self, index: usize) -> usize {
+        if index == 0 { 0 } else { self.replies[index - 1].end }
+    }
     fn flush(&mut self, outbox: &Outbox) {
         self.flush_due = false;
         let mut next = 0;
@@ -157,7 +163,7 @@ impl Queue {
                 next += 1;
                 continue;
             };
-            let first_start = next.checked_sub(1).map_or(0, |before| self.replies[before].end);
+            let first_start = self.start_of(next);
             let mut start = first_start;
             let same_socket = self.replies[next..].iter().take_while(|reply| reply.socket == first.socket);
             let datagrams = same_socket.map(|reply| {
@@ -205,10 +211,10 @@ impl Queue {
 /// ID, because any other source may be forged.
 fn unsent_reason(reply: &[u8], error: &io::Error) -> Option<Reason> {
     // A reply begins with its action (BEP 15).
-    match reply {
-        [0, 0, 0, 0, ..] => Some(Reason::ConnectUnsent),
+    match reply.first_chunk().copied().map(u32::from_be_bytes) {
+        Some(udp::action::CONNECT) => Some(Reason::ConnectUnsent),
         // The request has been counted as the error that this reply reports.
-        [0, 0, 0, 3, ..] => None,
+        Some(udp::action::ERROR) => None,
         _ => Some(send_failure(error)),
     }
 }

@@ -85,17 +85,23 @@ impl Attempt {
     }
 
     fn next(&self, kind: Kind) -> Self {
-        let is_rewrite = kind == Kind::Rewrite;
-        Self {
+        let mut next = Self {
             forwarding: self.forwarding.clone(),
             kind,
-            tried: self.tried[..self.tried.len() - usize::from(is_rewrite)].to_vec(),
-            rewrites: self.rewrites + u8::from(is_rewrite),
+            tried: self.tried.clone(),
+            rewrites: self.rewrites,
             budget: self.budget,
-            overdue_at: if is_rewrite { self.overdue_at } else { Duration::ZERO },
+            overdue_at: Duration::ZERO,
             sent: Duration::ZERO,
             entries: Vec::new(),
+        };
+        if kind == Kind::Rewrite {
+            // The last holder is asked again.
+            next.tried.pop();
+            next.rewrites += 1;
+            next.overdue_at = self.overdue_at;
         }
+        next
     }
 
     pub(super) fn send(mut self, tickets: Vec<Ticket>, routes: &Routes, holder: Holder) {
@@ -104,7 +110,8 @@ impl Attempt {
         self.sent = cluster.clock.uptime();
         let Holder::Node(node) = holder else {
             let mut announces = Vec::with_capacity(tickets.len());
-            let spans = self.enter(tickets, cluster.id.clone(), false, |forwarded| announces.push(forwarded));
+            let was_bypassed = false;
+            let spans = self.enter(tickets, cluster.id.clone(), was_bypassed, |forwarded| announces.push(forwarded));
             let until = router.deadline(*times, &self.budget);
             router.apply_forwarded(announces, &spans, until, move |part, last| self.reply(part, last));
             return;
@@ -117,12 +124,14 @@ impl Attempt {
         if self.kind == Kind::First {
             self.overdue_at = times.received.saturating_add(link.hedge_delay());
         }
-        cluster.count_forwarded(routes, node, tickets.len(), self.kind == Kind::Retry);
+        let is_retry = self.kind == Kind::Retry;
+        cluster.count_forwarded(routes, node, tickets.len(), is_retry);
         let mut packed = Vec::with_capacity(tickets.len() * MIN_ANNOUNCE_BYTES);
         let spans = self.enter(tickets, link.target().id.clone(), link.was_behind(), |forwarded| {
             announces::push_announce(&mut packed, &forwarded)
         });
-        link.send_traced(Class::Request, &TrackerRequest::Announces(packed.into()), &spans, timeout, Box::new(self));
+        let request = TrackerRequest::Announces(packed.into());
+        link.send_traced(Class::Request, &request, &spans, timeout, Box::new(self));
     }
 
     /// Passes each announce that is still unanswered to `add`. Returns the spans of the traced ones, by position.
@@ -140,15 +149,13 @@ impl Attempt {
             let slot = &mut slots[ticket.slot];
             let Some(request) = &mut slot.request else { continue };
             let user = request.user.as_ref().map(|user| user.client);
-            add(Forwarded {
-                announce: request.announce,
-                time: slot.time,
-                user,
-                may_lag: was_bypassed || !self.tried.is_empty() || ticket.source == Source::Replica,
-            });
-            let span = request.trace.get().map(|trace| trace.begin_call(span::CALL_ANNOUNCES, holder.to_string()));
-            if let Some(span) = span {
-                spans.push((self.entries.len() as u16, span));
+            let may_lag = was_bypassed || !self.tried.is_empty() || ticket.source == Source::Replica;
+            add(Forwarded { announce: request.announce, time: slot.time, user, may_lag });
+            let mut span = None;
+            if let Some(trace) = request.trace.get() {
+                let call = trace.begin_call(span::CALL_ANNOUNCES, holder.to_string());
+                spans.push((self.entries.len() as u16, call));
+                span = Some(call);
             }
             self.entries.push(Some(Entry { ticket, has_successor: false, span }));
         }
@@ -165,7 +172,8 @@ impl Attempt {
         let Forwarding { router, cluster, .. } = &*self.forwarding;
         match routes.next(router.owners.partition(request.hash), &self.tried) {
             // A node that is alone is always its own next holder.
-            Route::Here(source) => (!self.tried.contains(&cluster.id)).then_some((Holder::Here, source)),
+            Route::Here(_) if self.tried.contains(&cluster.id) => None,
+            Route::Here(source) => Some((Holder::Here, source)),
             Route::Node(node, _, source) => Some((Holder::Node(node), source)),
             Route::NoHolder => None,
         }
@@ -193,7 +201,7 @@ impl Attempt {
     fn answer(&mut self, bytes: &[u8]) {
         let Forwarding { router, cluster, outbox, times, slots } = &*self.forwarding;
         let now = cluster.clock.now();
-        let tail = cluster.traces.is_slow(times.received, now.uptime).then_some(Tail::Slow);
+        let tail = if cluster.traces.is_slow(times.received, now.uptime) { Some(Tail::Slow) } else { None };
         let intervals = cluster.emergency.intervals(now.uptime);
         let from = if self.is_here() { ReplySource::Local } else { ReplySource::Remote };
         let mut to_cache = Vec::with_capacity(self.entries.len());
@@ -222,7 +230,8 @@ impl Attempt {
                 trace.win_call(span);
             }
             if slot.is_hedged {
-                cluster.count_hedge(self.tried.len() > 1);
+                let has_hedge_won = self.tried.len() > 1;
+                cluster.count_hedge(has_hedge_won);
             }
             if cluster.events.is_some() {
                 events.push(request.event(slot.time, write.stamp(), counts, now));
@@ -295,7 +304,8 @@ impl Attempt {
             if let Some((trace, span)) = self.span(&mut entry, request, Some(Tail::Failed)) {
                 trace.fail_call(span, error);
             }
-            match self.next_holder(request, &routes).filter(|_| !entry.has_successor) {
+            let next = if entry.has_successor { None } else { self.next_holder(request, &routes) };
+            match next {
                 Some((holder, source)) => hops.entry(holder).or_default().push(Ticket { source, ..entry.ticket }),
                 None => returned.push(entry.ticket),
             }
@@ -334,6 +344,7 @@ impl Completion for Attempt {
             if !cluster.may_hedge() {
                 continue;
             }
+            // Starts a trace, in which this attempt stays open.
             self.span(entry, request, Some(Tail::Slow));
             entry.has_successor = true;
             slot.is_hedged = true;

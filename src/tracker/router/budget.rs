@@ -9,6 +9,8 @@ use crate::partition::Routes;
 
 /// Number of attempts that may time out before the client gets a stale reply.
 pub(super) const MAX_TIMEOUTS: u32 = 2;
+/// No node can reply sooner.
+const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Limits the attempts of one request to [`MAX_TIMEOUTS`] times `cluster.request_timeout`, plus the allowance of the
 /// links that they use. A distant holder therefore never delays failover between nearby ones.
@@ -30,8 +32,7 @@ impl Budget {
     /// Returns the base timeout of the next attempt, or `None` if the budget is spent.
     pub(super) fn remaining(&self, now: Duration) -> Option<Duration> {
         let left = (self.deadline + self.allowance).saturating_sub(now).min(self.request_timeout);
-        // No node can reply in under a millisecond.
-        (left >= Duration::from_millis(1)).then_some(left)
+        if left < MIN_TIMEOUT { None } else { Some(left) }
     }
 
     /// Records an attempt on a link with the given [`allowance`], and returns its timeout.

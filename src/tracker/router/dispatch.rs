@@ -51,11 +51,11 @@ impl RoutingSnapshot<'_> {
     fn route(&self, hash: u64) -> (Destination, Source) {
         let partition = self.router.owners.partition(hash);
         let owner = || Destination::Owner(self.router.owners.owner_of(partition, self.owners.len()));
-        match self.routes.as_ref().map(|routes| routes.next(partition, &[])) {
-            None => (owner(), Source::Owner),
-            Some(Route::Here(source)) => (owner(), source),
-            Some(Route::Node(node, _, source)) => (Destination::Node(node), source),
-            Some(Route::NoHolder) => (Destination::NoHolder, Source::Stale),
+        let Some(routes) = &self.routes else { return (owner(), Source::Owner) };
+        match routes.next(partition, &[]) {
+            Route::Here(source) => (owner(), source),
+            Route::Node(node, _, source) => (Destination::Node(node), source),
+            Route::NoHolder => (Destination::NoHolder, Source::Stale),
         }
     }
 }
@@ -79,12 +79,16 @@ impl RoutedBatch {
     /// Forwarded announces reply through `outbox`; local owners use their own thread's outbox.
     pub(crate) fn dispatch(&mut self, snapshot: &RoutingSnapshot<'_>, outbox: &Arc<Outbox>, times: BatchTimes) {
         let router = snapshot.router;
-        for (at, list) in self.by_owner.iter_mut().enumerate().filter(|(_, list)| !list.is_empty()) {
-            router.send_to_owner(snapshot.owners.get(at), take(list), times);
+        for (at, list) in self.by_owner.iter_mut().enumerate() {
+            if !list.is_empty() {
+                router.send_to_owner(snapshot.owners.get(at), take(list), times);
+            }
         }
         let Some(routes) = &snapshot.routes else { return };
-        for (node, list) in routes.table.indexes().zip(&mut self.by_node).filter(|(_, list)| !list.is_empty()) {
-            if let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times) {
+        for (node, list) in routes.table.indexes().zip(&mut self.by_node) {
+            if !list.is_empty()
+                && let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times)
+            {
                 forwarding.send(take(list), routes, node);
             }
         }
@@ -121,9 +125,9 @@ impl Router {
     /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
     pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
         let caller = Caller::udp(announce.peer.ip());
-        let routed =
-            self.announce_traced(announce, caller, None, TraceSlot::Missed, BatchTimes::at(self.clock.uptime()));
-        routed.await.reply.map_err(|_| Unavailable)
+        let times = BatchTimes::at(self.clock.uptime());
+        let routed = self.announce_traced(announce, caller, None, TraceSlot::Missed, times).await;
+        routed.reply.map_err(|_| Unavailable)
     }
 
     /// Like [`Router::announce`], but carries a trace. The caller records the outcome after writing the response.
@@ -145,12 +149,8 @@ impl Router {
                 trace.steps().step(span::ROUTE);
             }
             let reply_to = AnnounceReplyTo::Channel(caller, reply);
-            self.dispatch_one(
-                &snapshot,
-                destination,
-                AnnounceRequest { announce, hash, source, time: None, reply_to, trace, user },
-                times,
-            )
+            let request = AnnounceRequest { announce, hash, source, time: None, reply_to, trace, user };
+            self.dispatch_one(&snapshot, destination, request, times)
         };
         let mut received = receive(&mut receiver, timeout).await;
         if received.is_err() && timeout > OWNER_TIMEOUT {
@@ -162,7 +162,8 @@ impl Router {
             let has_timed_out = self.clock.uptime().saturating_sub(times.received) >= timeout;
             let reason = if has_timed_out { Reason::Timeout } else { Reason::Lost };
             // An existing trace is still with the announce, and ends with it.
-            RoutedReply { reply: Err(reason), trace: if was_traced { TraceSlot::Missed } else { TraceSlot::Unsampled } }
+            let trace = if was_traced { TraceSlot::Missed } else { TraceSlot::Unsampled };
+            RoutedReply { reply: Err(reason), trace }
         });
         if let Some(trace) = routed.trace.get() {
             trace.steps().restart();
@@ -184,17 +185,15 @@ impl Router {
         }
         let partition = self.owners.partition(request.hash);
         // A standalone node has only local destinations.
-        let (Some(cluster), Some(routes), Some(forwarding)) =
-            (&self.cluster, &snapshot.routes, Forwarding::new(self, None, times))
-        else {
-            return Duration::ZERO;
-        };
+        let Some(routes) = &snapshot.routes else { return Duration::ZERO };
+        let Some(forwarding) = Forwarding::new(self, None, times) else { return Duration::ZERO };
+        let request_timeout = forwarding.cluster.request_timeout;
         match destination {
             Destination::Node(node) => forwarding.send(vec![request], routes, node),
             _ => forwarding.answer_stale(vec![request], &forwarding.budget()),
         }
         // The last attempt may fall back to a local owner.
-        cluster.request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT
+        request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT
     }
 
     /// Sends announces that could not be forwarded to local owners.

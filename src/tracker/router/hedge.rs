@@ -24,12 +24,19 @@ pub struct HedgeBudget {
 
 impl HedgeBudget {
     pub(super) fn earn(&self, requests: usize) {
-        let repay = |debt: u64| (debt > 0).then(|| debt.saturating_sub(requests as u64));
+        let repay = |debt: u64| match debt {
+            // Saves the write.
+            0 => None,
+            _ => Some(debt.saturating_sub(requests as u64)),
+        };
         let _ = self.debt.fetch_update(Relaxed, Relaxed, repay);
     }
 
     fn try_spend(&self) -> bool {
-        let borrow = |debt| Some(debt + REQUESTS_PER_HEDGE).filter(|debt| *debt <= BURST * REQUESTS_PER_HEDGE);
+        let borrow = |debt: u64| {
+            let debt = debt + REQUESTS_PER_HEDGE;
+            if debt <= BURST * REQUESTS_PER_HEDGE { Some(debt) } else { None }
+        };
         self.debt.fetch_update(Relaxed, Relaxed, borrow).is_ok()
     }
 }
@@ -80,10 +87,13 @@ impl ClusterRouting {
         let (has_won, result) = match select(first, pin!(next)).await {
             Either::Left((Some(result), _)) => (false, result),
             Either::Left((None, next)) => (true, next.await),
-            Either::Right((result, first)) => match is_complete(&result) {
-                true => (true, result),
-                false => (false, first.await.unwrap_or(result)),
-            },
+            Either::Right((result, first)) => {
+                if is_complete(&result) {
+                    (true, result)
+                } else {
+                    (false, first.await.unwrap_or(result))
+                }
+            }
         };
         self.count_hedge(has_won);
         result

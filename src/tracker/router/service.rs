@@ -139,10 +139,12 @@ impl Router {
             let Forwarded { announce, time, user, may_lag } = forwarded;
             let index = index as u16;
             let hash = self.owners.hash(&announce.info_hash);
-            let mut trace = traces.take(index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
+            let mut trace = traces.take(index);
             let is_held = routes.table.is_held_here(self.owners.partition(hash));
             if !is_held || time < oldest {
-                trace.get()?.fail(if is_held { ErrorType::Request(Reason::Late) } else { ErrorType::NotHeld });
+                if let Some(trace) = trace.get() {
+                    trace.fail(if is_held { ErrorType::Request(Reason::Late) } else { ErrorType::NotHeld });
+                }
                 return None;
             }
             if let Some(trace) = trace.get() {
@@ -281,8 +283,9 @@ impl Service for ReplicationService {
 fn hold_hint(cluster: &ClusterRouting, from: &NodeId, target: &NodeId, records: Vec<u8>) -> Result<(), RejectReason> {
     let routes = cluster.routes.load();
     let in_region = |id: &NodeId| routes.table.index_of(id).filter(|node| routes.table.is_in_own_region(*node));
-    let remote = in_region(from).and(in_region(target)).and_then(|node| routes.remote(node));
-    remote.ok_or(RejectReason::NotHeld)?.queue.hold_hint(records)
+    let (Some(_), Some(target)) = (in_region(from), in_region(target)) else { return Err(RejectReason::NotHeld) };
+    let remote = routes.remote(target).ok_or(RejectReason::NotHeld)?;
+    remote.queue.hold_hint(records)
 }
 
 /// Returns the server span of a pull request, if the caller traces the pull.
@@ -331,14 +334,18 @@ struct OpenTraces(Vec<(u16, Box<RequestTrace>)>);
 
 impl OpenTraces {
     fn start(cluster: &ClusterRouting, spans: &[(u16, TraceContext)]) -> Self {
-        let start = |(position, caller): &(u16, _)| {
-            Some((*position, cluster.traces.start_server(span::CALL_ANNOUNCES, *caller)?))
-        };
-        Self(spans.iter().filter_map(start).collect())
+        let mut traces = Vec::new();
+        for &(position, caller) in spans {
+            if let Some(trace) = cluster.traces.start_server(span::CALL_ANNOUNCES, caller) {
+                traces.push((position, trace));
+            }
+        }
+        Self(traces)
     }
 
-    fn take(&mut self, index: u16) -> Option<Box<RequestTrace>> {
-        let at = self.0.iter().position(|(position, _)| *position == index)?;
-        Some(self.0.swap_remove(at).1)
+    fn take(&mut self, index: u16) -> TraceSlot {
+        let Some(at) = self.0.iter().position(|(position, _)| *position == index) else { return TraceSlot::Unsampled };
+        let (_, trace) = self.0.swap_remove(at);
+        TraceSlot::Traced(trace)
     }
 }

@@ -138,8 +138,9 @@ impl Actor for Owner {
                 event_loop.mark_busy();
             }
             OwnerMessage::Scrape(keys, reply) => {
+                let counts = keys.iter().map(|key| state.partitions.counts(key)).collect();
                 // The caller may have timed out.
-                let _ = reply.send(keys.iter().map(|key| state.partitions.counts(key)).collect());
+                let _ = reply.send(counts);
             }
             OwnerMessage::WebRtc(request) => {
                 let WebRtcRequest { from, partition, command, reply } = *request;
@@ -255,6 +256,8 @@ impl OwnerState {
 
 /// Minimum queue wait that gets a span. Shorter waits are normal and show as a gap in the trace.
 const MIN_QUEUE_SPAN: Duration = Duration::from_millis(1);
+/// The fault [`faults::LOSE_PEERS`] loses one in this many peers.
+const LOST_PEER_RATIO: u64 = 500;
 
 /// Result of applying an announce to its swarm.
 #[derive(Default)]
@@ -276,16 +279,10 @@ impl OwnerState {
         }
         let AnnounceBatch { ref mut requests, times, ref forwarded, ref outcomes, .. } = batch;
         self.prefetch(requests);
-        for at in self.partitions.sampler.sample(requests.len()) {
-            let info_hash = requests[at].announce.info_hash;
-            if !health_check::is_probe(&info_hash) {
-                self.partitions.busiest.count(info_hash, now.uptime);
-            }
-        }
-
+        self.count_busiest(requests, now);
         let randoms = std::mem::take(&mut self.randoms);
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
-        let mut out = ReplyWriter::new(by_udp.then_some(&**outbox));
+        let mut out = ReplyWriter::new(if by_udp { Some(outbox.as_ref()) } else { None });
         if forwarded.is_some() {
             out.reserve_for_remote(requests.len());
         }
@@ -298,8 +295,10 @@ impl OwnerState {
             let is_stale = request.source == Source::Stale;
             let jitter = self.random.next_u32();
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
-            if let (AnnounceReplyTo::Udp(client), Some(writer), false) =
-                (&request.reply_to, &mut out.udp, request.trace.is_traced() || waits_for_replica || is_stale)
+            let is_plain = !request.trace.is_traced() && !waits_for_replica && !is_stale;
+            if is_plain
+                && let AnnounceReplyTo::Udp(client) = &request.reply_to
+                && let Some(writer) = &mut out.udp
             {
                 let interval = intervals.choose(Freshness::Fresh, jitter);
                 let mut refused_by = None;
@@ -327,7 +326,8 @@ impl OwnerState {
             let freshness = Freshness::of(is_stale, &request.announce, &peers);
             let interval = request.choose_interval(intervals, freshness, jitter);
             let answer = ReplyData { counts, peers: &peers, interval, write, from: ReplySource::Local };
-            match self.replica_to_wait_for(&request, changed) {
+            let replica = if changed { self.replica_to_wait_for(&request) } else { None };
+            match replica {
                 None => {
                     if waits_for_replica && changed {
                         outcomes.unreplicated.fetch_add(1, Relaxed);
@@ -344,7 +344,8 @@ impl OwnerState {
                 }),
             }
         }
-        (self.randoms, self.peers) = (randoms, peers);
+        self.randoms = randoms;
+        self.peers = peers;
         if let Some(queue) = &self.common.events {
             queue.append(&mut self.events);
         }
@@ -362,11 +363,23 @@ impl OwnerState {
         }
     }
 
+    /// Adds a sample of the announces to the ranking of torrents.
+    #[inline]
+    fn count_busiest(&mut self, requests: &[AnnounceRequest], now: Now) {
+        for at in self.partitions.sampler.sample(requests.len()) {
+            let info_hash = requests[at].announce.info_hash;
+            if !health_check::is_probe(&info_hash) {
+                self.partitions.busiest.count(info_hash, now.uptime);
+            }
+        }
+    }
+
     /// Prefetches the swarms and peers of a whole batch so that cache misses overlap, and draws its random numbers.
     fn prefetch(&mut self, requests: &[AnnounceRequest]) {
         self.randoms.clear();
-        if let [_] = requests {
-            return self.randoms.push(self.random.next_u64());
+        if requests.len() == 1 {
+            self.randoms.push(self.random.next_u64());
+            return;
         }
         for request in requests {
             let AnnounceRequest { announce, hash, .. } = request;
@@ -418,7 +431,8 @@ impl OwnerState {
     ) -> Applied {
         let AnnounceRequest { announce, hash, .. } = request;
         let Some(key) = request.peer_key::<F>() else { return Applied::default() };
-        if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(500) {
+        if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(LOST_PEER_RATIO)
+        {
             head(Counts::default(), out);
             return Applied::default();
         }
@@ -431,16 +445,15 @@ impl OwnerState {
         if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {
             F::store_mut(&mut self.partitions).merge_completed(&announce.info_hash, outcome.counts.completed + 1);
         }
-        let displaced = match F::LAYOUT.has_user() {
-            true => F::store_mut(&mut self.partitions).displace(*hash, announce.info_hash, &mut outcome, second, time),
-            false => Vec::new(),
+        let displaced = if F::LAYOUT.has_user() {
+            F::store_mut(&mut self.partitions).displace(*hash, announce.info_hash, &mut outcome, second, time)
+        } else {
+            Vec::new()
         };
         let changed = outcome.change.is_some() || !displaced.is_empty();
         // The only swarm of a torrent has just been counted.
-        let counts = match self.partitions.has_other_family(F::LAYOUT, &request.key()) {
-            true => self.partitions.counts(&request.key()),
-            false => outcome.counts,
-        };
+        let has_other_family = self.partitions.has_other_family(F::LAYOUT, &request.key());
+        let counts = if has_other_family { self.partitions.counts(&request.key()) } else { outcome.counts };
         for tombstone in displaced {
             self.publish(request, tombstone, outcome.counts.completed, now);
             self.emit_displaced(request, tombstone, counts, now);
@@ -499,9 +512,9 @@ impl OwnerState {
         }
     }
 
-    /// Returns the replica that must acknowledge an announce before the reply is sent.
-    fn replica_to_wait_for(&self, request: &AnnounceRequest, changed: bool) -> Option<NodeIndex> {
-        self.common.replication.as_ref().filter(|_| changed)?.replica_to_wait_for(request.hash)
+    /// Returns the replica that must acknowledge the change of an announce before the reply is sent.
+    fn replica_to_wait_for(&self, request: &AnnounceRequest) -> Option<NodeIndex> {
+        self.common.replication.as_ref()?.replica_to_wait_for(request.hash)
     }
 }
 

@@ -86,7 +86,10 @@ impl OwnerHandle {
     pub fn send(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         let weight = message.weight();
         // One atomic step, so that a message that is being shed takes no room from one that fits.
-        let reserve = |in_flight: usize| Some(in_flight + weight).filter(|total| *total <= self.limit);
+        let reserve = |in_flight: usize| {
+            let total = in_flight + weight;
+            if total <= self.limit { Some(total) } else { None }
+        };
         if self.status.in_flight.fetch_update(Relaxed, Relaxed, reserve).is_err() {
             message.shed();
             return Err(Overloaded);
@@ -113,12 +116,11 @@ impl OwnerHandle {
 
     fn cast(&self, message: OwnerMessage) -> Result<(), Overloaded> {
         let result = self.actor.read().cast(message);
-        result.map_err(|error| {
-            if let MessagingErr::SendErr(message) = error {
-                message.shed();
-            }
-            Overloaded
-        })
+        let Err(error) = result else { return Ok(()) };
+        if let MessagingErr::SendErr(message) = error {
+            message.shed();
+        }
+        Err(Overloaded)
     }
 
     /// Returns how much of its limit the owner has in flight, from 0 to 1 or a little more.
@@ -265,12 +267,14 @@ impl Owners {
     ) -> impl Iterator<Item = (OwnerHandle, Vec<T>)> {
         let handles = self.handles.load_full();
         let items = items.into_iter();
+        let (_, max_items) = items.size_hint();
         // Reserve twice the average, so that groups rarely reallocate.
-        let room = (2 * items.size_hint().1.unwrap_or(0)).checked_div(handles.len()).unwrap_or(0);
+        let room = 2 * max_items.unwrap_or(0) / handles.len().max(1);
         let mut groups: Vec<Vec<T>> = handles.iter().map(|_| Vec::with_capacity(room)).collect();
         for item in items {
+            let OwnerIndex(at) = self.owner_of(self.partition(hash_of(&item)), handles.len());
             // `None` only before the owners have started.
-            if let Some(group) = groups.get_mut(self.owner_of(self.partition(hash_of(&item)), handles.len()).0) {
+            if let Some(group) = groups.get_mut(at) {
                 group.push(item);
             }
         }

@@ -45,11 +45,17 @@ pub struct ReplyWriter<'a> {
     /// UDP replies written so far.
     pub tally: Tally,
     /// The last traced UDP reply, used as the exemplar.
-    traced: Option<(Family, Source, TraceContext)>,
+    traced: Option<Exemplar>,
     part: Vec<u8>,
     /// Traces of the replies in `part`.
     #[expect(clippy::vec_box, reason = "traces are already boxed, and far larger than a reply")]
     part_traces: Vec<Box<RequestTrace>>,
+}
+
+struct Exemplar {
+    family: Family,
+    source: Source,
+    trace: TraceContext,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -70,11 +76,11 @@ impl<'a> ReplyWriter<'a> {
         if let Some(writer) = self.udp {
             writer.finish();
         }
-        let answered = (!self.tally.is_empty()).then(|| outcomes.now());
+        let answered = if self.tally.is_empty() { None } else { Some(outcomes.now()) };
         if let Some(answered) = answered {
             let latency = answered.saturating_sub(times.received);
             outcomes.served_batch(&self.tally, latency);
-            if let Some((family, source, trace)) = self.traced {
+            if let Some(Exemplar { family, source, trace }) = self.traced {
                 outcomes.traced(Transport::Udp, family, source, latency, trace);
             }
         }
@@ -108,7 +114,7 @@ impl AnnounceRequest {
                 out.tally.add(family, source);
                 if let Some(mut trace) = trace.take() {
                     trace.conclude(served_from(source));
-                    out.traced = Some((family, source, trace.context()));
+                    out.traced = Some(Exemplar { family, source, trace: trace.context() });
                     writer.traced(trace);
                 }
             }
@@ -219,29 +225,32 @@ impl PendingReplies {
         self.replies.push(StoredReply { counts, interval, write, end: self.peers.len() });
     }
 
-    fn finish(mut self, confirmed: ConfirmedBy) {
-        if let ConfirmedBy::StandIn(node) = &confirmed {
-            self.context.replica = Some(node.clone());
+    /// Sends the replies, whether or not another node has their changes.
+    fn release(mut self, confirmed: ConfirmedBy) {
+        let replicated = confirmed != ConfirmedBy::Nobody;
+        if let ConfirmedBy::StandIn(node) = confirmed {
+            self.context.replica = Some(node);
         }
-        self.release(confirmed != ConfirmedBy::Nobody);
-    }
-
-    /// Sends the replies, whether or not the replica has their changes.
-    pub(crate) fn release(self, replicated: bool) {
         let Self { context, requests, replies, peers } = self;
         let ReplyContext { outbox, outcomes, times, began, replica, remote } = context;
         if !replicated {
             outcomes.unreplicated.fetch_add(requests.len() as u64, Relaxed);
         }
         let now = outcomes.traces().now();
-        let is_slow = outcomes.traces().is_slow(times.received, now);
-        let error = (!replicated).then_some(ErrorType::NotAcknowledged);
+        let tail = if !replicated {
+            Some(Tail::Failed)
+        } else if outcomes.traces().is_slow(times.received, now) {
+            Some(Tail::Slow)
+        } else {
+            None
+        };
+        let error = if replicated { None } else { Some(ErrorType::NotAcknowledged) };
         let mut out = ReplyWriter::new(Some(&outbox));
         let mut start = 0;
         for (mut request, StoredReply { counts, interval, write, end }) in requests.into_iter().zip(replies) {
-            if (is_slow || !replicated)
+            if let Some(tail) = tail
                 && !request.trace.is_traced()
-                && let Some(trace) = request.trace(if replicated { Tail::Slow } else { Tail::Failed }, times, &outcomes)
+                && let Some(trace) = request.trace(tail, times, &outcomes)
             {
                 trace.steps().step_at(span::QUEUE, began);
             }
@@ -286,19 +295,20 @@ impl PendingAcks {
         answer: &ReplyData<'_>,
         context: impl FnOnce() -> ReplyContext,
     ) {
-        self.by_replica.entry(replica).or_insert_with(|| PendingReplies::new(context())).push(request, answer);
+        let pending = self.by_replica.entry(replica).or_insert_with(|| PendingReplies::new(context()));
+        pending.push(request, answer);
     }
 
     /// Removes the replies pending on `replica`, and returns a callback that sends them.
     pub(crate) fn on_ack(&mut self, replica: NodeIndex) -> Option<OnAck> {
         let pending = self.by_replica.remove(&replica)?;
-        Some(Box::new(move |confirmed| pending.finish(confirmed)))
+        Some(Box::new(move |confirmed| pending.release(confirmed)))
     }
 
     /// Sends all remaining replies, counting them as unreplicated.
     pub(crate) fn release(self) {
         for pending in self.by_replica.into_values() {
-            pending.release(false);
+            pending.release(ConfirmedBy::Nobody);
         }
     }
 }

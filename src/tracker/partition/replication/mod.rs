@@ -141,9 +141,9 @@ impl Replication {
             (health == Health::Unreachable, is_pulling, health)
         };
         let replica = holders_first(table, partition).min_by_key(rank)?;
-        let can_confirm = health(&routes, replica) != Health::Unreachable
-            || table.node(replica).alive && stand_in(&routes, replica).is_some();
-        can_confirm.then_some(replica)
+        let is_reachable = health(&routes, replica) != Health::Unreachable;
+        let can_confirm = is_reachable || (table.node(replica).alive && stand_in(&routes, replica).is_some());
+        if can_confirm { Some(replica) } else { None }
     }
 
     /// Returns the ID of a remote node, unless the routes have changed and no longer have this index.
@@ -177,10 +177,13 @@ impl Replication {
         }
         self.distribute_causes(&mut changes.causes, &mut out, cross_region);
 
-        for (node, batches) in routes.table.indexes().zip(out.batches).filter(|(_, batches)| !batches.is_empty()) {
+        for (node, batches) in routes.table.indexes().zip(out.batches) {
+            if batches.is_empty() {
+                continue;
+            }
             let Some(remote) = routes.remote(node) else { continue };
             let ack = on_ack(node).map(PendingAck::new);
-            let stand_in = ack.as_ref().and_then(|_| stand_in(&routes, node));
+            let stand_in = if ack.is_some() { stand_in(&routes, node) } else { None };
             for batch in batches {
                 self.records.fetch_add(batch.records as u64, Relaxed);
                 match (ack.clone(), &stand_in) {
@@ -224,7 +227,8 @@ impl Replication {
             for &node in routes.table.replicas(partition) {
                 out.batch(node).push_one(&info_hash, &record, second);
             }
-            if forwarded || record.stamp.is_region_local() && !faults::VIOLATE_RESIDENCY.is_on() {
+            let stays_in_region = record.stamp.is_region_local() && !faults::VIOLATE_RESIDENCY.is_on();
+            if forwarded || stays_in_region {
                 continue;
             }
             for &node in routes.table.first_in_other_regions(partition) {
@@ -253,7 +257,10 @@ impl Replication {
                     batch.caused_by(context);
                 }
             }
-            for &node in routes.table.first_in_other_regions(partition).iter().filter(|_| !forwarded) {
+            if forwarded {
+                continue;
+            }
+            for &node in routes.table.first_in_other_regions(partition) {
                 if let Some(batch) = cross_region.batches.get_mut(&routes.table.node(node).id) {
                     batch.caused_by(context);
                 }
@@ -270,7 +277,10 @@ fn holders_first(table: &RoutingTable, partition: Partition) -> impl Iterator<It
 
 /// Returns the health of a node for all partitions together, since one batch may have deltas of any.
 fn health(routes: &Routes, node: NodeIndex) -> Health {
-    let of_link = routes.remote(node).map_or(Health::Unreachable, |remote| remote.link.health());
+    let of_link = match routes.remote(node) {
+        Some(remote) => remote.link.health(),
+        None => Health::Unreachable,
+    };
     if routes.table.demotion(node).is_some() { of_link.max(Health::Suspected) } else { of_link }
 }
 

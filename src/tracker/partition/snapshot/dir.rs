@@ -56,13 +56,17 @@ impl DataDir {
         })?;
         format::mark_dir(path).map_err(unusable)?;
         let dir = Self { snapshots, _lock: lock };
-        // Remove temporary files left by a crash, and verify that files can be created.
-        dir.numbered(".snap.tmp")
-            .and_then(|left| left.into_iter().try_for_each(|(_, path)| fs::remove_file(path)))
-            .and_then(|()| dir.create(0))
-            .and_then(|_| fs::remove_file(dir.temporary(0)))
-            .map_err(unusable)?;
+        dir.prepare().map_err(unusable)?;
         Ok(dir)
+    }
+
+    /// Removes temporary files left by a crash, and verifies that files can be created.
+    fn prepare(&self) -> io::Result<()> {
+        for (_, path) in self.numbered(".snap.tmp")? {
+            fs::remove_file(path)?;
+        }
+        self.create(0)?;
+        fs::remove_file(self.temporary(0))
     }
 
     /// Labels the snapshots, and deletes them if they are known to have another label: their peers must not reach another
