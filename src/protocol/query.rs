@@ -85,7 +85,12 @@ impl AnnounceQuery {
     /// # Errors
     /// Fails if `info_hash` or `port` is missing or invalid. Other invalid values fall back to their defaults.
     pub fn parse(query: &[u8]) -> Result<Self, QueryError> {
-        let [mut info_hash, mut port, mut event, mut left, mut num_want, mut compact] = [None; 6];
+        let mut info_hash = None;
+        let mut port = None;
+        let mut event = None;
+        let mut left = None;
+        let mut num_want = None;
+        let mut compact = None;
         for (key, value) in pairs(query) {
             let slot = match key {
                 b"info_hash" => &mut info_hash,
@@ -100,7 +105,8 @@ impl AnnounceQuery {
         }
         let info_hash = parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?;
         let event = event.map_or(Event::None, parse_event);
-        let port = port.and_then(number).and_then(|port| u16::try_from(port).ok()).ok_or(QueryError::Port)?;
+        let port = port.and_then(number).ok_or(QueryError::Port)?;
+        let port = u16::try_from(port).map_err(|_| QueryError::Port)?;
         // Some clients send `stopped` with port 0, which is harmless because it adds no peer.
         if port == 0 && event != Event::Stopped {
             return Err(QueryError::Port);
@@ -189,8 +195,13 @@ pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 fn split_pair(text: &[u8]) -> ((&[u8], &[u8]), &[u8]) {
     let equals = text.iter().position(|byte| *byte == b'=');
     // An unescaped 20-byte value may contain any separator.
-    let fixed = equals.filter(|at| matches!(&text[..*at], b"info_hash" | b"peer_id"));
-    let start = fixed.map_or(0, |at| decode_20(&text[at + 1..]).map_or(text.len(), |(_, len)| at + 1 + len));
+    let start = match equals {
+        Some(at) if matches!(&text[..at], b"info_hash" | b"peer_id") => match decode_20(&text[at + 1..]) {
+            Some((_, len)) => at + 1 + len,
+            None => text.len(),
+        },
+        _ => 0,
+    };
     let is_separator =
         |at: &usize| matches!(text[*at], b';' | b'?') && begins_with_key(text.get(at + 1..).unwrap_or_default());
     let end = (start..text.len()).find(is_separator).unwrap_or(text.len());
@@ -236,7 +247,8 @@ fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
         let high = digit(at + 1);
         let low = digit(at + 2);
         let is_escape = (byte == b'%') & (high | low < 16);
-        *slot = select_unpredictable(is_escape, high << 4 | low, select_unpredictable(byte == b'+', b' ', byte));
+        let literal = select_unpredictable(byte == b'+', b' ', byte);
+        *slot = select_unpredictable(is_escape, high << 4 | low, literal);
         at += select_unpredictable(is_escape, 3, 1);
     }
     Some((decoded, at))
@@ -263,9 +275,17 @@ fn parse_event(value: &[u8]) -> Event {
 
 /// Parses an unsigned decimal number, saturating at `u64::MAX`.
 pub(crate) fn number(digits: &[u8]) -> Option<u64> {
-    let digit = |byte: &u8| byte.is_ascii_digit().then(|| u64::from(byte - b'0'));
-    let (first, rest) = digits.split_first()?;
-    rest.iter().try_fold(digit(first)?, |sum, byte| Some(sum.saturating_mul(10).saturating_add(digit(byte)?)))
+    if digits.is_empty() {
+        return None;
+    }
+    let mut value: u64 = 0;
+    for byte in digits {
+        if !byte.is_ascii_digit() {
+            return None;
+        }
+        value = value.saturating_mul(10).saturating_add(u64::from(byte - b'0'));
+    }
+    Some(value)
 }
 
 #[cfg(test)]

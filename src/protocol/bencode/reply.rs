@@ -9,6 +9,8 @@ use crate::{Counts, Family, InfoHash, PeerList, TrackerMessage};
 
 /// Maximum length of a formatted IP address: eight groups of four digits and seven colons.
 const MAX_IP_TEXT_LEN: usize = 8 * 4 + 7;
+/// Room for the fields of a typical announce reply, without its peers.
+const TYPICAL_FIELDS_LEN: usize = 192;
 
 /// The fields of an HTTP announce response.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +42,7 @@ pub struct AnnounceReply<'a> {
 /// Non-compact peers have `ip` and `port` but no `peer id`, which the tracker does not store. `peers` is always
 /// present, even if all peers are in `peers6`, because clients reject a reply without it.
 pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
-    out.reserve(192 + reply.peers.compact.len() + reply.ipv4_peers.len());
+    out.reserve(TYPICAL_FIELDS_LEN + reply.peers.compact.len() + reply.ipv4_peers.len());
     out.extend_from_slice(b"d8:complete");
     write_int(out, reply.counts.seeders);
     out.extend_from_slice(b"10:downloaded");
@@ -88,10 +90,15 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
 
 fn write_peer_dictionaries(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.push(b'l');
-    let lists = [(reply.peers.family, &reply.peers.compact[..]), (Family::V4, reply.ipv4_peers)];
-    for peer in
-        lists.map(|(family, compact)| Peers::from_compact(family, compact)).iter().flatten().flat_map(Peers::iter)
-    {
+    write_peer_entries(out, reply.peers.family, &reply.peers.compact);
+    write_peer_entries(out, Family::V4, reply.ipv4_peers);
+    out.push(b'e');
+}
+
+/// Appends a dictionary for each of the `compact` peers.
+fn write_peer_entries(out: &mut Vec<u8>, family: Family, compact: &[u8]) {
+    let Some(peers) = Peers::from_compact(family, compact) else { return };
+    for peer in peers.iter() {
         let mut text = [0; MAX_IP_TEXT_LEN];
         let mut rest = &mut text[..];
         // Cannot fail, as every address fits.
@@ -103,7 +110,6 @@ fn write_peer_dictionaries(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
         write_int(out, peer.port().into());
         out.push(b'e');
     }
-    out.push(b'e');
 }
 
 /// The `retry in` value of a failure response (BEP 31).

@@ -2,8 +2,13 @@
 
 use std::fmt;
 
+use super::response;
 use super::{ANNOUNCE_REQUEST_LEN, CONNECT_MAGIC, ConnectionId, Fields, Options, TransactionId, action};
 use crate::{Event, InfoHash, TrackerMessage};
+
+/// Positions of fields in an announce.
+const INFO_HASH_OFFSET: usize = 16;
+const PEER_ID_OFFSET: usize = 36;
 
 /// A well-formed request. Its connection id is not checked yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,13 +117,13 @@ pub enum ParseError {
 /// Extracts the info hash from an announce without parsing it. The result is meaningless for other datagrams.
 #[inline]
 pub fn announced_hash(datagram: &[u8]) -> Option<InfoHash> {
-    Some(InfoHash(datagram.get(16..36)?.try_into().ok()?))
+    datagram.get(INFO_HASH_OFFSET..)?.first_chunk().copied().map(InfoHash)
 }
 
 /// Extracts the peer id from an announce without parsing it. The result is meaningless for other datagrams.
 #[inline]
 pub fn announced_peer_id(datagram: &[u8]) -> Option<[u8; 20]> {
-    datagram.get(36..56)?.try_into().ok()
+    datagram.get(PEER_ID_OFFSET..)?.first_chunk().copied()
 }
 
 /// Parses a request. Trailing bytes are ignored after a connect or a scrape, and are [`Options`] after an announce.
@@ -133,7 +138,8 @@ pub fn parse_request(datagram: &[u8]) -> Result<Request<'_>, ParseError> {
     let action = fields.u32().ok_or(too_short)?;
     let transaction_id = TransactionId(fields.u32().ok_or(too_short)?);
     let reject = |reason: Malformed| {
-        if 8 + reason.message().text().len() <= datagram.len() {
+        let reply_len = response::HEADER_LEN + reason.message().text().len();
+        if reply_len <= datagram.len() {
             ParseError::Sendable { connection_id, transaction_id, reason }
         } else {
             ParseError::Unsendable(reason)

@@ -9,7 +9,7 @@ use crate::{Counts, Family, PeerAddr, TrackerMessage};
 /// Size of an announce reply without its peers, in bytes.
 pub const ANNOUNCE_REPLY_HEAD: usize = 20;
 /// The action and transaction id that start every reply.
-const HEADER_LEN: usize = 8;
+pub(super) const HEADER_LEN: usize = 8;
 const SCRAPE_ENTRY_LEN: usize = 12;
 
 /// Maximum number of peers in an announce reply of `reply_bytes` bytes.
