@@ -1,8 +1,8 @@
 //! Keeps any user, host or prefix from dominating a reply.
 //!
 //! Each has a share of a tenth of the reply. Its further peers only take places that would otherwise stay empty, and
-//! never make a host the majority. The random window that [`Peers::select`] copies nearly always respects the shares, so it is only checked. If it fails,
-//! the swarm is searched for other peers.
+//! never make a host the majority. The random window that [`Peers::select`] copies nearly always respects the shares,
+//! so it is only checked. If it fails, the swarm is searched for other peers.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use tidings_protocol::LocalNetworks;
 
 use crate::hash::mix;
 use crate::holders::{Holder, Scope, host};
-use crate::large_swarm::{class, start};
+use crate::large_swarm::{class, for_leechers, for_uploaders, start};
 use crate::peers::{MAX_SMALL, PeerSelection, Peers};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
@@ -39,10 +39,11 @@ impl<F: AddressFamily> Peers<F> {
         let begin = out.len();
         let may_hide_live_peers = self.select(selection, out);
         let want = selection.want;
-        let has_choice = want > 1 && self.records().len() > want && out.len() - begin == want * F::FAMILY.stride();
+        let selected = (out.len() - begin) / F::FAMILY.stride();
+        let has_choice = want > 1 && self.records().len() > want && selected == want;
         // A reply does not show users, so theirs are always searched.
         let needs_search = if F::LAYOUT.has_user() {
-            has_choice || out.len() - begin > MAX_USER_PLACES * F::FAMILY.stride()
+            has_choice || selected > MAX_USER_PLACES
         } else {
             has_choice && !self.is_fair(&out[begin..], share(want), local)
         };
@@ -62,13 +63,17 @@ impl<F: AddressFamily> Peers<F> {
         // Among few addresses, as in a load test, some must exceed their share. It is enough that each has got its own.
         let has_share =
             |key: &F::Key| peers.clone().filter(|peer| peer.starts_with(F::address(key))).nth(share - 1).is_some();
-        if self.as_large().and_then(|large| large.few_addresses()).is_some_and(|keys| keys.iter().all(has_share)) {
+        if let Some(large) = self.as_large()
+            && let Some(keys) = large.few_addresses()
+            && keys.iter().all(has_share)
+        {
             return true;
         }
         // A host has no more peers than its prefix. A collision only causes a needless search.
         let mut counters = [0u16; 256];
         for key in peers.filter_map(F::key_from) {
-            let counter = &mut counters[(host::<F>(&key, local).prefix.wrapping_mul(GOLDEN) >> 56) as usize];
+            let [bucket, ..] = host::<F>(&key, local).prefix.wrapping_mul(GOLDEN).to_be_bytes();
+            let counter = &mut counters[usize::from(bucket)];
             *counter += 1;
             if usize::from(*counter) > share {
                 return false;
@@ -95,14 +100,16 @@ impl<F: AddressFamily> Peers<F> {
                 sorted.copy_from_slice(records);
                 sorted.sort_unstable_by_key(|record| class(record.role()));
                 let end_of = |role| sorted.partition_point(|record| class(record.role()) <= class(role));
-                let ends = [Role::Leecher, Role::Seeder].map(end_of);
-                sorted[..ends[1]].split_at(ends[0])
+                let leechers_end = end_of(Role::Leecher);
+                let uploaders_end = end_of(Role::Seeder);
+                sorted[..uploaders_end].split_at(leechers_end)
             }
         };
         let uploaders = if role == Role::Leecher { uploaders } else { &[] };
-        let mut from_uploaders = Walk::new(uploaders, Class::Uploaders, (random >> 32) as u32, want);
+        let mut from_uploaders = Walk::new(uploaders, Class::Uploaders, for_uploaders(random), want);
+        let mut from_leechers = Walk::new(leechers, Class::Leechers, for_leechers(random), want);
         search.take(&mut from_uploaders, want.div_ceil(2));
-        search.take(&mut Walk::new(leechers, Class::Leechers, random as u32, want), want);
+        search.take(&mut from_leechers, want);
         search.take(&mut from_uploaders, want);
         search.fill([uploaders, leechers]);
     }
@@ -137,8 +144,10 @@ fn trim_majority<F: AddressFamily>(
     let mut end = begin;
     for at in (begin..out.len()).step_by(stride) {
         if host_of(&out[at..at + stride]) == candidate {
-            let Some(left) = places.checked_sub(1) else { continue };
-            places = left;
+            if places == 0 {
+                continue;
+            }
+            places -= 1;
         }
         out.copy_within(at..at + stride, end);
         end += stride;
@@ -210,12 +219,13 @@ impl<F: AddressFamily> Search<'_, F> {
                 let counts = self.scratch.counts.entry(holder).or_default();
                 let rank = counts[class as usize];
                 counts[class as usize] += 1;
+                let places = counts[Class::Uploaders as usize] + counts[Class::Leechers as usize];
                 let is_other_user = holder.scope == Scope::User && holder != requester;
-                if rank >= want || (is_other_user && counts[0] + counts[1] > MAX_USER_PLACES) {
+                if rank >= want || (is_other_user && places > MAX_USER_PLACES) {
                     exhausted = Some(holder);
                     continue 'records;
                 }
-                if counts[0] + counts[1] > share(want) {
+                if places > share(want) {
                     self.scratch.surplus.push(Surplus { scope: holder.scope, rank, class, position });
                     if holder.scope == Scope::Host {
                         let prefix = host::<F>(&record.key, self.local).prefix;

@@ -40,12 +40,17 @@ pub(crate) const MAX_SKIPPED: usize = 1024;
 /// Records per class that are checked for expiry after a selection hits [`MAX_SKIPPED`].
 const EAGER_EXPIRY_BUDGET: usize = 8;
 
+/// Positions of the classes in a swarm.
+const LEECHERS: usize = 0;
+const UPLOADERS: usize = 1;
+const TOMBSTONES: usize = 2;
+
 /// Returns the position of a role's class in a swarm.
 pub(crate) fn class(role: Role) -> usize {
     match role {
-        Role::Leecher => 0,
-        Role::PartialSeed | Role::Seeder => 1,
-        Role::Stopped => 2,
+        Role::Leecher => LEECHERS,
+        Role::PartialSeed | Role::Seeder => UPLOADERS,
+        Role::Stopped => TOMBSTONES,
     }
 }
 
@@ -104,8 +109,8 @@ impl<F: AddressFamily> LargeSwarm<F> {
     pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash, random: u64) {
         let (leechers, uploaders) = self.live();
         black_box((
-            leechers.get(start(leechers.len(), random as u32)).map(|record| record.seen),
-            uploaders.get(start(uploaders.len(), (random >> 32) as u32)).map(|record| record.seen),
+            leechers.get(start(leechers.len(), for_leechers(random))).map(|record| record.seen),
+            uploaders.get(start(uploaders.len(), for_uploaders(random))).map(|record| record.seen),
         ));
         black_box(self.find(key, hash).map(|at| self.records[at].stamp));
     }
@@ -127,10 +132,10 @@ impl<F: AddressFamily> LargeSwarm<F> {
         }
         self.fit_hosts();
         self.note_address(record.key);
-        self.lengths[2] += 1;
+        self.lengths[TOMBSTONES] += 1;
         let records = &self.records;
         self.index.insert(hash.hash(record.key.as_ref()), at, |at| hash.hash(records[at].key.as_ref()));
-        self.reclass(at, 2, to, hash);
+        self.reclass(at, TOMBSTONES, to, hash);
     }
 
     /// Checks up to `budget` records below position `from` for expiry. Returns the position to resume from.
@@ -184,11 +189,13 @@ impl<F: AddressFamily> LargeSwarm<F> {
         mut on_remove: impl FnMut(&Record<F>),
     ) {
         let (leechers, uploaders) = self.live();
-        let starts =
-            [start(leechers.len(), random as u32), leechers.len() + start(uploaders.len(), (random >> 32) as u32)];
+        let first_leecher = start(leechers.len(), for_leechers(random));
+        let first_uploader = leechers.len() + start(uploaders.len(), for_uploaders(random));
         // Highest position first, because a removal only moves records from above.
-        for at in starts.into_iter().rev().flat_map(|start| (start..start + EAGER_EXPIRY_BUDGET).rev()) {
-            self.expire_at(at, now, ttl, hash, &mut on_remove);
+        for first in [first_uploader, first_leecher] {
+            for at in (first..first + EAGER_EXPIRY_BUDGET).rev() {
+                self.expire_at(at, now, ttl, hash, &mut on_remove);
+            }
         }
     }
 
@@ -230,16 +237,18 @@ impl<F: AddressFamily> LargeSwarm<F> {
             });
         };
         let max = want.saturating_add(MAX_SKIPPED);
-        let mut from_leechers = Window::new(leechers, random as u32, max);
+        let mut from_leechers = Window::new(leechers, for_leechers(random), max);
         if role == Role::Leecher {
-            let mut from_uploaders = Window::new(uploaders, (random >> 32) as u32, max);
-            take(&mut from_uploaders, want.div_ceil(2).max(want.saturating_sub(leechers.len())));
+            let mut from_uploaders = Window::new(uploaders, for_uploaders(random), max);
+            let missing_leechers = want.saturating_sub(leechers.len());
+            take(&mut from_uploaders, want.div_ceil(2).max(missing_leechers));
             take(&mut from_leechers, want);
             take(&mut from_uploaders, want);
         } else {
             take(&mut from_leechers, want);
         }
-        left > 0 && (leechers.len() > max || role == Role::Leecher && uploaders.len() > max)
+        let has_unexamined = leechers.len() > max || (role == Role::Leecher && uploaders.len() > max);
+        left > 0 && has_unexamined
     }
 
     /// Leechers and uploaders.
@@ -297,21 +306,23 @@ impl<F: AddressFamily> LargeSwarm<F> {
             hosts.remove::<F>(&self.records[at].key);
         }
         self.partial_seeds -= u32::from(role == Role::PartialSeed);
-        self.reclass(at, class(role), 2, hash);
-        let at = if class(role) == 2 { at } else { (self.lengths[0] + self.lengths[1]) as usize };
+        self.reclass(at, class(role), TOMBSTONES, hash);
+        let first_tombstone = (self.lengths[LEECHERS] + self.lengths[UPLOADERS]) as usize;
+        let at = if class(role) == TOMBSTONES { at } else { first_tombstone };
         self.swap(at, self.records.len() - 1, hash);
         let records = &self.records;
         let last = records.len() - 1;
         self.index.remove(hash.hash(records[last].key.as_ref()), last, |at| hash.hash(records[at].key.as_ref()));
         self.records.pop();
-        self.lengths[2] -= 1;
+        self.lengths[TOMBSTONES] -= 1;
     }
 
     fn note_address(&mut self, key: F::Key) {
         if let Some(keys) = &self.few_addresses
             && !keys.iter().any(|known| F::address(known) == F::address(&key))
         {
-            self.few_addresses = (keys.len() < SHARES).then(|| keys.iter().copied().chain([key]).collect());
+            self.few_addresses =
+                if keys.len() < SHARES { Some(keys.iter().copied().chain([key]).collect()) } else { None };
         }
     }
 
@@ -335,6 +346,16 @@ impl<F: AddressFamily> LargeSwarm<F> {
     }
 }
 
+/// Returns the half of a selection's random number that places its window of leechers.
+pub(crate) const fn for_leechers(random: u64) -> u32 {
+    random as u32
+}
+
+/// Returns the half that places its window of uploaders.
+pub(crate) const fn for_uploaders(random: u64) -> u32 {
+    (random >> 32) as u32
+}
+
 /// Maps `random` to the start offset of a selection window.
 pub(crate) fn start(records: usize, random: u32) -> usize {
     ((u64::from(random) * records as u64) >> 32) as usize
@@ -347,7 +368,8 @@ impl<'a, F: AddressFamily> Window<'a, F> {
     fn new(records: &'a [Record<F>], random: u32, max: usize) -> Self {
         let (before, from) = records.split_at(start(records.len(), random));
         let from = &from[..from.len().min(max)];
-        Self([from.iter(), before[..before.len().min(max - from.len())].iter()])
+        let wrapped = &before[..before.len().min(max - from.len())];
+        Self([from.iter(), wrapped.iter()])
     }
 
     /// Calls `take` on successive records until it has accepted `limit`. Returns the number accepted.

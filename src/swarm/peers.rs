@@ -10,7 +10,7 @@ use tidings_protocol::{Counts, LocalNetworks, is_private_peer};
 
 use super::hash::KeyedHash;
 use super::hosts::SwarmHosts;
-use super::large_swarm::{LargeSwarm, push};
+use super::large_swarm::{LargeSwarm, for_uploaders, push, start};
 use super::record::{AddressFamily, Record, Second};
 use super::scan_order;
 use super::stamp::Role;
@@ -47,7 +47,10 @@ impl<F: AddressFamily> Peers<F> {
 
     /// The records that [`Peers::counts`] counts. The tombstones of a large swarm are not read.
     pub(crate) fn live(&self) -> impl Iterator<Item = &Record<F>> {
-        let (first, second) = self.as_large().map_or((self.records(), &[][..]), LargeSwarm::live);
+        let (first, second) = match self.as_large() {
+            Some(large) => large.live(),
+            None => (self.records(), &[][..]),
+        };
         first.iter().chain(second).filter(|record| record.role() != Role::Stopped)
     }
 
@@ -186,7 +189,10 @@ impl<F: AddressFamily> Peers<F> {
     pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash, random: u64) {
         match self {
             Self::Large(large) => large.prefetch(key, hash, random),
-            _ => drop(black_box((self.records().first().copied(), self.records().last().copied()))),
+            _ => {
+                let records = self.records();
+                black_box((records.first().copied(), records.last().copied()));
+            }
         }
     }
 
@@ -216,8 +222,8 @@ impl<F: AddressFamily> Peers<F> {
             keys[count] = record.key;
             count += usize::from(selection.admits(record) & eligible(role, record.role()));
         }
-        let start = ((random >> 32) * count as u64) >> 32;
-        let (last, first) = keys[..count].split_at(start as usize);
+        // One window covers both classes.
+        let (last, first) = keys[..count].split_at(start(count, for_uploaders(random)));
         for key in first.iter().chain(last).take(want) {
             out.extend_from_slice(F::compact(key));
         }
@@ -258,7 +264,8 @@ fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
 
 /// Whether a peer in role `other` may be returned to a peer in role `requester`.
 pub(crate) fn eligible(requester: Role, other: Role) -> bool {
-    (other == Role::Leecher) | (requester == Role::Leecher) & (other != Role::Stopped)
+    // Without short-circuits, so that selection does not branch.
+    (other == Role::Leecher) | ((requester == Role::Leecher) & (other != Role::Stopped))
 }
 
 /// Parameters of peer selection for one announce.

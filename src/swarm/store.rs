@@ -195,21 +195,23 @@ impl<F: AddressFamily> Store<F> {
             self.refresh(at, now);
         }
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
-        let alive =
-            known.filter(|record| !record.expired(now, self.ttl) && record.stamp.announced_role() != Role::Stopped);
+        let unexpired = known.filter(|record| !record.expired(now, self.ttl));
+        let alive = unexpired.filter(|record| record.stamp.announced_role() != Role::Stopped);
         let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
         let rival = if alive.is_none() { self.latest_to_displace(at, key, now) } else { None };
-        let newer = known.map(|record| record.stamp).max(rival).filter(|stamp| stamp.time() >= time);
-        let refused_by =
-            if known.is_none() && !is_noop { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
+        let latest = known.map(|record| record.stamp).max(rival);
+        let newer = latest.filter(|stamp| stamp.time() >= time);
+        let is_new_peer = known.is_none() && !is_noop;
+        let refused_by = if is_new_peer { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
         if is_noop || newer.is_some() || refused_by.is_some() {
-            let duplicate =
-                newer.filter(|stamp| rival != newer && stamp.time() == time && stamp.announced_role() == role);
+            // An announce that is applied again finds its own record.
+            let is_own_stamp = |stamp: Stamp| stamp.time() == time && stamp.announced_role() == role;
+            let is_duplicate = newer != rival && newer.is_some_and(is_own_stamp);
             return AppliedAnnounce {
                 counts: at.map(|at| self.counts_at(at)).unwrap_or_default(),
                 change: None,
-                stamp: duplicate,
-                superseded_by: newer.filter(|_| duplicate.is_none()).map(Stamp::time),
+                stamp: if is_duplicate { newer } else { None },
+                superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
                 refused_by,
                 role,
                 was_known: known.is_some(),
@@ -217,7 +219,7 @@ impl<F: AddressFamily> Store<F> {
                 key,
             };
         }
-        let counted = known.is_some_and(|old| old.stamp.counted() && !old.expired(now, self.ttl));
+        let counted = unexpired.is_some_and(|old| old.stamp.counted());
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
         let completes = announce.seeder
             && !counted
@@ -226,10 +228,10 @@ impl<F: AddressFamily> Store<F> {
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
-        let stamp = unchanged.map_or_else(
-            || Stamp::new(time, role, counted || completes).with_region_local(self.keeps_in_region),
-            |old| old.stamp,
-        );
+        let stamp = match unchanged {
+            Some(old) => old.stamp,
+            None => Stamp::new(time, role, counted || completes).with_region_local(self.keeps_in_region),
+        };
         let record = Record { stamp, seen: now, key };
         let at = self.put(hash, announce.info_hash, at, known, record);
         if completes {
@@ -237,7 +239,7 @@ impl<F: AddressFamily> Store<F> {
         }
         AppliedAnnounce {
             counts: self.counts_at(at),
-            change: unchanged.is_none().then_some(record),
+            change: if unchanged.is_some() { None } else { Some(record) },
             stamp: Some(stamp),
             superseded_by: None,
             refused_by: None,
@@ -321,7 +323,11 @@ impl<F: AddressFamily> Store<F> {
     /// Returns the swarm at a position below [`Store::len`]. Iterating downwards while the store changes visits every
     /// swarm that exists throughout, possibly twice.
     pub fn swarm(&self, at: usize) -> Option<(InfoHash, Counts, &[Record<F>])> {
-        (at < self.len()).then(|| (self.swarms[at].info_hash, self.counts_at(at), self.swarms[at].peers.records()))
+        if at >= self.len() {
+            return None;
+        }
+        let swarm = &self.swarms[at];
+        Some((swarm.info_hash, swarm.counts(), swarm.peers.records()))
     }
 
     /// Removes all records, counts them as expired and releases their quota. Returns their number.

@@ -67,7 +67,7 @@ impl<F: AddressFamily> Store<F> {
         if let Some(limit) = self.check_capacity(peer.at) {
             return Some(limit);
         }
-        if self.fits(peer, Room::Allowance) || self.is_first_seeder(peer, now) && self.fits(peer, Room::Reserve) {
+        if self.fits(peer, Room::Allowance) || (self.is_first_seeder(peer, now) && self.fits(peer, Room::Reserve)) {
             return None;
         }
         self.totals.refused_hosts += 1;

@@ -32,7 +32,10 @@ impl<F: AddressFamily> Store<F> {
 
     /// Returns the greatest stamp of the records that an announce with `key` would displace.
     pub(super) fn latest_to_displace(&self, at: Option<usize>, key: F::Key, now: Second) -> Option<Stamp> {
-        self.to_displace(at.filter(|_| F::LAYOUT.has_user())?, key, now).map(|record| record.stamp).max()
+        if !F::LAYOUT.has_user() {
+            return None;
+        }
+        self.to_displace(at?, key, now).map(|record| record.stamp).max()
     }
 
     /// Stops the peers of the same user that an announce displaces, and returns their tombstones. They are its client at
@@ -51,7 +54,10 @@ impl<F: AddressFamily> Store<F> {
         let is_stop = role == Role::Stopped;
         // The late stop of a peer that was replaced must not remove its successor.
         let has_effect = if is_stop { !was_known && superseded_by.is_none() } else { stamp.is_some() };
-        let Some(at) = at.filter(|_| F::LAYOUT.has_user() && has_effect) else { return Vec::new() };
+        if !F::LAYOUT.has_user() || !has_effect {
+            return Vec::new();
+        }
+        let Some(at) = at else { return Vec::new() };
 
         let mut displaced: Vec<Record<F>> = self.to_displace(at, key, now).copied().collect();
         // A delayed announce must not undo a later one.
