@@ -30,7 +30,7 @@ const P99_MARGIN: Duration = Duration::from_millis(15);
 /// A quarter of the maximum without hedging.
 const MAX_LATENCY_IN_SILENCE: Duration = Duration::from_millis(64);
 
-/// Each fault with its name, and the p99 of UDP announces without hedging and demotion, in milliseconds (at 9d1db0e7).
+/// Each fault with its name, and the p99 of UDP announces without hedging and demotion, in milliseconds.
 const FAULTS: [(&str, Fault, u64); 5] = [
     ("stopped 80 of every 100 ms", Fault::Stall(CPU_QUOTA), 79),
     ("stopped 200 ms of every second", Fault::Stall(LONG_PAUSES), 164),
