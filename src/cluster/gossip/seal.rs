@@ -28,8 +28,8 @@ use crate::gossip::keyring::{Key, KeyRing};
 use crate::gossip::replay::{MAX_SENDERS, ReplayError, ReplayFilter};
 use crate::membership::member::NodeId;
 
-/// Format version, the first byte of each datagram.
-pub const VERSION: u8 = 2;
+/// The version of the gossip protocol, and the first byte of each datagram. `tests/formats/gossip` has its samples.
+pub const VERSION: u8 = 1;
 /// Maximum payload in bytes: the UDP limit over IPv4, minus the sealing overhead.
 pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - 1 - NONCE_LEN - HEADER_LEN - MAX_ID - TAG_LEN;
 

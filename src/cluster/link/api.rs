@@ -8,7 +8,9 @@ use crate::NodeId;
 use crate::rpc::{self, FrameError, RejectReason};
 
 /// Lowest and highest RPC protocol version that this build supports.
-pub const VERSIONS: [u16; 2] = [8, 8];
+///
+/// A version covers all messages, and the functions that nodes must compute alike. `tests/formats/rpc` has its samples.
+pub const VERSIONS: [u16; 2] = [1, 1];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -125,9 +125,7 @@ impl Advertised {
             _ => return Err(AdvertisedError::Malformed(LEAVING)),
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
-        // Optional, so that a node of an earlier version is reported as incompatible instead of being ignored.
-        let suspicions = get(SUSPICIONS).unwrap_or_default();
-        let suspicions = read_suspicions(suspicions).ok_or(AdvertisedError::Malformed(SUSPICIONS))?;
+        let suspicions = read_suspicions(get(SUSPICIONS)?).ok_or(AdvertisedError::Malformed(SUSPICIONS))?;
         Ok(Self { me, leaving, held, suspicions })
     }
 
@@ -310,8 +308,7 @@ mod tests {
         for key in state.keys() {
             let mut keys = state.clone();
             keys.remove(key);
-            let is_missed = matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key);
-            assert_eq!(is_missed, key != SUSPICIONS, "{key}");
+            assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");
             keys.insert(key.clone(), "?".into());
             assert!(matches!(read(&keys), Err(AdvertisedError::Malformed(bad)) if bad == key), "{key}");
         }

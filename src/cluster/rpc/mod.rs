@@ -4,8 +4,8 @@
 //! handler registered with [`Services`](crate::link::Services). Adding one requires no change to this crate, which
 //! defines only the messages of the tracker and replication services.
 //!
-//! Messages are MessagePack with named fields, so a newer node can add fields. High-volume data (announces, replies and
-//! records) is packed into byte strings whose layout is part of the negotiated protocol version.
+//! Messages are MessagePack with named fields, and readers skip unknown ones. High-volume data (announces, replies and
+//! records) is packed into byte strings. Any change to either needs a new [protocol version](crate::link::VERSIONS).
 
 pub mod announces;
 mod frame;

@@ -32,7 +32,7 @@ const PAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Mismatches of a table beyond this are dropped, and detected again with the next digest.
 const MAX_PENDING_SYNCS: usize = 1024;
-/// Listed among the digests by a node whose tables are complete. Older versions ignore it like an unknown table.
+/// Listed among the digests by a node whose tables are complete. No table has this name.
 const COMPLETE: &str = "";
 /// A node without digests for this long is silent.
 const SILENCE: Duration = Duration::from_secs(5);

@@ -2,6 +2,7 @@ use std::collections::HashSet;
 
 use proptest::prelude::*;
 use tidings_common::clock::Now;
+use tidings_common::frozen::Format;
 
 use super::*;
 
@@ -46,18 +47,6 @@ fn sealed_datagram_opens_once() {
     let longest =
         Seal::new("c", "b".repeat(MAX_ID).as_str().into(), Arc::new(ArcSwap::from_pointee(ring(&[1]))), at(WALL));
     assert_eq!(longest.seal(&vec![0; MAX_PAYLOAD]).unwrap().len(), MAX_DATAGRAM);
-}
-
-#[test]
-fn wire_format_is_stable() {
-    let keys = Arc::new(ArcSwap::from_pointee(ring(&[7])));
-    let sender = Seal::with_session("tidings", "eu-1".into(), keys, at(WALL), 0x0102_0304_0506_0708);
-    let golden = "02090909090909090909090909090909090909090909090909\
-                  bf70e18e79ac7e6af412083c687307eb2af3b6118f84f5e1a6897d29fe17\
-                  3434f15929ab3d88fed7b416f881e9549f1178d992dd";
-    assert_eq!(hex::encode(sender.seal_with_nonce(b"gossip", [9; NONCE_LEN]).unwrap()), golden);
-    let receiver = seal("tidings", &[7]);
-    assert_eq!(receiver.open(&hex::decode(golden).unwrap(), from()).unwrap(), b"gossip");
 }
 
 #[test]
@@ -202,6 +191,22 @@ proptest! {
         for at in order {
             let expected = if seen.insert(at) { Ok(vec![at as u8]) } else { Err(OpenError::Replayed) };
             prop_assert_eq!(ours.open(&datagrams[at], from()), expected);
+        }
+    }
+}
+
+#[test]
+fn frozen_datagrams() {
+    let format = Format::new("gossip", VERSION);
+    let keys = Arc::new(ArcSwap::from_pointee(KeyRing::insecure("tidings")));
+    for (file, is_established, is_starved) in [("established.bin", true, false), ("starved.bin", false, true)] {
+        let sender = Seal::with_session("tidings", "eu-1".into(), keys.clone(), at(WALL), 0x0102_0304_0506_0708);
+        sender.clocks.set_established(is_established);
+        sender.clocks.set_starved(is_starved);
+        format.assert_unchanged(file, sender.seal_with_nonce(b"gossip", [9; NONCE_LEN]).unwrap());
+        for sample in format.samples(file) {
+            let receiver = Seal::new("tidings", "eu-2".into(), keys.clone(), at(WALL));
+            assert_eq!(receiver.open(&sample.bytes, from()).unwrap(), b"gossip");
         }
     }
 }
