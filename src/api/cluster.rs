@@ -16,7 +16,6 @@ pub struct ClusterStatus {
     /// Region of the reporting node.
     pub region: String,
     /// The conditions that the reporting node has raised, errors first. `/api/v1/nodes` has those of all nodes.
-    #[serde(default)]
     pub conditions: Vec<Condition>,
     /// Clock skew of every node seen in the last minute, member or not.
     pub clocks: Vec<ClockStatus>,
@@ -115,7 +114,6 @@ pub struct MemberStatus {
     /// The member's `node.region`.
     pub region: String,
     /// The RPC address that the member advertises.
-    #[serde(default)]
     pub address: String,
     /// Liveness of the member.
     pub state: MemberState,
@@ -124,7 +122,6 @@ pub struct MemberStatus {
     /// Start time of the member, in milliseconds since the Unix epoch; 0 once gossip has forgotten it.
     pub incarnation: u64,
     /// Whether the member has given up some or all of its ownership, because it is persistently slower than its peers.
-    #[serde(default)]
     pub demoted: bool,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,

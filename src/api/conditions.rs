@@ -25,7 +25,6 @@ pub struct Condition {
     pub unready: bool,
     /// The condition of which this one is probably an effect. That one precedes it in the same list, has no cause
     /// itself, and is at least as severe. Null in the list of a single node.
-    #[serde(default)]
     pub caused_by: Option<ConditionId>,
 }
 

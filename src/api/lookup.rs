@@ -38,7 +38,6 @@ pub struct LookupReport {
     /// The health conditions of the cluster.
     pub conditions: Vec<Condition>,
     /// Changes of the last hour to what the nodes run, newest first.
-    #[serde(default)]
     pub changes: Vec<MergedChange>,
     /// Ids of the nodes that did not respond.
     pub missing: Vec<String>,

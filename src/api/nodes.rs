@@ -16,14 +16,12 @@ pub struct NodesReport {
     /// Time of collection.
     pub time_unix_millis: u64,
     /// Timeout for the most distant node. Each node's timeout grows with its round-trip time.
-    #[serde(default)]
     pub timeout_millis: u64,
     /// Number of partitions in the cluster.
     pub partitions: u16,
     /// All nodes except those that have left, sorted by region and id.
     pub nodes: Vec<NodeRow>,
     /// The conditions of all nodes, without duplicates, errors first. Each cause is followed by its effects.
-    // No default, or a node from before this field would look healthy.
     pub conditions: Vec<Condition>,
 }
 
@@ -221,7 +219,6 @@ pub struct LinkSummary {
     /// Fraction of pings lost, from 0 to 1.
     pub loss_ratio: Option<f64>,
     /// Age of the oldest change that the remote node has not acknowledged.
-    #[serde(default)]
     pub lag_seconds: Option<f64>,
     /// Offset of the remote clock, positive if ahead; null if the node was not seen in the last minute.
     pub skew_seconds: Option<f64>,

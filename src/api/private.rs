@@ -125,10 +125,8 @@ pub struct UserInfo {
     /// When the last replaced passkey expires, if any is still valid.
     pub old_passkeys_expire_at: Option<u64>,
     /// Bytes that an administrator has added to the credited upload, or taken from it.
-    #[serde(default)]
     pub upload_adjustment: i64,
     /// Likewise for the credited download.
-    #[serde(default)]
     pub download_adjustment: i64,
     /// The sums over all torrents, and the adjustments.
     pub totals: Totals,

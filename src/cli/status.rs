@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn the_table_shows_members_and_progress() {
         let counts = serde_json::json!({
-            "replicate": "full", "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0,
+            "address": "", "replicate": "full", "demoted": false,
+            "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0,
         });
         let member = |fields: serde_json::Value| {
             let mut member = counts.clone();
@@ -191,7 +192,7 @@ mod tests {
         let busiest = |rate: f64| serde_json::json!({"client": "keyed-07", "requests_per_second": rate});
         let status = |rate| {
             parse(serde_json::json!({
-                "node": "tidings", "region": "local", "clocks": [],
+                "node": "tidings", "region": "local", "conditions": [], "clocks": [],
                 "busiest_client": busiest(rate),
             }))
         };

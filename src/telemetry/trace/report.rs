@@ -101,7 +101,6 @@ pub struct TraceSummary {
     pub spans: usize,
     /// What explains the trace: the first failed span, the quoted message of a refusal with the client software, the
     /// longest span of a slow trace, or a warning. May be empty.
-    #[serde(default)]
     pub detail: String,
 }
 
@@ -111,10 +110,8 @@ pub struct TraceParts {
     /// Spans ordered by start time.
     pub spans: Vec<SpanRecord>,
     /// Number of spans dropped because of the per-trace limit.
-    #[serde(default)]
     pub dropped_spans: usize,
     /// IDs of local traces that link to this one, such as replication batches.
-    #[serde(default)]
     pub linked: Vec<String>,
 }
 

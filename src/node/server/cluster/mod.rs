@@ -442,7 +442,7 @@ mod tests {
     #[test]
     fn detects_isolation_from_all_holders() {
         let json = r#"{"id": "", "region": "", "state": "up", "replicate": "full", "incarnation": 1,
-            "owned": 0, "held": 0, "lag_seconds": null,
+            "address": "", "demoted": false, "owned": 0, "held": 0, "lag_seconds": null,
             "queued_bytes": 0, "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0}"#;
         let member: tidings_api::MemberStatus = serde_json::from_str(json).unwrap();
         let status = |own: usize, others: &[(MemberState, usize)]| {
