@@ -67,7 +67,6 @@ pub struct PlanRequest {
 
 /// State of a site, as reported by its edge agent (`tidings-edge run`).
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
 pub struct SiteReport {
     /// Hex digest of the last desired state that the site applied; empty if unknown.
     #[schema(pattern = "^([0-9a-f]{64})?$")]
