@@ -10,6 +10,8 @@
 //! within [`MAX_SKEW`], which bounds replays to a node that has forgotten the sender; it also feeds [`Clocks`]. The
 //! recipient is not authenticated, because all gossip is meant for all members. Flag 1 means that the sender holds
 //! partitions, and flag 2 that it is starved of CPU.
+//!
+//! The outer line is the same in all versions, so that a node can tell a member of another version from noise.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,8 +55,11 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 /// Reason for rejecting a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    #[error("malformed datagram or unsupported version")]
+    #[error("malformed datagram")]
     Malformed,
+    /// The datagram is authentic.
+    #[error("the sender uses gossip protocol version {0}, and this node {VERSION}: upgrade the older node")]
+    Version(u8),
     #[error("wrong key or cluster name: compare gossip.keys and cluster.name on both nodes")]
     BadKeyOrCluster,
     /// The timestamp is too far in the past or the future.
@@ -99,7 +104,7 @@ pub struct SealCounts {
 
 /// Seals and opens the datagrams of one node.
 pub struct Seal {
-    associated: Vec<u8>,
+    cluster: String,
     node: NodeId,
     clocks: Arc<Clocks>,
     keys: Arc<ArcSwap<KeyRing>>,
@@ -113,7 +118,7 @@ pub struct Seal {
     no_notice_until: AtomicU64,
 }
 
-const REASONS: usize = 7;
+const REASONS: usize = 8;
 
 #[derive(Default)]
 struct RejectionCounter {
@@ -132,6 +137,7 @@ impl OpenError {
             Self::Own => 4,
             Self::TooManySenders => 5,
             Self::Late => 6,
+            Self::Version(_) => 7,
         }
     }
 }
@@ -150,7 +156,7 @@ impl Seal {
         session: u64,
     ) -> Self {
         Self {
-            associated: [&[VERSION], cluster.as_bytes()].concat(),
+            cluster: cluster.to_owned(),
             node,
             clocks: Arc::default(),
             keys,
@@ -184,16 +190,21 @@ impl Seal {
         plain.extend_from_slice(&[established | starved, id.len() as u8]);
         plain.extend_from_slice(id);
         plain.extend_from_slice(payload);
-        let message = Payload { msg: &plain, aad: &self.associated };
+        let associated = self.associated_data(VERSION);
+        let message = Payload { msg: &plain, aad: &associated };
         let sealed = cipher(self.keys.load().first()).encrypt(XNonce::from_slice(&nonce), message).ok()?;
         Some([&[VERSION][..], &nonce, &sealed].concat())
+    }
+
+    fn associated_data(&self, version: u8) -> Vec<u8> {
+        [&[version], self.cluster.as_bytes()].concat()
     }
 
     /// Authenticates and decrypts a datagram, and counts the outcome. Logs each rejection reason at most once a minute.
     ///
     /// # Errors
-    /// Fails if the datagram is malformed, unauthentic, replayed, outside the skew limit or sent by this node, or if
-    /// the replay table is full.
+    /// Fails if the datagram is malformed, unauthentic, of another version, replayed, outside the skew limit or sent by
+    /// this node, or if the replay table is full.
     pub fn open(&self, datagram: &[u8], from: SocketAddr) -> Result<Vec<u8>, OpenError> {
         self.open_queued(datagram, from, Duration::ZERO)
     }
@@ -230,15 +241,21 @@ impl Seal {
     }
 
     fn try_open(&self, datagram: &[u8], queued: Duration) -> Result<Vec<u8>, OpenError> {
-        let rest = datagram.strip_prefix(&[VERSION]).ok_or(OpenError::Malformed)?;
+        let (&version, rest) = datagram.split_first().ok_or(OpenError::Malformed)?;
         let (nonce, sealed) = rest.split_at_checked(NONCE_LEN).ok_or(OpenError::Malformed)?;
         if sealed.len() < HEADER_LEN + TAG_LEN {
             return Err(OpenError::Malformed);
         }
-        let message = || Payload { msg: sealed, aad: &self.associated };
+        let associated = self.associated_data(version);
+        let message = || Payload { msg: sealed, aad: &associated };
         let ring = self.keys.load();
         let mut opened = ring.keys().iter().map(|key| cipher(key).decrypt(XNonce::from_slice(nonce), message()));
-        let mut plain = opened.find_map(Result::ok).ok_or(OpenError::BadKeyOrCluster)?;
+        let mut plain = match (opened.find_map(Result::ok), version) {
+            (Some(plain), VERSION) => plain,
+            (Some(_), _) => return Err(OpenError::Version(version)),
+            (None, VERSION) => return Err(OpenError::BadKeyOrCluster),
+            (None, _) => return Err(OpenError::Malformed),
+        };
 
         let (sealed, length) = header(&plain).ok_or(OpenError::Malformed)?;
         let payload = plain.split_off(length);
@@ -290,8 +307,9 @@ impl Seal {
 
     /// Datagrams received since the start, by outcome.
     pub fn counts(&self) -> SealCounts {
-        let [malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late] =
+        let [malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late, other_version] =
             self.reasons.each_ref().map(|reason| reason.count.load(Ordering::Relaxed));
+        let malformed = malformed + other_version;
         let opened = self.opened.load(Ordering::Relaxed);
         SealCounts { opened, malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late }
     }

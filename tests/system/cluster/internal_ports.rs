@@ -105,7 +105,7 @@ fn rejects_unauthenticated_and_replayed_gossip() {
         for name in ["malformed", "bad_key_or_cluster", "replayed"] {
             wait_until(&format!("{node} counts datagrams as {name}"), || count(&format!("outcome=\"{name}\"")) > 10.0);
         }
-        for reason in ["malformed datagram or unsupported version", "compare gossip.keys", "replayed datagram"] {
+        for reason in ["malformed datagram", "compare gossip.keys", "replayed datagram"] {
             // The log is rate-limited.
             wait_until(&format!("{node} logs {reason:?}"), || cluster.count_log_lines(node, reason) > 0);
             assert!(cluster.count_log_lines(node, reason) < 10, "{node}: {}", cluster.log(node));

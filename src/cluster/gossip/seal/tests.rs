@@ -60,6 +60,20 @@ fn rejects_wrong_key_or_cluster() {
 }
 
 #[test]
+fn tells_a_newer_member_from_noise() {
+    let ours = seal("c", &[1]);
+    let nonce = [9; NONCE_LEN];
+    let newer = |key: u8| {
+        let message = Payload { msg: &[0; 100], aad: &[VERSION + 1, b'c'] };
+        let sealed = cipher(&[key; 32]).encrypt(XNonce::from_slice(&nonce), message).unwrap();
+        [&[VERSION + 1][..], &nonce, &sealed].concat()
+    };
+    assert_eq!(ours.open(&newer(1), from()), Err(OpenError::Version(VERSION + 1)));
+    assert_eq!(ours.open(&newer(2), from()), Err(OpenError::Malformed));
+    assert_eq!(ours.counts(), SealCounts { malformed: 2, ..Default::default() });
+}
+
+#[test]
 fn rejects_control_characters_in_node_id() {
     let keys = Arc::new(ArcSwap::from_pointee(ring(&[1])));
     for (name, expected) in [("a\nb", Err(OpenError::Malformed)), ("a-b", Ok(b"x".to_vec()))] {
