@@ -12,7 +12,7 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
 use tidings_cluster::key_dir::{CA, CERT, KEY};
 use tidings_common::site::Requirement;
 use tidings_pki::{ISSUER_NAME, Pin, pin};
@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, Reply, Request};
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, Reply, Request, VERSION};
 use super::token::JoinToken;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +31,8 @@ pub enum ClientError {
     WrongAuthority(String),
     #[error("TLS handshake with the issuer at {address} failed: {error}")]
     Handshake { address: String, error: rustls::Error },
+    #[error("the issuer at {0} does not support enrollment protocol version {VERSION}; upgrade the older node")]
+    Version(String),
     #[error("the issuer refused: {0}")]
     Refused(String),
     #[error("cannot read the node's keys: {0}")]
@@ -66,9 +68,10 @@ pub(super) async fn refresh(address: &str, dir: &Path, node: &str) -> Result<Enr
 
 async fn exchange(
     address: &str,
-    config: ClientConfig,
+    mut config: ClientConfig,
     request: impl FnOnce(IpAddr) -> Request,
 ) -> Result<(Enrollment, IpAddr), ClientError> {
+    config.alpn_protocols = vec![message::protocol_name(VERSION)];
     let exchange = async {
         let stream = TcpStream::connect(address).await?;
         let local = stream.local_addr()?.ip();
@@ -83,6 +86,7 @@ async fn exchange(
         Ok(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
             ClientError::WrongAuthority(address)
         }
+        Ok(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => ClientError::Version(address),
         Ok(error) => ClientError::Handshake { address, error },
         Err(error) => ClientError::Unreachable { address, error },
     })?;
@@ -143,8 +147,28 @@ impl ServerCertVerifier for PinVerifier {
 #[cfg(test)]
 mod tests {
     use tidings_pki as pki;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
 
     use super::*;
+    use crate::enrollment::server;
+
+    #[tokio::test]
+    async fn reports_an_issuer_of_a_newer_version() {
+        let dir = tempfile::tempdir().unwrap();
+        pki::ensure(dir.path(), &["a".into()]).unwrap();
+        let mut newer = server::tls_config(dir.path()).unwrap();
+        newer.alpn_protocols = vec![message::protocol_name(VERSION + 1)];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let issuer = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            assert!(TlsAcceptor::from(Arc::new(newer)).accept(stream).await.is_err());
+        };
+        let node_dir = dir.path().join("a");
+        let ((), result) = tokio::join!(issuer, refresh(&address, &node_dir, "a"));
+        assert!(matches!(result, Err(ClientError::Version(_))), "{:?}", result.err());
+    }
 
     #[test]
     fn accepts_only_the_issuer_of_the_pinned_authority() {

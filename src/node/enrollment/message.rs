@@ -10,6 +10,8 @@ use tidings_common::site::{Label, Requirement};
 use tidings_pki::{Credentials, TokenSecret};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
+/// The version of these messages and of join tokens. `tests/formats/enrollment` has its samples.
+pub(super) const VERSION: u16 = 1;
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MAX_REQUEST_BYTES: u64 = 4 << 10;
@@ -37,6 +39,11 @@ pub struct Enrollment {
     pub seeds: Vec<String>,
     /// The issuer's [`CLUSTER_WIDE_SETTINGS`](super::CLUSTER_WIDE_SETTINGS), as `section.key=value`.
     pub settings: Vec<String>,
+}
+
+/// Returns the name by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301).
+pub(super) fn protocol_name(version: u16) -> Vec<u8> {
+    format!("tidings-enrollment/{version}").into_bytes()
 }
 
 pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {

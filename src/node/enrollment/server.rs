@@ -22,7 +22,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request};
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request, VERSION};
 use super::{CLUSTER_WIDE_SETTINGS, seeds};
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
@@ -128,7 +128,7 @@ impl Issuer {
     }
 }
 
-fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
+pub(super) fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
     let (chain, key) = pki::with_dir(dir, || pki::issuer_identity(dir))?;
     let chain = pin::certificates(&chain);
     let provider = tidings_common::tls::server_provider();
@@ -140,5 +140,6 @@ fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
         .with_client_cert_verifier(clients.build()?)
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?;
     config.send_tls13_tickets = 0;
+    config.alpn_protocols = vec![message::protocol_name(VERSION)];
     Ok(config)
 }

@@ -7,7 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tidings_pki::{Pin, TokenSecret};
 
-const PREFIX: &str = "tidings1-";
+use super::message::VERSION;
+
+/// Precedes the version.
+const PREFIX: &str = "tidings";
 
 /// Everything that a host needs to find the issuer, authenticate it, and authenticate to it.
 #[derive(Clone, PartialEq, Eq)]
@@ -21,8 +24,10 @@ pub struct JoinToken {
 /// Never includes the input, which may be most of a valid token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("not a join token: it must start with {PREFIX}; create one with `tidings cluster token create`")]
+    #[error("not a join token: it must start with {PREFIX}{VERSION}-; create one with `tidings cluster token create`")]
     Prefix,
+    #[error("the join token has version {0}, and this release supports up to {VERSION}; upgrade Tidings on this host")]
+    Newer(u16),
     #[error("the join token is incomplete or mistyped; copy it again")]
     Corrupt,
 }
@@ -31,7 +36,7 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.pin[..], &self.secret, self.address.as_bytes()].concat();
         bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
-        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        write!(f, "{PREFIX}{VERSION}-{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
@@ -39,7 +44,13 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
+        let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
+        let (version, encoded) = rest.split_once('-').ok_or(TokenError::Prefix)?;
+        match version.parse::<u16>() {
+            Ok(VERSION) => {}
+            Ok(version) if version > VERSION => return Err(TokenError::Newer(version)),
+            _ => return Err(TokenError::Prefix),
+        }
         let decode = || {
             let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
             let (body, _) =
@@ -57,6 +68,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn names_a_newer_version() {
+        assert_eq!("tidings9-anything".parse::<JoinToken>().err(), Some(TokenError::Newer(9)));
+    }
 
     proptest! {
         #![proptest_config(crate::proptest_config())]
