@@ -42,7 +42,7 @@ pub enum AccountingReply {
 }
 
 impl Request for AccountingRequest {
-    const SERVICE: ServiceId = ServiceId(5);
+    const SERVICE: ServiceId = ServiceId::ACCOUNTING;
     type Reply = AccountingReply;
 
     fn size_hint(&self) -> usize {

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use super::server_side::{IncomingRequest, ReplyTo};
 use crate::NodeId;
-use crate::rpc::{RejectReason, Request};
+use crate::rpc::{RejectReason, Request, ServiceId};
 
 /// The handler for one type of request.
 pub trait Service: Send + Sync + 'static {
@@ -44,9 +44,10 @@ impl Services {
     /// Adds a service. Until then, its requests get [`RejectReason::UnknownService`].
     ///
     /// # Panics
-    /// If its ID is already registered.
+    /// If its ID is already registered, or is not in [`ServiceId::ALL`].
     pub fn register<S: Service>(&self, service: S) {
         let id = <S::Request as Request>::SERVICE;
+        assert!(ServiceId::ALL.contains(&id), "{id:?} is not part of the protocol");
         assert!(self.handlers[usize::from(id.0)].set(Box::new(service)).is_ok(), "duplicate {id:?}");
     }
 }
@@ -72,7 +73,6 @@ mod tests {
 
     use super::*;
     use crate::link::{Class, testing};
-    use crate::rpc::ServiceId;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -94,6 +94,12 @@ mod tests {
         }
     }
 
+    #[test]
+    #[should_panic(expected = "not part of the protocol")]
+    fn unlisted_service_cannot_be_registered() {
+        Services::new(|_| true).register(Adder::<200>);
+    }
+
     #[tokio::test]
     async fn routes_requests_to_registered_services() {
         let services = Arc::new(Services::new(|_| true));
@@ -102,10 +108,10 @@ mod tests {
         testing::connect(&a, &[("b", &b)]).await;
         let link = a.link(&"b".into()).unwrap();
 
-        services.register(Adder::<100>);
-        assert_eq!(link.call(Class::Bulk, &Add::<200>(1), TIMEOUT).await, Err(RejectReason::UnknownService.into()));
-        services.register(Adder::<200>);
-        assert_eq!(link.call(Class::Bulk, &Add::<100>(1), TIMEOUT).await, Ok(101));
-        assert_eq!(link.call(Class::Bulk, &Add::<200>(1), TIMEOUT).await, Ok(201));
+        services.register(Adder::<1>);
+        assert_eq!(link.call(Class::Bulk, &Add::<2>(1), TIMEOUT).await, Err(RejectReason::UnknownService.into()));
+        services.register(Adder::<2>);
+        assert_eq!(link.call(Class::Bulk, &Add::<1>(1), TIMEOUT).await, Ok(2));
+        assert_eq!(link.call(Class::Bulk, &Add::<2>(1), TIMEOUT).await, Ok(3));
     }
 }

@@ -8,6 +8,27 @@ use tidings_common::site::Label;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceId(pub u8);
 
+impl ServiceId {
+    pub const TRACKER: Self = Self(1);
+    pub const REPLICATION: Self = Self(2);
+    pub const METADATA: Self = Self(3);
+    pub const REPORTS: Self = Self(4);
+    pub const ACCOUNTING: Self = Self(5);
+    pub const UNREGISTERED: Self = Self(6);
+    pub const WEBTORRENT: Self = Self(7);
+
+    /// The services of the protocol. No other can be registered, and a test freezes the messages of each.
+    pub const ALL: [Self; 7] = [
+        Self::TRACKER,
+        Self::REPLICATION,
+        Self::METADATA,
+        Self::REPORTS,
+        Self::ACCOUNTING,
+        Self::UNREGISTERED,
+        Self::WEBTORRENT,
+    ];
+}
+
 /// Traffic class. Each class has its own connections, so that a handoff delays neither announces nor replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 pub enum Class {

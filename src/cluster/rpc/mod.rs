@@ -1,7 +1,7 @@
 //! The wire protocol between nodes.
 //!
 //! Requests are addressed to *services*. A service has its own message types, tied together by [`Request`], and a
-//! handler registered with [`Services`](crate::link::Services). Adding one requires no change to this crate, which
+//! handler registered with [`Services`](crate::link::Services). This crate lists the IDs of all services, but
 //! defines only the messages of the tracker and replication services.
 //!
 //! Messages are MessagePack with named fields, and readers skip unknown ones. High-volume data (announces, replies and

@@ -62,7 +62,7 @@ pub enum ReplicationReply {
 }
 
 impl Request for ReplicationRequest {
-    const SERVICE: ServiceId = ServiceId(2);
+    const SERVICE: ServiceId = ServiceId::REPLICATION;
     type Reply = ReplicationReply;
 
     fn size_hint(&self) -> usize {

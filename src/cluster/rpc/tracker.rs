@@ -65,6 +65,6 @@ impl ListCursor {
 }
 
 impl Request for TrackerRequest {
-    const SERVICE: ServiceId = ServiceId(1);
+    const SERVICE: ServiceId = ServiceId::TRACKER;
     type Reply = TrackerReply;
 }

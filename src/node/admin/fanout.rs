@@ -70,7 +70,7 @@ pub struct LookupRequest {
 }
 
 impl Request for ReportRequest {
-    const SERVICE: ServiceId = ServiceId(4);
+    const SERVICE: ServiceId = ServiceId::REPORTS;
     type Reply = ByteBuf;
 }
 

@@ -60,7 +60,7 @@ pub enum MetadataReply {
 }
 
 impl Request for MetadataRequest {
-    const SERVICE: ServiceId = ServiceId(3);
+    const SERVICE: ServiceId = ServiceId::METADATA;
     type Reply = MetadataReply;
 
     fn size_hint(&self) -> usize {

@@ -31,7 +31,7 @@ pub enum UnregisteredRequest {
 }
 
 impl Request for UnregisteredRequest {
-    const SERVICE: ServiceId = ServiceId(6);
+    const SERVICE: ServiceId = ServiceId::UNREGISTERED;
     type Reply = Announced;
 }
 

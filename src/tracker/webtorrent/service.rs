@@ -23,7 +23,7 @@ pub enum WebTorrentRequest {
 }
 
 impl Request for WebTorrentRequest {
-    const SERVICE: ServiceId = ServiceId(7);
+    const SERVICE: ServiceId = ServiceId::WEBTORRENT;
     type Reply = Verdict;
 
     fn size_hint(&self) -> usize {
