@@ -1,7 +1,11 @@
 //! Samples of the released formats, in `tests/formats/FORMAT/vN/`. Only for tests: every failure is a panic.
 
+mod schema;
+
 use std::path::{Path, PathBuf};
 use std::{env, fs};
+
+pub use self::schema::Schema;
 
 /// A format, at the version that this build writes.
 #[derive(Clone, Debug)]
