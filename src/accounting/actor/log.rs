@@ -145,3 +145,24 @@ impl Log {
         }
     }
 }
+
+#[cfg(test)]
+mod frozen {
+    use tidings_cluster::link::testing::rpc_format;
+
+    use super::*;
+    use crate::entry::{AccountId, Entry, Report};
+
+    #[test]
+    fn journal_checksum() {
+        let entry = |stamp| Entry {
+            account: AccountId::new(7, 8),
+            stamp: LedgerTime(stamp),
+            time: 9,
+            report: Report::default(),
+        };
+        let checksums = Checksums::of(&Batch { entries: vec![entry(500_000), entry(1_000_000), entry(1_000_001)] });
+        let lines = [1_000_000, 2_000_000].map(|end| format!("{end}: {:016x}\n", checksums.through(LedgerTime(end))));
+        rpc_format().assert_unchanged("journal-checksum.txt", lines.concat());
+    }
+}

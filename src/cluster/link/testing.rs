@@ -5,11 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
+use tidings_common::frozen::Format;
 use tidings_common::site::Label;
 
 use super::net::SystemNet;
 use super::{Class, Dispatch, Link, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};
 use crate::rpc::Hello;
+
+/// Returns the samples of the RPC protocol.
+pub fn rpc_format() -> Format {
+    Format::new("rpc", VERSIONS[1])
+}
 
 pub fn hello(node: &str) -> Hello {
     Hello {

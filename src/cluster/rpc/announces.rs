@@ -197,6 +197,7 @@ mod tests {
     use tidings_protocol::PeerAddr;
 
     use super::*;
+    use crate::link::testing::rpc_format;
 
     fn some_announce() -> impl Strategy<Value = Announce> {
         let events = [Event::None, Event::Started, Event::Completed, Event::Stopped, Event::Paused];
@@ -253,25 +254,51 @@ mod tests {
     }
 
     #[test]
-    fn encoding_matches_golden_bytes() {
+    fn frozen_announces() {
         let announce = Announce {
             info_hash: InfoHash([0xab; 20]),
             peer: PeerAddr::new([1, 2, 3, 4].into(), 0x1a2b),
-            event: Event::Completed,
-            seeder: true,
+            event: Event::None,
+            seeder: false,
             num_want: 50,
         };
-        let time = HlcTime::from_bits(0x0102_0304_0506_0708);
-        let time_bytes = [1, 2, 3, 4, 5, 6, 7, 8];
+        let plain = Forwarded { announce, time: HlcTime::from_bits(0x0102_0304_0506_0708), user: None, may_lag: false };
+        let v6_peer = PeerAddr::new("2001:db8::1".parse().unwrap(), 0x1a2b);
+        let mut list = vec![
+            plain,
+            Forwarded { announce: Announce { peer: v6_peer, ..announce }, ..plain },
+            Forwarded { announce: Announce { seeder: true, ..announce }, ..plain },
+            Forwarded { user: Some(UserClient::from_bytes([1, 2, 3, 4, 5, 6, 7, 8])), ..plain },
+            Forwarded { may_lag: true, ..plain },
+        ];
+        for event in [Event::Completed, Event::Started, Event::Stopped, Event::Paused] {
+            list.push(Forwarded { announce: Announce { event, ..announce }, ..plain });
+        }
         let mut bytes = Vec::new();
-        push_announce(&mut bytes, &Forwarded { announce, time, user: None, may_lag: true });
-        assert_eq!(bytes, [&[0x1a][..], &time_bytes, &[0, 50], &[0xab; 20], &[1, 2, 3, 4, 0x1a, 0x2b]].concat());
-        assert_eq!(bytes.len(), MIN_ANNOUNCE_BYTES);
+        for forwarded in &list {
+            push_announce(&mut bytes, forwarded);
+        }
+        rpc_format().assert_unchanged("announces.bin", &bytes);
+        for sample in rpc_format().samples("announces.bin") {
+            assert_eq!(announces(&sample.bytes).unwrap(), list);
+        }
+        assert_eq!(announces(&bytes[..MIN_ANNOUNCE_BYTES]), Ok(vec![plain]));
+    }
 
-        let mut bytes = Vec::new();
+    #[test]
+    fn frozen_replies() {
         let counts = Counts { seeders: 1, leechers: 2, partial_seeds: 3, completed: 4 };
-        push_reply(&mut bytes, &RoutedReply { index: 5, write: Write::Superseded(time), counts, peers: &[9; 6] });
-        let count_bytes = [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 4];
-        assert_eq!(bytes, [&[0, 5, 2][..], &time_bytes, &count_bytes, &[0, 6], &[9; 6]].concat());
+        let stored = Write::Stored(Stamp::from_bits(0x0102_0304_0506_0700));
+        let superseded = Write::Superseded(HlcTime::from_bits(0x0102_0304));
+        let list =
+            [Write::Skipped, stored, superseded].map(|write| RoutedReply { index: 5, write, counts, peers: &[9; 6] });
+        let mut bytes = Vec::new();
+        for reply in &list {
+            push_reply(&mut bytes, reply);
+        }
+        rpc_format().assert_unchanged("replies.bin", &bytes);
+        for sample in rpc_format().samples("replies.bin") {
+            assert_eq!(replies(&sample.bytes).map(Result::unwrap).collect::<Vec<_>>(), list);
+        }
     }
 }

@@ -8,6 +8,8 @@ mod auth;
 mod console;
 mod context;
 mod fanout;
+#[cfg(test)]
+mod frozen;
 pub(crate) mod health;
 pub(crate) mod html;
 mod last_replies;

@@ -46,3 +46,30 @@ impl ClientKeys {
         }
     }
 }
+
+#[cfg(test)]
+mod frozen {
+    use std::net::IpAddr;
+
+    use tidings_cluster::link::testing::rpc_format;
+    use tidings_common::clock::Now;
+
+    use super::*;
+
+    #[test]
+    fn values_derived_from_the_secret() {
+        let secret = Secret { placement: [1; 16], connection_ids: vec![[2; 16]] };
+        let keys = ClientKeys::new(&secret, true);
+        let now = Now { wall_millis: 1_700_000_000_000, ..Now::default() };
+        let mut text =
+            format!("fingerprint {:016x}\nuser 7: {}\n", secret.fingerprint(), keys.in_traces.user_name(7, now));
+        for client in ["192.0.2.1", "2001:db8::1"] {
+            let ip: IpAddr = client.parse().unwrap();
+            let id = keys.connection_ids.load().issue(ip, 1_700_000_000);
+            let in_traces = keys.in_traces.name(ip, now);
+            let of_busiest = keys.of_busiest.name(ip, now);
+            text += &format!("{client}: connection ID {:016x}, in traces {in_traces}, as busiest {of_busiest}\n", id.0);
+        }
+        rpc_format().assert_unchanged("derived-values.txt", text);
+    }
+}

@@ -218,6 +218,16 @@ fn merge(node: &TestNode, changes: impl IntoIterator<Item = Change<Numbers>>) ->
 }
 
 #[test]
+fn frozen_digest() {
+    let [node] = cluster();
+    let deletion = Change { deletes: vec![1], ..remote_put(START * 1000 + 1, Vec::new()) };
+    merge(&node, [remote_put(START * 1000, vec![(1, 10), (2, 20)]), deletion]).unwrap();
+    let (_, checksum) = node.table.state();
+    let text = format!("checksum {checksum:016x}, digest {:016x}\n", node.table.digest());
+    testing::rpc_format().assert_unchanged("table-digest.txt", text);
+}
+
+#[test]
 fn writes_are_counted_audited_and_durable() {
     let [node] = cluster();
     assert_eq!(node.table.dry_run(Mutation::Put(rows([1, 2]))).unwrap(), WriteSummary { changed: 2, rows: 2 });

@@ -2,6 +2,8 @@
 
 mod announce_clock;
 pub mod anti_entropy;
+#[cfg(test)]
+mod frozen;
 mod layouts;
 mod manager;
 pub mod merge;

@@ -331,3 +331,32 @@ impl Private {
         vec![(Revoked::LastSerial, serial), (Revoked::User(user), serial)]
     }
 }
+
+#[cfg(test)]
+mod frozen {
+    use tidings_cluster::link::testing::rpc_format;
+
+    use super::*;
+
+    #[test]
+    fn announce_token() {
+        let secret = [7; 32];
+        let kid = KeyId { secret: 0xa, period_end: 0xb, serial: 0xc }.to_string();
+        let key = EncodingKey::from_secret(derive_key(&secret, &kid).as_bytes()).unwrap();
+        let claims = Claims {
+            sub: Subject::Text(INVITE.into()),
+            iat: 1,
+            exp: 2,
+            nbf: Some(3),
+            jti: Some("id".into()),
+            info_hash: Some("ab".repeat(20)),
+        };
+        LazyLock::force(&VALIDATION);
+        let token = jsonwebtoken::encode(&Header { typ: None, kid: Some(kid), ..Header::default() }, &claims, &key);
+        rpc_format().assert_unchanged("announce-token.txt", token.unwrap());
+        for sample in rpc_format().samples("announce-token.txt") {
+            let (read, key_id) = decode(&sample.bytes, |id| (id == 0xa).then_some(secret)).unwrap();
+            assert_eq!((read.exp as u64, read.jti, key_id.period_end, key_id.serial), (2, Some("id".into()), 0xb, 0xc));
+        }
+    }
+}

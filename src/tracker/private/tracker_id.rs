@@ -39,9 +39,33 @@ impl TrackerIds {
 
 #[cfg(test)]
 mod tests {
-    use tidings_accounting::{Counters, LedgerTime, Report};
+    use tidings_accounting::{Counters, Factors, LedgerTime, Report, UploadRate};
+    use tidings_cluster::link::testing::rpc_format;
+    use tidings_protocol::Event;
 
     use super::*;
+
+    #[test]
+    fn frozen_tracker_id() {
+        let ids = TrackerIds::new(&[7; 16]);
+        let account = AccountId { user: 1, torrent: 2, incarnation: 3 };
+        let stream = Report::stream(b"-qB4600-k8hj0wgej6ch", b"key");
+        let report = Report {
+            url: 0xbeef,
+            event: Event::Completed,
+            counters: Counters::new(5 << 30, 6 << 20, 7),
+            left: 8,
+            factors: Factors { upload: 200, download: 50 },
+            max_rate: UploadRate(9),
+            echo: Some(Report::default().receipt(LedgerTime(1_799_999_000_000_000), 1_799_999_000)),
+            ..Report::default()
+        };
+        let receipt = report.receipt(LedgerTime(1_800_000_000_000_000), 1_800_000_001);
+        rpc_format().assert_unchanged("tracker-id.txt", ids.issue(account, stream, &receipt));
+        for sample in rpc_format().samples("tracker-id.txt") {
+            assert_eq!(ids.verify(account, stream, &sample.bytes), Some(receipt));
+        }
+    }
 
     #[test]
     fn id_is_valid_only_unchanged_and_for_its_own_stream() {

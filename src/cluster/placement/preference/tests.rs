@@ -4,6 +4,8 @@ use proptest::prelude::*;
 use tidings_swarm::{Partition, PartitionCount};
 
 use super::*;
+use crate::Level;
+use crate::link::testing::rpc_format;
 
 fn members(ids: impl IntoIterator<Item = String>) -> StableMembers {
     weighted(ids.into_iter().map(|id| (id, 1)))
@@ -63,6 +65,18 @@ fn placement_matches_golden_values() {
         placement.list(&"us".into(), Partition(8)).count() + placement.list(&"xx".into(), Partition(0)).count(),
         0
     );
+}
+
+#[test]
+fn frozen_placement() {
+    let stable = weighted(named(0, 5).into_iter().zip([1, 1, 2, 3, 0]));
+    let placement = Placement::compute(&stable, PartitionCount::new(64), 2);
+    let mut text = format!("fingerprint {:016x}\n", placement.fingerprint());
+    for (partition, nodes) in placement.partitions().iter().zip(lists(&placement)) {
+        let level = (1..=4).filter_map(Level::new).find(|level| level.covers(partition)).unwrap();
+        text += &format!("{partition}: {}; demoted from level {}\n", nodes.join(" "), level.quarters());
+    }
+    rpc_format().assert_unchanged("placement.txt", text);
 }
 
 #[test]

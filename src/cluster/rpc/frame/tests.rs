@@ -2,10 +2,12 @@
 
 use proptest::prelude::*;
 use serde_bytes::ByteBuf;
+use tidings_common::frozen::Format;
 use tidings_common::site::Label;
 use tidings_swarm::Partition;
 
 use super::*;
+use crate::link::testing::rpc_format;
 use crate::rpc::{
     PullReply, PullRequest, ReplicationReply, ReplicationRequest, Selection, TrackerReply, TrackerRequest,
 };
@@ -27,44 +29,45 @@ fn hello() -> Hello {
     }
 }
 
-/// Version negotiation depends on this encoding never changing.
+fn parse_all(mut bytes: &[u8]) -> Vec<Frame<'_>> {
+    let mut frames = Vec::new();
+    while !bytes.is_empty() {
+        let Ok(Parsed::Frame(frame, used)) = parse(bytes, LIMIT) else { panic!("{}", bytes.escape_ascii()) };
+        frames.push(frame);
+        bytes = &bytes[used..];
+    }
+    frames
+}
+
+/// These frames precede the negotiation, so they must be the same in all versions.
 #[test]
-fn hello_matches_golden_bytes() {
+fn frozen_handshake() {
     let opening = Opening { hello: hello(), class: Class::Bulk, index: 3, target: "b".into(), target_incarnation: 7 };
     let mut bytes = Vec::new();
     write_hello(&mut bytes, &opening, LIMIT).unwrap();
-    let golden = [
-        b"\x00\x00\x00\xcd\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00".as_slice(),
-        b"\x85\xa5hello\x8a\xa7cluster\xa7tracker\xa4node\xa1a\xa6region\xa2eu",
-        b"\xabincarnation\xcf\x00\x00\x01\x8b\xcf\xe5\x68\x00\xa8versions\x92\x01\x02",
-        b"\xaapartitions\xcd\x01\x00\xa8replicas\x02\xa8peer_ttl\xcd\x09\x60",
-        b"\xa6secret\xcf\xfe\xdc\xba\x98\x76\x54\x32\x10",
-        b"\xa4site\x82\xa2id\x00\xa4mode\xa6Public",
-        b"\xa5class\xa4Bulk\xa5index\x03\xa6target\xa1b\xb2target_incarnation\x07",
-    ]
-    .concat();
-    assert_eq!(bytes, golden, "{}", bytes.escape_ascii());
-    let Ok(Parsed::Frame(Frame::Hello(body), used)) = parse(&bytes, LIMIT) else { panic!() };
-    assert_eq!((decode(body), used), (Ok(opening), bytes.len()));
+    write_welcome(&mut bytes, &Welcome { hello: hello(), version: 2 }, LIMIT).unwrap();
+    write_refuse(&mut bytes, "no", LIMIT).unwrap();
+    Format::new("rpc", 1u16).assert_unchanged("handshake.bin", &bytes);
+    let [Frame::Hello(body), Frame::Welcome(_), Frame::Refuse("no")] = parse_all(&bytes)[..] else { panic!() };
+    assert_eq!(decode(body), Ok(opening));
 }
 
 #[test]
-fn frames_match_golden_bytes() {
+fn frozen_frames() {
+    let context = TraceContext::from_bytes(b"0123456789abcdef01234567\x01").unwrap();
+    let request = TrackerRequest::Announces(ByteBuf::from("xy"));
     let mut bytes = Vec::new();
     write_ping(&mut bytes, 0x0102);
     write_pong(&mut bytes, 3);
-    write_request(&mut bytes, 4, 5, &TrackerRequest::Announces(ByteBuf::from("xy")), &[], LIMIT).unwrap();
+    write_request(&mut bytes, 4, 5, &request, &[], LIMIT).unwrap();
+    write_request(&mut bytes, 4, 5, &request, &[(0x0102, context)], LIMIT).unwrap();
+    write_reply(&mut bytes, 6, false, &ReplicationReply::Done, LIMIT).unwrap();
     write_reply(&mut bytes, 6, true, &ReplicationReply::Done, LIMIT).unwrap();
     write_reject(&mut bytes, 7, RejectReason::NotHeld);
-    let golden = [
-        b"\0\0\0\x0a\x06\0\0\0\0\0\0\0\x01\x02".as_slice(),
-        b"\0\0\0\x0a\x07\0\0\0\0\0\0\0\0\x03",
-        b"\0\0\0\x22\x04\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\x81\xa9Announces\xc4\x02xy",
-        b"\0\0\0\x0f\x05\x01\0\0\0\0\0\0\0\x06\xa4Done",
-        b"\0\0\0\x12\x08\0\0\0\0\0\0\0\0\x07\xa7NotHeld",
-    ]
-    .concat();
-    assert_eq!(bytes, golden, "{}", bytes.escape_ascii());
+    rpc_format().assert_unchanged("frames.bin", &bytes);
+    for sample in rpc_format().samples("frames.bin") {
+        assert_eq!(parse_all(&sample.bytes), parse_all(&bytes));
+    }
 }
 
 #[test]

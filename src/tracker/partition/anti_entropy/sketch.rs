@@ -218,7 +218,24 @@ impl Visitor for SketchWriter {
 
 #[cfg(test)]
 mod tests {
+    use tidings_cluster::link::testing::rpc_format;
+    use tidings_swarm::V4;
+
     use super::*;
+
+    #[test]
+    fn frozen_sketch() {
+        let items = [fingerprint::<V4>(1, 2, Some(&[3; 6]), 4), fingerprint::<V4>(1, 2, None, 5)];
+        let mut sketch = Sketch::from_bytes(&[0; 16 * CELL_BYTES]).unwrap();
+        for item in items {
+            sketch.insert(item);
+        }
+        rpc_format().assert_unchanged("sketch.bin", sketch.to_bytes());
+        for sample in rpc_format().samples("sketch.bin") {
+            let decoded = Sketch::from_bytes(&sample.bytes).unwrap().decode().unwrap();
+            assert_eq!(BTreeSet::from_iter(decoded.added), BTreeSet::from(items));
+        }
+    }
 
     /// Decodes the difference between two sets that share 5,000 items.
     fn difference(capacity: usize, added: u64, removed: u64) -> Result<Decoded, usize> {
