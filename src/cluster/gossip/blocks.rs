@@ -61,9 +61,11 @@ mod tests {
         ChitchatConfig, ChitchatEnvelope, ChitchatId, ChitchatMessage, DeletionStatus, ProtocolVersion, VersionedValue,
         spawn_chitchat,
     };
+    use tidings_common::frozen::Format;
     use tokio::net::UdpSocket;
 
     use super::*;
+    use crate::gossip::seal::VERSION;
 
     const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
@@ -87,8 +89,8 @@ mod tests {
         (buffer[..length].to_vec(), from)
     }
 
-    /// Captures the Syn and SynAck that a member of a 1,000-node cluster sends to a new node.
-    async fn capture_messages() -> [Vec<u8>; 2] {
+    /// Captures the Syn and SynAck that a member of a cluster sends to a new node.
+    async fn capture_messages(nodes: u64) -> [Vec<u8>; 2] {
         let config = ChitchatConfig {
             chitchat_id: id(0),
             cluster_id: "c".into(),
@@ -105,7 +107,7 @@ mod tests {
         // Let the first gossip round pass, so that the node sends only the messages triggered below.
         tokio::time::sleep(Duration::from_millis(50)).await;
         let learn = |chitchat: &mut chitchat::Chitchat| {
-            for other in 1..1000 {
+            for other in 1..nodes {
                 chitchat.reset_node_state_if_update(&id(other), advertised(other), 8, 0);
             }
         };
@@ -124,9 +126,27 @@ mod tests {
         [syn, receive(&outsider).await.0]
     }
 
+    /// The encoding is chitchat's, so this guards its upgrades.
+    #[tokio::test]
+    async fn frozen_messages() {
+        let format = Format::new("gossip", VERSION);
+        let sender = UdpSocket::bind(LOOPBACK).await.unwrap();
+        let mut codec = chitchat::transport::UdpSocket::open(LOOPBACK).await.unwrap();
+        for (file, message) in ["syn.bin", "syn-ack.bin"].into_iter().zip(capture_messages(3).await) {
+            format.current(file, || message);
+            for sample in format.samples(file) {
+                assert!(is_valid(&sample.bytes), "{file}");
+                sender.send_to(&sample.bytes, codec.local_addr().unwrap()).await.unwrap();
+                // chitchat drops what it cannot decode.
+                let decoded = tokio::time::timeout(Duration::from_secs(60), codec.recv()).await.expect(file).unwrap();
+                assert!(format!("{:?}", decoded.envelope.message).contains("eu-2"), "{file}");
+            }
+        }
+    }
+
     #[tokio::test]
     async fn real_messages_stay_below_limit() {
-        let [syn, syn_ack] = capture_messages().await;
+        let [syn, syn_ack] = capture_messages(1000).await;
         let blocks = [&syn, &syn_ack].map(|message| count(message).unwrap());
         assert!(syn_ack.len() > 40_000 && blocks[0] > 1 && blocks[1] > 2 * blocks[0], "{blocks:?}");
         assert!(blocks[1] < MAX_BLOCKS / 2, "{blocks:?}");

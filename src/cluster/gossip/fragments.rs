@@ -84,8 +84,24 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
+    use tidings_common::frozen::Format;
 
     use super::*;
+    use crate::gossip::seal::VERSION;
+
+    #[test]
+    fn frozen_fragments() {
+        let format = Format::new("gossip", VERSION);
+        let message = b"gossip ".repeat(200);
+        let fragments = split(&message, [1, 2, 3, 4, 5, 6, 7, 8]);
+        format.assert_unchanged("fragments.bin", fragments.concat());
+        for sample in format.samples("fragments.bin") {
+            let (first, second) = sample.bytes.split_at(fragments[0].len());
+            let mut reassembler = Reassembler::default();
+            assert_eq!(reassembler.push(first.to_vec()), Ok(None));
+            assert_eq!(reassembler.push(second.to_vec()), Ok(Some(message.clone())));
+        }
+    }
 
     fn message(length: usize) -> Vec<u8> {
         (0..length).map(|at| (at % 251) as u8).collect()

@@ -254,4 +254,6 @@ impl LocalState {
 }
 
 #[cfg(test)]
+mod frozen;
+#[cfg(test)]
 mod tests;

@@ -1,0 +1,65 @@
+//! Freezes the keys and values that a node publishes.
+
+use tidings_common::frozen::Format;
+use tidings_common::site::{Label, Mode, SiteId};
+use tidings_config::Replicate;
+use tidings_swarm::Partition;
+
+use super::*;
+use crate::gossip::seal::VERSION;
+use crate::node_verifier::NodeRevocation;
+use crate::{Level, Suspicion};
+
+fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertised {
+    let me = NodeDescriptor {
+        id: "eu-1".into(),
+        region: "eu".into(),
+        incarnation: 1_700_000_000_000,
+        link: "[2001:db8::1]:7072".parse().unwrap(),
+        weight: 3,
+        replicate,
+        partitions: 64,
+        replicas: 2,
+        peer_ttl: 2400,
+        secret: 0xfedc_ba98_7654_3210,
+        site: Label { id: SiteId(0x0123_4567_89ab_cdef), mode },
+        versions: [1, 2],
+    };
+    let suspicion = |node: &str, percent| (NodeId::from(node), Suspicion { level: Level::FULL, percent });
+    let suspicions = Suspicions::from([suspicion("eu-2", 80), suspicion("us-1", 55)]);
+    Advertised { me, leaving: mode == Mode::Private, held, suspicions }
+}
+
+#[test]
+fn keys_and_values() {
+    let format = Format::new("gossip", VERSION);
+    let ranges: PartitionSet = [0, 1, 2, 9].into_iter().map(Partition).collect();
+    let scattered: PartitionSet = (0..64).step_by(3).map(Partition).collect();
+    let mut states = vec![("keys-private.txt".to_owned(), advertised(Replicate::Counts, Mode::Private, scattered))];
+    for replicate in Replicate::ALL {
+        states.push((format!("keys-{}.txt", replicate.as_str()), advertised(replicate, Mode::Public, ranges.clone())));
+    }
+    for (file, advertised) in states {
+        let revoked = revocations::to_text(&[vec![1, 2], vec![3]]);
+        let state =
+            LocalState { advertised, gossip: ([192, 0, 2, 1], 7071).into(), revoked, facts_digest: Some(0xabc) };
+        let lines: Vec<String> = state.to_keys().iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        format.assert_unchanged(&file, lines.concat());
+        for sample in format.samples(&file) {
+            let text = String::from_utf8(sample.bytes).unwrap();
+            let keys: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
+            assert_eq!(Advertised::read("eu-1", |key| keys.get(key).copied()).unwrap(), state.advertised);
+        }
+    }
+}
+
+/// Revocation lists travel in gossip.
+#[test]
+fn node_revocation() {
+    let format = Format::new("gossip", VERSION);
+    let revocation = NodeRevocation::new(&"EU-1".into(), 1_700_000_000);
+    format.assert_unchanged("node-revocation.bin", revocation.to_serial());
+    for sample in format.samples("node-revocation.bin") {
+        assert_eq!(NodeRevocation::from_serial(&sample.bytes), Some(revocation));
+    }
+}
