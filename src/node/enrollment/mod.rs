@@ -5,6 +5,8 @@
 //! with its certificate. Announces and replication never depend on the issuer.
 
 mod client;
+#[cfg(test)]
+mod frozen;
 mod message;
 mod renewal;
 mod revocation;
