@@ -8,6 +8,8 @@ mod cluster;
 mod emergency;
 mod error;
 pub(super) mod events;
+#[cfg(test)]
+mod frozen;
 pub(super) mod history;
 pub(super) mod lookup;
 mod node;
