@@ -98,7 +98,13 @@ impl<'a> Transfer<'a> {
     /// # Errors
     /// If `peer_id`, `uploaded`, `downloaded` or `left` is missing or malformed.
     pub fn from_query(query: &'a [u8]) -> Result<Self, MissingParameter> {
-        let [mut peer_id, mut key, mut uploaded, mut downloaded, mut corrupt, mut left, mut tracker_id] = [&[][..]; 7];
+        let mut peer_id: &[u8] = &[];
+        let mut key: &[u8] = &[];
+        let mut uploaded: &[u8] = &[];
+        let mut downloaded: &[u8] = &[];
+        let mut corrupt: &[u8] = &[];
+        let mut left: &[u8] = &[];
+        let mut tracker_id: &[u8] = &[];
         for (name, value) in pairs(query) {
             *match name {
                 b"peer_id" => &mut peer_id,

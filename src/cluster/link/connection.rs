@@ -78,14 +78,16 @@ impl ReadBuffer {
     /// Ensures capacity for `need` bytes, counted from the first unconsumed byte.
     fn reserve(&mut self, need: usize) {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
             if need < READ_BUDGET && self.bytes.len() > 4 * READ_BUDGET {
                 self.bytes = Vec::new();
             }
         }
         if self.bytes.len() - self.start < need.max(PREFIX) || self.bytes.len() == self.end {
             self.bytes.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
             if self.bytes.is_empty() {
                 self.bytes = vec![0; need.max(READ_BUDGET)];
             } else if self.bytes.len() < need.max(READ_BUDGET) {

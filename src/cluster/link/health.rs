@@ -29,7 +29,10 @@ pub(super) struct Promptness {
 
 impl Promptness {
     pub(super) fn hedge_delay(&self) -> Option<Duration> {
-        Some(Duration::from_micros(self.hedge_delay_micros.load(Relaxed))).filter(|delay| !delay.is_zero())
+        match self.hedge_delay_micros.load(Relaxed) {
+            0 => None,
+            micros => Some(Duration::from_micros(micros)),
+        }
     }
 
     pub(super) fn set_hedge_delay(&self, delay: Duration) {

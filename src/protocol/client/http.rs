@@ -182,7 +182,8 @@ impl HttpClient {
         stream.flush().await?;
         let (reply, keep_alive) = read(&mut stream).await?;
         if keep_alive {
-            (self.stream, self.reused) = (Some(stream), true);
+            self.stream = Some(stream);
+            self.reused = true;
         }
         Ok(reply)
     }

@@ -22,7 +22,8 @@ impl<F: AddressFamily> Store<F> {
         let selected = out[end..].chunks_exact(F::FAMILY.stride());
         let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();
         if private.is_empty() {
-            return out.truncate(end);
+            out.truncate(end);
+            return;
         }
         let peers = [&out[start..end], &private.concat()[..]].concat();
         out.truncate(start);

@@ -20,6 +20,13 @@ use super::{AppliedAnnounce, Store};
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::Role;
 
+/// How a record has arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Copy,
+    Delta,
+}
+
 /// The outcome of merging a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Merged {
@@ -33,12 +40,12 @@ impl<F: AddressFamily> Store<F> {
     /// Merges a record from a snapshot or another node's copy. Merge the completed count separately, with
     /// [`Store::merge_completed`].
     pub fn merge(&mut self, info_hash: InfoHash, record: Record<F>, now: Second) -> Merged {
-        self.merge_record(info_hash, record, now, false)
+        self.merge_record(info_hash, record, now, Origin::Copy)
     }
 
     /// Merges a delta from another node, and counts its completion unless already counted.
     pub fn merge_delta(&mut self, info_hash: InfoHash, record: Record<F>, now: Second) -> Merged {
-        self.merge_record(info_hash, record, now, true)
+        self.merge_record(info_hash, record, now, Origin::Delta)
     }
 
     /// Returns whether merging a record would change the store.
@@ -79,7 +86,7 @@ impl<F: AddressFamily> Store<F> {
         outcome.stamp = Some(stamp);
     }
 
-    fn merge_record(&mut self, info_hash: InfoHash, record: Record<F>, now: Second, delta: bool) -> Merged {
+    fn merge_record(&mut self, info_hash: InfoHash, record: Record<F>, now: Second, origin: Origin) -> Merged {
         if record.expired(now, self.ttl) {
             return Merged { kept: true, changed: false };
         }
@@ -91,9 +98,13 @@ impl<F: AddressFamily> Store<F> {
         }
         // The result must not depend on whether an expired record has been swept yet.
         let live = known.filter(|known| !known.expired(now, self.ttl));
-        let winner = live.map_or(record, |live| live.merge(record, now));
+        let winner = match live {
+            Some(live) => live.merge(record, now),
+            None => record,
+        };
         let changed = live.is_none_or(|live| winner.stamp != live.stamp);
-        let completes = delta && record.stamp.counted() && !live.is_some_and(|known| known.stamp.counted());
+        let was_counted = live.is_some_and(|live| live.stamp.counted());
+        let completes = origin == Origin::Delta && record.stamp.counted() && !was_counted;
         let at = self.put(hash, info_hash, at, known, winner);
         // Most deltas are fresh, and checking that first saves a cache miss.
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {

@@ -14,6 +14,10 @@ const GRACE_PERIOD: u32 = 60;
 const RETRY_DIVISOR: u32 = 15;
 /// Lower bound for the interval of an empty stale reply, in seconds, unless half the normal one is shorter.
 const MIN_RETRY_INTERVAL: u32 = 30;
+/// Ratio of an interval to its greatest jitter.
+const JITTER_DIVISOR: u32 = 10;
+/// The same for an empty stale reply.
+const RETRY_JITTER_DIVISOR: u32 = 4;
 
 /// The quality of a reply, which determines how soon the client should announce again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +87,10 @@ pub struct AnnounceIntervals {
 
 impl AnnounceIntervals {
     pub(super) fn new(normal: u32, min_interval: u32, peer_ttl: u16) -> Self {
-        let max = u32::from(peer_ttl).saturating_sub(min_interval + GRACE_PERIOD) * 10 / 11;
-        Self { normal, stale: (normal * 2).min(max).min(MAX_INTERVAL).max(normal), basis: IntervalReason::Normal }
+        let max_with_jitter = u32::from(peer_ttl).saturating_sub(min_interval + GRACE_PERIOD);
+        let max = max_with_jitter * JITTER_DIVISOR / (JITTER_DIVISOR + 1);
+        let stale = (normal * 2).min(max).min(MAX_INTERVAL).max(normal);
+        Self { normal, stale, basis: IntervalReason::Normal }
     }
 
     /// For a protocol without stale replies.
@@ -123,15 +129,16 @@ impl AnnounceIntervals {
     #[inline]
     pub fn choose(self, freshness: Freshness, random: u32) -> u32 {
         let (interval, spread) = match freshness {
-            Freshness::Fresh => (self.normal, self.normal / 10),
-            Freshness::Stale => (self.stale, self.stale / 10),
+            Freshness::Fresh => (self.normal, self.normal / JITTER_DIVISOR),
+            Freshness::Stale => (self.stale, self.stale / JITTER_DIVISOR),
             Freshness::StaleEmpty => {
                 let retry = (self.normal / RETRY_DIVISOR).max(MIN_RETRY_INTERVAL).min(self.normal.div_ceil(2));
-                (retry, retry / 4)
+                (retry, retry / RETRY_JITTER_DIVISOR)
             }
         };
         let spread = u64::from(spread);
-        let offset = (u64::from(random) * (2 * spread + 1)) >> 32;
+        let choices = 2 * spread + 1;
+        let offset = (u64::from(random) * choices) >> u32::BITS;
         let jittered = (u64::from(interval) - spread + offset).try_into().unwrap_or(u32::MAX);
         jittered.min(interval.max(MAX_INTERVAL))
     }

@@ -27,6 +27,7 @@ const SLOTS: usize = 65_536;
 const SLOTS_PER_BUCKET: usize = 8;
 /// A tick is 2^12 ns, about 4 µs.
 const TICK_BITS: u32 = 12;
+const TICKS_PER_SECOND: u64 = 1_000_000_000 >> TICK_BITS;
 /// The low bits of a slot hold a time in ticks, enough for 36 years. The high bits hold the fingerprint.
 const TIME_MASK: u64 = (1 << 48) - 1;
 
@@ -90,13 +91,20 @@ enum Account {
 pub(crate) struct RateLimits {
     /// Hashes are never exposed to clients, so the hasher need not be cryptographic.
     hasher: SeedableRandomState,
-    /// For a host or user, and for a prefix; `None` if unlimited.
-    quotas: Option<[Quota; 2]>,
+    /// `None` if unlimited.
+    quotas: Option<ClientQuotas>,
     verified: Table,
     /// A separate table, so that spoofed addresses cannot displace verified clients.
     unverified: Table,
     torrents: Option<(Quota, Table)>,
     pub(super) pressure: Pressure,
+}
+
+#[derive(Clone, Copy)]
+struct ClientQuotas {
+    /// Also that of a user.
+    host: Quota,
+    prefix: Quota,
 }
 
 /// GCRA parameters, in ticks.
@@ -126,12 +134,21 @@ struct Balance<'a> {
 impl Quota {
     /// Returns `None` for a rate of 0.
     fn new(per_second: u32, burst: Duration) -> Option<Self> {
-        let cost = (1_000_000_000u64 >> TICK_BITS).checked_div(per_second.into())?.max(1);
+        let cost = TICKS_PER_SECOND.checked_div(per_second.into())?.max(1);
         Some(Self { cost, tolerance: cost * u64::from(per_second) * burst.as_secs() })
     }
 
     fn times(self, requests: u32) -> Self {
         Self { cost: self.cost * u64::from(requests), ..self }
+    }
+}
+
+impl ClientQuotas {
+    /// Returns `None` for a rate of 0.
+    fn new(per_second: u32, burst: Duration) -> Option<Self> {
+        let host = Quota::new(per_second, burst)?;
+        let prefix = Quota::new(per_second.saturating_mul(HOSTS_PER_PREFIX), burst)?;
+        Some(Self { host, prefix })
     }
 }
 
@@ -151,7 +168,8 @@ impl Balance<'_> {
     /// Pays for a request that is served anyway. The debt stays within the burst, so that it ends in time.
     #[inline]
     fn pay_at_most_the_burst(mut self, now: u64) {
-        self.debt = self.debt.min(self.quota.tolerance.max(self.debt - self.quota.cost));
+        let earlier_debt = self.debt - self.quota.cost;
+        self.debt = self.debt.min(self.quota.tolerance).max(earlier_debt);
         self.pay(now);
     }
 }
@@ -163,9 +181,7 @@ impl RateLimits {
         let torrents = Quota::new(torrent_announces_per_second, burst.min(MAX_TORRENT_BURST));
         Self {
             hasher: SeedableRandomState::with_seed(seed, SharedSeed::global_random()),
-            quotas: Quota::new(rate, burst)
-                .zip(Quota::new(rate.saturating_mul(HOSTS_PER_PREFIX), burst))
-                .map(Into::into),
+            quotas: ClientQuotas::new(rate, burst),
             verified: Table::new(),
             unverified: Table::new(),
             torrents: torrents.map(|quota| (quota, Table::new())),
@@ -189,14 +205,18 @@ impl RateLimits {
             Cost::Scrape(torrents) => 1 + (torrents / TORRENTS_PER_REQUEST) as u32,
             Cost::Request | Cost::Stop | Cost::Other => 1,
         };
-        let [quota, prefix_quota] = quotas.map(|quota| quota.times(requests * divisor));
+        let quota = quotas.host.times(requests * divisor);
+        let prefix_quota = quotas.prefix.times(requests * divisor);
         let now = ticks(uptime);
         let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
         let is_stop = cost == Cost::Stop;
         let balance = |account: Account, id: u64, quota| {
             table.balance(self.hasher.hash_one((id, account as u8, is_stop)), quota, now)
         };
-        let halvings = self.pressure.halvings(uptime).min(if is_stop { MAX_STOP_HALVINGS } else { u32::MAX });
+        let mut halvings = self.pressure.halvings(uptime);
+        if is_stop {
+            halvings = halvings.min(MAX_STOP_HALVINGS);
+        }
 
         let user = match payer {
             Payer::User(id) => Some(balance(Account::User, id.into(), quota)),
@@ -269,22 +289,21 @@ impl Table {
     fn find(&self, hash: u64, now: u64) -> (&AtomicU64, u64) {
         let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
         let slots = &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET];
-        let client = hash & !TIME_MASK;
-        let mut slot = &slots[0];
+        let fingerprint = hash & !TIME_MASK;
+        let mut least_used = &slots[0];
         let mut earliest = u64::MAX;
-        let mut used = now;
-        for candidate in slots {
-            let value = candidate.load(Relaxed);
+        for slot in slots {
+            let value = slot.load(Relaxed);
             let until = value & TIME_MASK;
-            if value & !TIME_MASK == client && until > now {
-                (slot, used) = (candidate, until);
-                break;
+            if value & !TIME_MASK == fingerprint && until > now {
+                return (slot, until);
             }
             if until < earliest {
-                (slot, earliest) = (candidate, until);
+                least_used = slot;
+                earliest = until;
             }
         }
-        (slot, used)
+        (least_used, now)
     }
 }
 

@@ -133,7 +133,10 @@ impl Outcomes {
     /// Returns the host's default gateway.
     #[inline]
     pub fn gateway(&self) -> Option<IpAddr> {
-        Some(self.gateway.load(Relaxed)).filter(|bits| *bits != 0).map(|bits| Ipv4Addr::from_bits(bits).into())
+        match self.gateway.load(Relaxed) {
+            0 => None,
+            bits => Some(Ipv4Addr::from_bits(bits).into()),
+        }
     }
 
     /// Counts `requests` requests with the same outcome.

@@ -29,9 +29,11 @@ impl AnnounceClock {
     pub(crate) fn issue(&self, count: usize, wall_millis: u64) -> impl Iterator<Item = HlcTime> + use<> {
         // After the wall clock was set back, holders would replace the times of before.
         let plausible = |bits: u64| if bits <= limit(wall_millis) { bits } else { 0 };
-        let earliest = HlcTime::from_millis(wall_millis).to_bits().max(plausible(self.observed.load(Relaxed) + 1));
-        let first = |next| plausible(next).max(earliest);
-        let first = first(self.next.update(Relaxed, Relaxed, |next| first(next) + count as u64));
+        let after_owners = plausible(self.observed.load(Relaxed) + 1);
+        let earliest = HlcTime::from_millis(wall_millis).to_bits().max(after_owners);
+        let first_from = |next| plausible(next).max(earliest);
+        let previous = self.next.update(Relaxed, Relaxed, |next| first_from(next) + count as u64);
+        let first = first_from(previous);
         (first..first + count as u64).map(HlcTime::from_bits)
     }
 

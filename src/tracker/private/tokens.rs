@@ -131,7 +131,8 @@ static PROVIDER: CryptoProvider = CryptoProvider {
 static VALIDATION: LazyLock<Validation> = LazyLock::new(|| {
     let _ = PROVIDER.install_default();
     let mut validation = Validation::new(Algorithm::HS256);
-    (validation.validate_exp, validation.validate_aud) = (false, false);
+    validation.validate_exp = false;
+    validation.validate_aud = false;
     validation.required_spec_claims.clear();
     validation
 });

@@ -26,7 +26,9 @@ impl TrackerIds {
     pub fn verify(&self, account: AccountId, stream: u64, id: &[u8]) -> Option<Observation> {
         let id = hex::decode(id).ok()?;
         let (receipt, mac) = id.split_last_chunk()?;
-        Observation::decode(receipt).filter(|_| self.mac(account, stream, receipt) == u64::from_le_bytes(*mac))
+        let observation = Observation::decode(receipt)?;
+        let is_authentic = self.mac(account, stream, receipt) == u64::from_le_bytes(*mac);
+        if is_authentic { Some(observation) } else { None }
     }
 
     fn mac(&self, account: AccountId, stream: u64, receipt: &[u8]) -> u64 {

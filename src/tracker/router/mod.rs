@@ -194,13 +194,19 @@ impl Router {
     /// Returns the most that distant holders can add to the latency of an announce. Zero if this node serves it.
     pub fn distance_allowance(&self, info_hash: &InfoHash) -> Duration {
         let partition = self.owners.partition(self.owners.hash(info_hash));
-        let routes = self.routes().filter(|routes| matches!(routes.next(partition, &[]), Route::Node(..)));
-        routes.map_or(Duration::ZERO, |routes| budget::max_extension(&routes, partition))
+        let Some(routes) = self.routes() else { return Duration::ZERO };
+        match routes.next(partition, &[]) {
+            Route::Node(..) => budget::max_extension(&routes, partition),
+            Route::Here(_) | Route::NoHolder => Duration::ZERO,
+        }
     }
 
     /// Maximum time between receiving and applying an announce, not counting attempts on long links.
     fn max_age(&self) -> Duration {
-        self.cluster.as_ref().map_or(MAX_AGE, |cluster| MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR))
+        match &self.cluster {
+            Some(cluster) => MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR),
+            None => MAX_AGE,
+        }
     }
 
     /// Returns the uptime by which a local owner must have applied announces that were forwarded first.
@@ -210,10 +216,11 @@ impl Router {
 
     fn send(&self, owner: &OwnerHandle, message: OwnerMessage) -> Result<(), Unavailable> {
         let weight = message.weight() as u64;
-        owner.send(message).map_err(|Overloaded| {
+        if let Err(Overloaded) = owner.send(message) {
             self.owners.shed.fetch_add(weight, Relaxed);
-            Unavailable
-        })
+            return Err(Unavailable);
+        }
+        Ok(())
     }
 }
 

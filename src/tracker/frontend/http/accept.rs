@@ -105,16 +105,18 @@ impl<S: Accepted> Server<S> {
         let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
         self.accepted += 1;
         let mut loss = None;
-        if let Some(ip) = client.filter(|_| !is_mutual) {
+        if !is_mutual && let Some(ip) = client {
             let bytes = stream.read_first(&mut self.buffer);
             // Only the SYN-ACK has been sent so far. The listener also repeats that for a client that stays silent.
-            loss =
-                self.sampling.weight(self.accepted).filter(|_| !bytes.is_empty() && stream.retransmissions().total > 0);
-            if let Some(weight) = loss
-                && memchr::memmem::find(bytes, b"info_hash=").is_some()
+            if let Some(weight) = self.sampling.weight(self.accepted)
+                && !bytes.is_empty()
+                && stream.retransmissions().total > 0
             {
-                let request = Request::other(Action::Announce, caller(ip), context.outcomes.now());
-                context.outcomes.warn_of_retransmission(&request, weight);
+                loss = Some(weight);
+                if memchr::memmem::find(bytes, b"info_hash=").is_some() {
+                    let request = Request::other(Action::Announce, caller(ip), context.outcomes.now());
+                    context.outcomes.warn_of_retransmission(&request, weight);
+                }
             }
             if let Some(head) = Head::parse(bytes)
                 && let Some(slot) = context.connections.open_briefly()

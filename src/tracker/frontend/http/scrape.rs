@@ -73,8 +73,10 @@ async fn some(
 }
 
 async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr) -> Result<ReplyBody, Refusal> {
-    let start =
-        context.full_scrape.as_ref().filter(|_| context.private.is_none()).ok_or(Refusal::FullScrapeDisabled)?;
+    let start = match &context.full_scrape {
+        Some(start) if context.private.is_none() => start,
+        _ => return Err(Refusal::FullScrapeDisabled),
+    };
     if context.access.emergency().is_on(context.outcomes.now()) {
         return Err(Refusal::FullScrapeBusy);
     }

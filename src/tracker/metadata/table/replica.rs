@@ -260,7 +260,8 @@ impl<S: Schema> Replica for Table<S> {
         let mut next = self.snapshot().fork();
         let mut batch = WriteBatch::default();
         let mut newer_keys = BTreeSet::new();
-        (next.log.changes, next.log.stored_rows) = (0, 0);
+        next.log.changes = 0;
+        next.log.stored_rows = 0;
         self.scan(Version::default(), |mut change| {
             let version = change.header.version;
             let len_before = change.len();

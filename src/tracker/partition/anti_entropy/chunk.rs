@@ -44,7 +44,8 @@ impl ChunkWriter {
 
 impl Reader for ChunkWriter {
     fn prepare(&mut self, partitions: &Partitions, now: Now) {
-        (self.now, self.ttl) = (Second::new(now.uptime.as_secs()), partitions.v4.ttl());
+        self.now = Second::new(now.uptime.as_secs());
+        self.ttl = partitions.v4.ttl();
     }
 
     fn is_full(&self) -> bool {

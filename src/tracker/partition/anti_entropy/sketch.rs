@@ -199,7 +199,8 @@ struct SketchWriter {
 
 impl Reader for SketchWriter {
     fn prepare(&mut self, partitions: &Partitions, now: Now) {
-        (self.now, self.ttl) = (Second::new(now.uptime.as_secs()), partitions.v4.ttl());
+        self.now = Second::new(now.uptime.as_secs());
+        self.ttl = partitions.v4.ttl();
     }
 }
 

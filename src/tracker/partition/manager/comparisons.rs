@@ -148,7 +148,8 @@ impl Comparisons {
     pub(crate) fn take_is_ahead(&mut self, now: Duration) -> bool {
         let due = self.is_ahead && self.requested.is_none_or(|at| now.saturating_sub(at) >= COMPARISON_INTERVAL);
         if due {
-            (self.is_ahead, self.requested) = (false, Some(now));
+            self.is_ahead = false;
+            self.requested = Some(now);
         }
         due
     }

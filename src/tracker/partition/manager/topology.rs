@@ -273,7 +273,8 @@ impl Topology {
                 let link = self.remotes.get(&member.id).map(|remote| &remote.link);
                 member.alive |= link.is_some_and(|link| link.is_routable());
                 if link.is_some_and(|link| link.is_revoked()) {
-                    (member.alive, member.leaving) = (false, true);
+                    member.alive = false;
+                    member.leaving = true;
                 }
             }
         }

@@ -30,7 +30,10 @@ fn explain<F: StoredFamily>(
     random: u64,
     now: Now,
 ) -> Option<Explanation> {
-    let role = Some(Role::of(&request.announce)).filter(|role| *role != Role::Stopped)?;
+    let role = Role::of(&request.announce);
+    if role == Role::Stopped {
+        return None;
+    }
     let requester = Requester { key: request.peer_key::<F>()?, role, want: request.announce.num_want.into(), random };
     let now = Second::new(now.uptime.as_secs());
     let mut explanation = F::store(partitions).explain(&request.key(), requester, peers, now, SAMPLES);

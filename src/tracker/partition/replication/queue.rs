@@ -134,8 +134,10 @@ impl QueueState {
     }
 
     fn lag(&self, now: Duration) -> Duration {
-        let positions = self.waiting.keys().next().into_iter().chain(self.in_flight.first());
-        let oldest = positions.map(|position| position.0).chain(self.urgent.front().map(|batch| batch.created)).min();
+        let waiting = self.waiting.keys().next().map(|(created, _)| *created);
+        let in_flight = self.in_flight.first().map(|(created, _)| *created);
+        let urgent = self.urgent.front().map(|batch| batch.created);
+        let oldest = [waiting, in_flight, urgent].into_iter().flatten().min();
         oldest.map(|created| now.saturating_sub(created)).unwrap_or_default()
     }
 
@@ -148,10 +150,14 @@ impl QueueState {
         self.queued_bytes += batch.bytes.len();
         self.uncoalesced_bytes = self.uncoalesced_bytes.saturating_add(batch.bytes.len());
         let position = self.position(&batch);
-        match self.waiting.range_mut(..position).next_back() {
-            _ if batch.ack.is_some() => self.urgent.push_back(batch),
-            Some((_, previous)) if previous.can_append(&batch) => previous.append(batch),
-            _ => drop(self.waiting.insert(position, batch)),
+        if batch.ack.is_some() {
+            self.urgent.push_back(batch);
+        } else if let Some((_, previous)) = self.waiting.range_mut(..position).next_back()
+            && previous.can_append(&batch)
+        {
+            previous.append(batch);
+        } else {
+            self.waiting.insert(position, batch);
         }
     }
 
@@ -201,7 +207,8 @@ impl QueueState {
         let kept = coalescer.filter(&batch.bytes, batch.forward);
         if kept.records < batch.record_count {
             self.queued_bytes = self.queued_bytes - batch.bytes.len() + kept.bytes().len();
-            (batch.record_count, batch.bytes) = (kept.records, kept.bytes().to_vec());
+            batch.record_count = kept.records;
+            batch.bytes = kept.bytes().to_vec();
         }
         // The oldest batch stays even if empty: the node is still that far behind.
         if kept.is_empty()
@@ -351,9 +358,10 @@ impl DeltaQueue {
             None => (Class::Deltas, STUCK_TIMEOUT),
         };
         let link = self.link.clone();
-        let call =
-            |trace: &mut RequestTrace| (0, trace.begin_call(names::span::CALL_DELTAS, link.target().id.to_string()));
-        let spans: Vec<_> = batch.traces.iter_mut().map(call).collect();
+        let mut spans = Vec::with_capacity(batch.traces.len());
+        for trace in &mut batch.traces {
+            spans.push((0, trace.begin_call(names::span::CALL_DELTAS, link.target().id.to_string())));
+        }
         // Keep the request for a retry; the link encodes it during the call.
         let mut flight = InFlightBatch { queue: self.clone(), position, batch: Some(batch), request: request.clone() };
         if faults::LOSE_LARGE_BATCHES.is_on() && flight.bytes() > faults::LARGE_BATCH {

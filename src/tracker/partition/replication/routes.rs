@@ -111,7 +111,9 @@ impl Routes {
                 return Route::Here(source);
             }
             let health = self.health(node, partition);
-            if let Some(remote) = self.remote(node).filter(|_| health < best_health) {
+            if health < best_health
+                && let Some(remote) = self.remote(node)
+            {
                 best = Route::Node(node, &remote.link, source);
                 best_health = health;
             }

@@ -38,7 +38,8 @@ impl BaseCursor {
                     return (copier.frame, Some(Self { within, ..self }));
                 }
             }
-            (self.partition, self.within) = (Partition(partition.0 + 1), ScanCursor::START);
+            self.partition = Partition(partition.0 + 1);
+            self.within = ScanCursor::START;
         }
         (copier.frame, None)
     }

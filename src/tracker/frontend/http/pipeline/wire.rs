@@ -64,7 +64,8 @@ impl TrackerRequest {
         let action = action_of(request.uri().path());
         let query = request.uri().query().unwrap_or_default().as_bytes();
         let names_torrents = || ScrapeQuery::parse(query, 1).is_ok_and(|query| !query.info_hashes.is_empty());
-        if !(action == Action::Announce || (action == Action::Scrape && names_torrents())) {
+        let is_served_here = action == Action::Announce || (action == Action::Scrape && names_torrents());
+        if !is_served_here {
             return None;
         }
         let mut is_last = false;
