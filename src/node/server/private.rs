@@ -9,7 +9,7 @@ use tidings_cluster::NodeId;
 use tidings_common::volume::{Volume, run_blocking};
 use tidings_config::Settings;
 use tidings_tracker::metadata::MetadataService;
-use tidings_tracker::private::{Neighbours, Private, PrivateParts, Replication};
+use tidings_tracker::private::{ClusterParts, Neighbours, Private, PrivateParts};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
 
@@ -55,7 +55,7 @@ pub(super) async fn start(
         options,
         clock: core.common.clock.clone(),
         cluster_key: *cluster_key,
-        cluster: cluster.map(|(cluster, it)| Replication { links: cluster.view().links, metadata: it.clone() }),
+        cluster: cluster.map(|(cluster, it)| ClusterParts { links: cluster.view().links, metadata: it.clone() }),
         process: rand::random(),
     };
     let private = Private::start(settings, parts).await?;

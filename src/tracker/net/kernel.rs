@@ -229,7 +229,7 @@ fn set_int(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: c_int) ->
 }
 
 /// Buffers for one `recvmmsg`.
-pub struct Receiver {
+pub struct BatchReceiver {
     /// `headers` point into `iovecs`, `names` and `controls`, and `iovecs` into `data`. None of them is ever resized or
     /// handed out mutably, so the pointers, which are set again before each call, are valid during the call.
     data: Box<[u8]>,
@@ -242,9 +242,9 @@ pub struct Receiver {
 }
 
 // SAFETY: the raw pointers in `iovecs` and `headers` point into boxes that the same struct owns and moves along with.
-unsafe impl Send for Receiver {}
+unsafe impl Send for BatchReceiver {}
 
-impl Receiver {
+impl BatchReceiver {
     /// Allocates buffers for `count` datagrams of up to `datagram_len` bytes.
     pub fn new(count: usize, datagram_len: usize, with_packet_info: bool) -> Self {
         // SAFETY: all-zero bytes are valid for both structs of integers and raw pointers.
@@ -300,10 +300,10 @@ impl Receiver {
         usize::try_from(received).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Returns a datagram from the last [`Receiver::receive`], truncated to the size of its buffer.
+    /// Returns a datagram from the last [`BatchReceiver::receive`], truncated to the size of its buffer.
     ///
     /// # Panics
-    /// Panics if `at` is not less than [`Receiver::capacity`].
+    /// Panics if `at` is not less than [`BatchReceiver::capacity`].
     pub fn datagram(&self, at: usize) -> (&[u8], Endpoint) {
         let header = &self.headers[at];
         let start = at * self.datagram_len;
@@ -313,7 +313,7 @@ impl Receiver {
         (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local })
     }
 
-    /// Whether a datagram from the last [`Receiver::receive`] was longer than its buffer.
+    /// Whether a datagram from the last [`BatchReceiver::receive`] was longer than its buffer.
     pub fn is_truncated(&self, at: usize) -> bool {
         self.headers.get(at).is_some_and(|header| header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0)
     }
@@ -351,16 +351,16 @@ impl Receiver {
 }
 
 /// Buffers for one `sendmmsg`. Their pointers are valid only during a call.
-pub(crate) struct Sender {
+pub(crate) struct BatchSender {
     iovecs: Box<[MaybeUninit<iovec>]>,
     headers: Box<[MaybeUninit<mmsghdr>]>,
     controls: Box<[[u64; CONTROL_WORDS]]>,
 }
 
 // SAFETY: the raw pointers in `iovecs` and `headers` are read only by the call that has just written them.
-unsafe impl Send for Sender {}
+unsafe impl Send for BatchSender {}
 
-impl Sender {
+impl BatchSender {
     /// Allocates buffers for `count` datagrams per call.
     pub(crate) fn new(count: usize) -> Self {
         Self {

@@ -14,7 +14,7 @@ use tidings_telemetry::trace::RequestTrace;
 use tidings_telemetry::trace::names::span;
 use tokio::sync::Notify;
 
-use super::kernel::{Endpoint, Sender};
+use super::kernel::{BatchSender, Endpoint};
 
 /// Maximum datagrams per `sendmmsg`.
 const MAX_BATCH: usize = 64;
@@ -39,7 +39,7 @@ struct Queue {
     /// Traces to finish at the next flush; usually empty.
     #[expect(clippy::vec_box, reason = "traces are large and already boxed")]
     traced: Vec<Box<RequestTrace>>,
-    sender: Sender,
+    sender: BatchSender,
     unsent: Vec<Unsent>,
     /// A frontend of this thread will call [`Outbox::flush`] soon.
     flush_due: bool,
@@ -60,7 +60,7 @@ pub(crate) struct Unsent {
 }
 
 /// The outbox, locked for a batch of replies.
-pub struct Writer<'a> {
+pub struct OutboxWriter<'a> {
     outbox: &'a Outbox,
     queue: MutexGuard<'a, Queue>,
 }
@@ -73,7 +73,7 @@ impl Outbox {
             bytes: Vec::new(),
             replies: Vec::with_capacity(MAX_QUEUED),
             traced: Vec::new(),
-            sender: Sender::new(MAX_BATCH),
+            sender: BatchSender::new(MAX_BATCH),
             unsent: Vec::new(),
             flush_due: false,
         };
@@ -81,8 +81,8 @@ impl Outbox {
     }
 
     /// Locks the outbox for writing.
-    pub fn writer(&self) -> Writer<'_> {
-        Writer { outbox: self, queue: self.queue.lock() }
+    pub fn writer(&self) -> OutboxWriter<'_> {
+        OutboxWriter { outbox: self, queue: self.queue.lock() }
     }
 
     /// Queues a single reply, unless it is empty.
@@ -113,7 +113,7 @@ impl Outbox {
     }
 }
 
-impl Writer<'_> {
+impl OutboxWriter<'_> {
     /// Queues the reply that `write` appends, for the socket at index `socket`.
     pub fn reply(&mut self, socket: u8, to: &Endpoint, write: impl FnOnce(&mut Vec<u8>)) {
         // Discard any partial reply left by a writer that panicked.

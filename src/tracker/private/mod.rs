@@ -95,13 +95,13 @@ pub struct PrivateParts<'a> {
     /// Must be secret and the same on all nodes.
     pub cluster_key: [u8; 16],
     /// `None` on a standalone node.
-    pub cluster: Option<Replication>,
+    pub cluster: Option<ClusterParts>,
     /// Must differ from that of the node's previous start.
     pub process: u64,
 }
 
 /// How a clustered node reaches the other copies.
-pub struct Replication {
+pub struct ClusterParts {
     pub links: Arc<Links>,
     pub metadata: MetadataService,
 }

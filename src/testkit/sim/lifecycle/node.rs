@@ -18,7 +18,7 @@ use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::metadata::{Metadata, MetadataError, MetadataService, TableCursor, TablePart};
-use tidings_tracker::private::{Neighbours, Private, PrivateParts, Replication};
+use tidings_tracker::private::{ClusterParts, Neighbours, Private, PrivateParts};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::Expectation;
 use tidings_tracker::workers::{WorkerRegistry, Workers};
@@ -122,7 +122,7 @@ impl Host {
             options: OPTIONS,
             clock,
             cluster_key: [7; 16],
-            cluster: Some(Replication { links: links.clone(), metadata }),
+            cluster: Some(ClusterParts { links: links.clone(), metadata }),
             process: self.starts,
         };
         let private = runtime.block_on(Private::start(&settings, parts)).expect("the actor has no name");

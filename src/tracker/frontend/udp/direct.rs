@@ -22,8 +22,8 @@ use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
 use super::repeats::Repeats;
 use crate::access::Pool;
-use crate::net::outbox::{Outbox, Writer};
-use crate::net::{Endpoint, Receiver, yield_once};
+use crate::net::outbox::{Outbox, OutboxWriter};
+use crate::net::{BatchReceiver, Endpoint, yield_once};
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
 use crate::router::{RoutedBatch, RoutingSnapshot};
 
@@ -50,7 +50,7 @@ pub struct UdpFrontend {
     index: usize,
     family: Family,
     outbox: Arc<Outbox>,
-    receiver: Receiver,
+    receiver: BatchReceiver,
     arrivals: Arrivals,
     coalescing: Coalescing,
     on_backlog: Box<dyn Fn() + Send + Sync>,
@@ -83,7 +83,7 @@ impl UdpFrontend {
     ) -> io::Result<Self> {
         let local = sockets[index].local_addr()?;
         let family = Family::of(local.ip());
-        let receiver = Receiver::new(MAX_BATCH, MAX_REQUEST_BYTES, local.ip().is_unspecified());
+        let receiver = BatchReceiver::new(MAX_BATCH, MAX_REQUEST_BYTES, local.ip().is_unspecified());
         let queue = if context.router.cluster().is_some() { Queue::ClusterUdp } else { Queue::Udp };
         Ok(Self {
             polled: Polled::new(&sockets[index])?,
@@ -236,7 +236,7 @@ impl UdpFrontend {
         at: usize,
         handler: &Handler<'_>,
         snapshot: &RoutingSnapshot<'_>,
-        writer: &mut Writer<'_>,
+        writer: &mut OutboxWriter<'_>,
         connects: &mut u64,
     ) -> Action {
         let (data, from) = self.receiver.datagram(at);

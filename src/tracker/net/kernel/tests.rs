@@ -20,8 +20,8 @@ fn echo(listen: &str, destination: &str) {
         assert_eq!(client.send(data).unwrap(), data.len());
     }
 
-    let mut receiver = Receiver::new(16, 80, true);
-    let mut sender = Sender::new(16);
+    let mut receiver = BatchReceiver::new(16, 80, true);
+    let mut sender = BatchSender::new(16);
     assert_eq!(receiver.receive(server.as_fd()).unwrap(), 9);
     assert_eq!(receiver.datagram(8).0, [9; 80], "the last one is longer than the buffer");
     assert_eq!([7, 8].map(|at| receiver.is_truncated(at)), [false, true]);
@@ -60,7 +60,7 @@ fn endpoint_canonicalises_mapped_addresses() {
 fn send_to_port_zero_fails() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let to = Endpoint::from("127.0.0.1:0".parse::<SocketAddr>().unwrap());
-    let mut sender = Sender::new(4);
+    let mut sender = BatchSender::new(4);
     assert!(sender.send(socket.as_fd(), [(&b"x"[..], &to)].into_iter()).is_err());
     assert_eq!(sender.send(socket.as_fd(), std::iter::empty()).unwrap(), 0);
 }

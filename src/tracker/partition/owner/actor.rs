@@ -36,7 +36,7 @@ use super::webrtc::{SETTLE_TIME, WebRtcRequest, WebRtcSwarms};
 use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
-use crate::partition::replication::{Cause, CrossRegion, RecordChange, Replication};
+use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::{AnnounceClock, StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
@@ -402,7 +402,7 @@ impl OwnerState {
         if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
-                self.partitions.changes.causes.push(Cause { hash: request.hash, context, forwarded: false });
+                self.partitions.changes.causes.push(TracedChange { hash: request.hash, context, forwarded: false });
             }
             explain::trace_reply(&self.partitions, request, peers, random, now);
         }

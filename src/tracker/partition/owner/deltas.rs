@@ -12,7 +12,7 @@ use tidings_telemetry::trace::names::span;
 use super::partitions::Partitions;
 use crate::partition::merge::{self, MergeTotals};
 use crate::partition::record_codec::RecordBatch;
-use crate::partition::replication::Cause;
+use crate::partition::replication::TracedChange;
 
 /// One owner's share of the deltas in a replication request.
 pub struct DeltaBatch {
@@ -47,7 +47,7 @@ impl DeltaBatch {
             let hash = hasher.info_hash(&info_hash);
             partitions.queue_change(hash, info_hash, record, true);
             if let Some(context) = context {
-                partitions.changes.causes.push(Cause { hash, context, forwarded: true });
+                partitions.changes.causes.push(TracedChange { hash, context, forwarded: true });
             }
         }
         ack.merged();

@@ -15,7 +15,7 @@ use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, RequestTrace, Tail, TraceContext, Transport, Wait};
 
 use super::message::{AnnounceReplyTo, AnnounceRequest, RoutedReply};
-use crate::net::outbox::{Outbox, Writer};
+use crate::net::outbox::{Outbox, OutboxWriter};
 use crate::outcomes::{Outcomes, Tally, served_from};
 use crate::partition::replication::{ConfirmedBy, OnAck};
 
@@ -41,7 +41,7 @@ pub struct ReplyData<'a> {
 /// [`ReplyWriter::finish`].
 pub struct ReplyWriter<'a> {
     /// `None` if the batch has no UDP announces.
-    pub udp: Option<Writer<'a>>,
+    pub udp: Option<OutboxWriter<'a>>,
     /// UDP replies written so far.
     pub tally: Tally,
     /// The last traced UDP reply, used as the exemplar.

@@ -43,7 +43,7 @@ pub struct RecordChange<F: AddressFamily> {
 
 /// The span of a traced announce that changed a record.
 #[derive(Clone, Copy, Debug)]
-pub struct Cause {
+pub struct TracedChange {
     /// The keyed hash of the record's info hash.
     pub hash: u64,
     pub context: TraceContext,
@@ -59,7 +59,7 @@ pub struct Changes {
     pub user_v4: Vec<RecordChange<UserV4>>,
     pub user_v6: Vec<RecordChange<UserV6>>,
     /// Spans of the changes that are traced, usually none.
-    pub causes: Vec<Cause>,
+    pub causes: Vec<TracedChange>,
 }
 
 /// An owner's buffered deltas for other regions, by destination node.
@@ -248,9 +248,14 @@ impl Replication {
     }
 
     /// Links the span of each traced change to one batch per destination.
-    fn distribute_causes(&self, causes: &mut Vec<Cause>, out: &mut OutgoingDeltas<'_>, cross_region: &mut CrossRegion) {
+    fn distribute_causes(
+        &self,
+        causes: &mut Vec<TracedChange>,
+        out: &mut OutgoingDeltas<'_>,
+        cross_region: &mut CrossRegion,
+    ) {
         let routes = out.routes;
-        for Cause { hash, context, forwarded } in causes.drain(..) {
+        for TracedChange { hash, context, forwarded } in causes.drain(..) {
             let partition = self.partitions.partition(hash);
             for &node in routes.table.replicas(partition) {
                 if let Some(batch) = out.batches[node.index()].last_mut() {
