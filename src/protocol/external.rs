@@ -34,14 +34,19 @@ impl ExternalAddrs {
     #[inline]
     pub fn peer(&self, client: IpAddr, port: u16) -> PeerAddr {
         let is_localhost = client == Ipv4Addr::LOCALHOST || client == Ipv6Addr::LOCALHOST || client.is_unspecified();
-        let external = self.get(Family::of(client)).filter(|_| is_localhost);
-        PeerAddr::new(external.unwrap_or(client), port)
+        let ip = if is_localhost { self.instead_of(client) } else { client };
+        PeerAddr::new(ip, port)
     }
 
     /// Returns the address at which the internet reaches the canonical address `client` (BEP 24).
     pub fn public_ip(&self, client: IpAddr) -> IpAddr {
-        let external = self.get(Family::of(client)).filter(|_| is_private(client) || client.is_unspecified());
-        external.unwrap_or(client)
+        if is_private(client) || client.is_unspecified() { self.instead_of(client) } else { client }
+    }
+
+    /// Returns the external address of the same family, or `client` if there is none.
+    #[inline]
+    fn instead_of(&self, client: IpAddr) -> IpAddr {
+        self.get(Family::of(client)).unwrap_or(client)
     }
 
     /// Returns up to `want` of the compact `peers` (BEP 23, BEP 7) as a client on the internet can reach them. Private

@@ -37,7 +37,10 @@ impl<F: AddressFamily> Store<F> {
         let their_counts = theirs.map(Swarm::counts).unwrap_or_default();
         let at_least = our_counts.max_each(&their_counts);
         let sizes = [our_counts, their_counts].map(|counts| counts.seeders as usize + counts.leechers as usize);
-        let Some((ours, theirs)) = ours.zip(theirs).filter(|_| !sizes.contains(&0)) else { return at_least };
+        let (Some(ours), Some(theirs)) = (ours, theirs) else { return at_least };
+        if sizes.contains(&0) {
+            return at_least;
+        }
 
         let largest = sizes[0].max(sizes[1]);
         let clients = match F::LAYOUT.has_user() {

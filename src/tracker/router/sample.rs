@@ -61,9 +61,10 @@ impl Router {
             // The clock varies enough to spread clients over a swarm, and keeps simulations deterministic.
             let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);
             let second = Second::new(now.uptime.as_secs());
-            match partitions.user_v4.records(&info_hash).is_empty() {
-                true => partitions.v4.sample(&key, role, audience, num_want.into(), second, random),
-                false => partitions.user_v4.sample(&key, role, audience, num_want.into(), second, random),
+            if partitions.user_v4.records(&info_hash).is_empty() {
+                partitions.v4.sample(&key, role, audience, num_want.into(), second, random)
+            } else {
+                partitions.user_v4.sample(&key, role, audience, num_want.into(), second, random)
             }
         })
         .await
