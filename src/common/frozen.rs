@@ -1,11 +1,13 @@
 //! Samples of the released formats, in `tests/formats/FORMAT/vN/`. Only for tests: every failure is a panic.
 
 mod schema;
+mod tree;
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 pub use self::schema::Schema;
+pub use self::tree::Tree;
 
 /// A format, at the version that this build writes.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 //! Unlike serde-reflection, this finds the variants of nested and private enums by itself, and omits the names of types,
 //! which no format contains.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::vec;
 
 use serde::de::value::{Error, StrDeserializer};
@@ -11,8 +11,8 @@ use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// Every byte string gets the length of an info hash, which some types insist on.
-const BYTES: [u8; 20] = [1; 20];
+/// The byte strings to try in turn, because arrays insist on their length.
+const BYTES: [&[u8]; 3] = [&[1; 20], &[1; 16], &[1; 32]];
 
 /// The structure of a type, as a binary format sees it.
 pub struct Schema<T> {
@@ -28,12 +28,16 @@ impl<T: DeserializeOwned> Schema<T> {
     /// # Panics
     /// If `T` rejects an example value, or has a flattened field or a tagged enum.
     pub fn trace() -> Self {
-        let mut search = Search { lines: Vec::new(), target: String::new(), pending: VecDeque::from([String::new()]) };
+        let mut search = Search { pending: VecDeque::from([String::new()]), ..Search::default() };
         let mut examples = Vec::new();
         while let Some(target) = search.pending.pop_front() {
             search.target = target;
             match T::deserialize(Tracer { search: &mut search, path: "$".into() }) {
                 Ok(example) => examples.push(example),
+                Err(_) if search.may_retry => {
+                    search.may_retry = false;
+                    search.pending.push_front(search.target.clone());
+                }
                 Err(error) => {
                     panic!("cannot trace {} after {:?}: {error}", std::any::type_name::<T>(), search.lines.last())
                 }
@@ -43,12 +47,17 @@ impl<T: DeserializeOwned> Schema<T> {
     }
 }
 
+#[derive(Default)]
 struct Search {
     lines: Vec<String>,
     /// The path of the variant that this pass has to reach.
     target: String,
     /// The paths of the variants that no pass has reached.
     pending: VecDeque<String>,
+    /// For each path, how many of [`BYTES`] it has rejected.
+    rejections: BTreeMap<String, usize>,
+    /// Whether this pass has failed at a byte string for which there is another to try.
+    may_retry: bool,
 }
 
 /// Produces the value at one path.
@@ -109,8 +118,21 @@ impl<'de> Deserializer<'de> for Tracer<'_> {
         deserialize_char: "char" => visit_char('a'),
         deserialize_str: "string" => visit_str("a"),
         deserialize_string: "string" => visit_str("a"),
-        deserialize_bytes: "bytes" => visit_bytes(&BYTES),
-        deserialize_byte_buf: "bytes" => visit_bytes(&BYTES),
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
+        self.record("bytes");
+        let rejections = self.search.rejections.entry(self.path).or_default();
+        let result = visitor.visit_bytes(BYTES[*rejections]);
+        if result.is_err() {
+            *rejections += 1;
+            self.search.may_retry = *rejections < BYTES.len();
+        }
+        result
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_bytes(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -238,8 +260,6 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use serde::Deserialize;
 
     use super::*;
