@@ -12,6 +12,8 @@
 
 mod encoding;
 #[cfg(test)]
+pub(crate) mod frozen;
+#[cfg(test)]
 mod tests;
 mod thinning;
 

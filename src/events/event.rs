@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tidings_api::{Hex, PeerRecord};
 use utoipa::{PartialSchema, ToSchema};
 
-/// The schema version that this crate writes and reads. Adding an optional field does not change it.
+/// The schema version that this crate writes and reads.
 pub const VERSION: u32 = 1;
 
 /// An announce that a Tidings node has applied. Readers must ignore unknown fields.

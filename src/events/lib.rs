@@ -9,6 +9,8 @@ mod encoder;
 mod event;
 mod exporter;
 mod files;
+#[cfg(test)]
+mod frozen;
 #[cfg_attr(not(feature = "kafka"), path = "kafka_disabled.rs")]
 mod kafka;
 mod kafka_options;

@@ -10,6 +10,8 @@ mod authority;
 mod authority_rotation;
 mod error;
 mod files;
+#[cfg(test)]
+mod frozen;
 mod install;
 mod issuer;
 mod ledger;

@@ -53,6 +53,19 @@ pub(crate) fn torrent_id() -> String {
     format!("torrents.id * {0} + CRC32(torrents.info_hash) % {0}", Torrent::SITE_ID_BASE)
 }
 
+/// Returns the names and types of the columns that Tidings adds to each of the site's tables.
+fn additions() -> BTreeMap<&'static str, Vec<(&'static str, &'static str)>> {
+    let mut additions = BTreeMap::from([
+        ("users", vec![("tidings_incarnation", "INT UNSIGNED NULL")]),
+        ("peers", vec![("tidings_fingerprint", "BIGINT UNSIGNED NULL")]),
+    ]);
+    for credited in [&USERS, &TORRENTS, &HISTORY] {
+        let markers = credited.markers().map(|marker| (marker, MARKER_TYPE));
+        additions.entry(credited.table).or_default().extend(markers);
+    }
+    additions
+}
+
 impl Connection {
     /// Like [`incarnation`], but also for a database that is not set up.
     pub(crate) async fn incarnation(&mut self) -> Result<String> {
@@ -76,17 +89,9 @@ impl Connection {
 
     /// The part of [`Self::set_up`] that changes the site's own tables.
     pub(crate) async fn add_columns(&mut self) -> Result<()> {
-        let mut additions = BTreeMap::from([
-            ("users", vec![("tidings_incarnation", "INT UNSIGNED NULL")]),
-            ("peers", vec![("tidings_fingerprint", "BIGINT UNSIGNED NULL")]),
-        ]);
-        for credited in [&USERS, &TORRENTS, &HISTORY] {
-            let markers = credited.markers().map(|marker| (marker, MARKER_TYPE));
-            additions.entry(credited.table).or_default().extend(markers);
-        }
         // Otherwise the second of two starting nodes would fail.
         self.execute("DO GET_LOCK('tidings_set_up', 20)").await?;
-        for (table, columns) in additions {
+        for (table, columns) in additions() {
             let present = self.columns(table).await?;
             match columns.iter().filter(|(name, _)| present.contains(*name)).count() {
                 0 => {
@@ -107,5 +112,26 @@ impl Connection {
             "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = '{table}'"
         );
         self.select(sql, |row| row.get::<String>(0)).await
+    }
+}
+
+#[cfg(test)]
+mod frozen {
+    use std::fmt::Write;
+
+    use tidings_common::format::VERSION;
+    use tidings_common::frozen::Format;
+
+    use super::*;
+
+    #[test]
+    fn database_is_set_up_as_released() {
+        let mut text = format!("{}\nincarnation: {}\ntorrent: {}\n", TABLES.trim(), incarnation(), torrent_id());
+        for (table, columns) in additions() {
+            for (name, kind) in columns {
+                writeln!(text, "{table}.{name}: {kind}").unwrap();
+            }
+        }
+        Format::new("unit3d", VERSION).assert_unchanged("schema.txt", text);
     }
 }

@@ -2,6 +2,8 @@
 
 pub(crate) mod accounts;
 pub(crate) mod checkpoint;
+#[cfg(test)]
+mod frozen;
 pub(crate) mod index;
 pub(crate) mod journal;
 pub(crate) mod settlement;

@@ -144,7 +144,7 @@ pub struct DataLabel {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Record {
+pub(super) struct Record {
     label: Label,
     /// The labels from before a conversion or merge, which a log keeps until it is next opened.
     former: Vec<Label>,

@@ -5,6 +5,8 @@
 //! it. `docs/design/sites.md` gives the rationale.
 
 mod data_label;
+#[cfg(test)]
+mod frozen;
 mod labelled;
 #[cfg(test)]
 mod tests;

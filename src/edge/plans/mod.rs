@@ -9,6 +9,8 @@ mod error;
 mod evaluate;
 mod execution;
 mod follower;
+#[cfg(test)]
+mod frozen;
 mod plan;
 mod settings;
 mod signature;

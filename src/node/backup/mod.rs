@@ -5,6 +5,8 @@
 //! undoes a later change and never overwrites a key.
 
 mod format;
+#[cfg(test)]
+mod frozen;
 mod restore;
 pub mod series;
 

@@ -5,6 +5,8 @@ mod banned_users;
 mod certificate;
 pub mod directory;
 mod emergency;
+#[cfg(test)]
+mod frozen;
 mod grace;
 mod plans;
 mod progress;

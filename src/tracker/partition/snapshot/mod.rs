@@ -9,6 +9,8 @@ mod context;
 mod dir;
 mod file;
 mod format;
+#[cfg(test)]
+mod frozen;
 mod log;
 mod replay;
 mod restore;

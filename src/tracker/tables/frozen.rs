@@ -1,0 +1,171 @@
+//! The released files of the tables, with a row in each.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_bytes::{ByteArray, ByteBuf};
+use tempfile::TempDir;
+use tidings_accounting::{AccountId, Factors, LedgerTime};
+use tidings_api::{AclAction, AclName, AclRequest, UserAccess};
+use tidings_common::clock::Clock;
+use tidings_common::format::VERSION;
+use tidings_common::frozen::{self, Format, Tree};
+use tidings_config::Settings;
+
+use super::Tables;
+use super::directory::{
+    Adjustment, Directory, Grace, Grant, Group, Progress, Revoked, TableMark, TokenSecret, Torrent, User, Witness,
+    passkey_digest,
+};
+use super::restrictions::Writer;
+use super::roster::Expectation;
+use crate::access::{Access, Emergency, FileLists};
+use crate::metadata::tests::{START, WallClock, audit};
+use crate::metadata::{ChangeHeader, Mutation, Schema, Table};
+
+const FACTORS: Factors = Factors { upload: 200, download: 50 };
+const GRACE: Grace = Grace { until: START + 60_000, seconds: 60 };
+
+fn open(dir: &Path) -> Tables {
+    let settings = Settings::default();
+    let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
+    let clock: Arc<dyn Clock> = WallClock::at(START);
+    Tables::open(Some(dir), &access, &clock, 0x0123_4567_89ab_cdef, true).unwrap()
+}
+
+fn put<S: Schema>(table: &Table<S>, key: S::Key, value: S::Value) {
+    table.write(Mutation::Put(vec![(key, value)]), audit()).unwrap();
+}
+
+/// Returns a user with a revoked passkey, a replaced one and a current one.
+fn user() -> User {
+    let adjustment = Adjustment { uploaded: 5, downloaded: -6 };
+    let mut user =
+        User { name: "ann".into(), factors: FACTORS, group: Some(3), adjustment, incarnation: 9, ..User::default() };
+    user.replace_passkey(passkey_digest(b"first"), None);
+    user.replace_passkey(passkey_digest(b"second"), None);
+    user.replace_passkey(passkey_digest(b"third"), Some(GRACE));
+    user.set_access(UserAccess::SeedOnly, Writer(11));
+    user.revise();
+    user
+}
+
+fn fill_directory(directory: &Directory) {
+    // Naming every field makes a new table fail to compile until it has a row here.
+    let Directory {
+        users,
+        torrents,
+        groups,
+        freeleech,
+        site_factors,
+        banned_clients,
+        site_progress,
+        token_secrets,
+        revocations,
+        writer: _,
+    } = directory;
+    let mut removed = user();
+    removed.remove(Writer(12));
+    put(users, 1, user());
+    put(users, 2, removed);
+    let torrent = Torrent::registered(Torrent::site_id(4, &ByteArray::new([1; 20])), FACTORS, None);
+    put(torrents, ByteArray::new([2; 20]), torrent.removed(Writer(13)));
+    put(torrents, ByteArray::new([1; 20]), Torrent { generation: 8, ..torrent });
+    put(groups, 3, Group { is_disabled: true, factors: FACTORS, download_slots: Some(4) });
+    for grant in [Grant::Featured(4), Grant::Personal(1), Grant::Token { user: 1, torrent: 4 }] {
+        put(freeleech, grant.key(), ());
+    }
+    put(site_factors, (), FACTORS);
+    put(banned_clients, ByteBuf::from(b"-XX".to_vec()), ());
+    let account = AccountId { user: 1, torrent: 4, incarnation: 9 };
+    let progress = Progress {
+        ledger: 1,
+        writer: "eu-1".into(),
+        flush_interval: Duration::from_millis(2_500),
+        written_through: LedgerTime(3),
+        written_at: LedgerTime(4),
+        watermark: LedgerTime(5),
+        commits: 6,
+        witness: Some(Witness { account, tables: vec![TableMark { created: 7, volume: Some(8) }] }),
+        hold: Some("restored".into()),
+    };
+    put(site_progress, (), progress);
+    let secret = ByteArray::new([5; 32]);
+    put(token_secrets, 6, TokenSecret { secret, generation: 2, revokes_below: 1, signs_from: 3, grace: Some(GRACE) });
+    for (subject, value) in [(Revoked::Token("jti".into()), 0), (Revoked::User(1), 2), (Revoked::LastSerial, 2)] {
+        put(revocations, subject, value);
+    }
+}
+
+fn fill(tables: &Tables) {
+    let Tables { metadata, acls, emergency, certificate, plans, roster, directory } = tables;
+    for list in AclName::ALL {
+        let entries = match list {
+            AclName::DeniedTorrents | AclName::AllowedTorrents => ["aa", "bb", "cc"].map(|byte| byte.repeat(20)),
+            AclName::BlockedNetworks => ["192.0.2.0/24", "2001:db8::/32", "203.0.113.7"].map(String::from),
+            AclName::BlockedClients => ["-XX0012-", "agent:Bad/1", "-YY"].map(String::from),
+        };
+        let [kept, added, removed] = entries;
+        for (action, entries) in [
+            (AclAction::Replace, vec![kept, removed.clone()]),
+            (AclAction::Add, vec![added]),
+            (AclAction::Remove, vec![removed]),
+        ] {
+            let request = AclRequest {
+                action,
+                entries,
+                author: "ann".into(),
+                reason: "abuse".into(),
+                dry_run: false,
+                replacement: None,
+            };
+            acls.get(list).update(request).unwrap();
+        }
+    }
+    emergency.set(Duration::from_mins(10), audit()).unwrap();
+    put(certificate, (), ByteBuf::from(b"sealed".to_vec()));
+    plans.publish("a plan", audit(), 7).unwrap();
+    let running = Expectation::Running { region: "eu".into(), address: "192.0.2.1:7072".into(), has_handed_over: true };
+    roster.set("eu-1".into(), Some(running)).unwrap();
+    roster.set("eu-2".into(), Some(Expectation::Removed)).unwrap();
+    fill_directory(directory.as_ref().unwrap());
+    metadata.mark_complete().unwrap();
+}
+
+#[test]
+fn tables_are_written_and_read_as_released() {
+    let format = Format::new("tables", VERSION);
+    let dir = TempDir::new().unwrap();
+    let written = open(dir.path());
+    fill(&written);
+    format.assert_tree_unchanged("data", dir.path());
+    for sample in format.trees("data", || Tree::read(dir.path())) {
+        let dir = TempDir::new().unwrap();
+        sample.write(dir.path());
+        let read = open(dir.path());
+        assert_eq!(read.metadata.damage(), None);
+        assert!(read.metadata.is_complete());
+        // The digest covers every row and tombstone.
+        assert_eq!(read.metadata.digest(), written.metadata.digest());
+        assert_eq!(read.directory.unwrap().users.snapshot().index().find(1), Some(&user()));
+    }
+}
+
+/// Covers the variants and optional fields that no row of the sample has.
+#[test]
+fn schemas_are_as_released() {
+    let format = Format::new("tables", VERSION);
+    for (name, text) in [
+        ("change-header", frozen::Schema::<ChangeHeader>::trace().text),
+        ("expectation", frozen::Schema::<Expectation>::trace().text),
+        ("group", frozen::Schema::<Group>::trace().text),
+        ("progress", frozen::Schema::<Progress>::trace().text),
+        ("revoked", frozen::Schema::<Revoked>::trace().text),
+        ("token-secret", frozen::Schema::<TokenSecret>::trace().text),
+        ("torrent", frozen::Schema::<Torrent>::trace().text),
+        ("user", frozen::Schema::<User>::trace().text),
+    ] {
+        format.assert_unchanged(&format!("{name}.txt"), text);
+    }
+}
