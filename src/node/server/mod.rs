@@ -148,9 +148,7 @@ impl Node {
 
         let (sockets, admin_listener) = bind_sockets(&settings, identity.as_ref(), &retry, &mut warnings).await?;
         let join_listener = retry.attempt(async || Ok(sockets::bind_join(settings.cluster.join_listen)?)).await?;
-        let mut addrs = sockets.addrs.clone();
-        addrs.admin = admin_listener.as_ref().map(TcpListener::local_addr).transpose()?;
-        tracing::debug!(event = "sockets_bound", ?addrs, threads = sockets.per_thread.len(), "sockets bound");
+        let addrs = sockets.addrs.clone();
 
         let past = Past::read(&configured, &files.secret.placement);
         let setup =
@@ -417,7 +415,9 @@ async fn bind_sockets(
         }
         Ok((sockets, admin_listener))
     });
-    let (sockets, admin_listener) = bound.await?;
+    let (mut sockets, admin_listener) = bound.await?;
+    sockets.addrs.admin = admin_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+    tracing::debug!(event = "sockets_bound", addrs = ?sockets.addrs, threads = sockets.per_thread.len(), "sockets bound");
     sockets.log_missing_families();
     if let Err(error) = inherited::store(&sockets.descriptors()) {
         warnings.add(format!("cannot store sockets with the service manager, so a restart will close them: {error}"));
