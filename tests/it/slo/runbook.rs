@@ -65,24 +65,30 @@ fn documented_commands_parse() {
     assert!(total >= 10, "only {total} commands in the other guides");
 }
 
-/// Extracts commands from `$` lines and, optionally, from inline code with arguments.
+/// Extracts commands from the lines with a prompt and, optionally, from inline code with arguments.
 fn commands_in(text: &str, with_spans: bool) -> Vec<String> {
     let joined = text.replace("\\\n", " ");
-    let blocks = joined.lines().filter_map(|line| line.trim().strip_prefix("$ ")).map(str::to_owned);
+    let lines = joined.lines().map(str::trim);
+    let blocks = lines.filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("# "))).map(str::to_owned);
     let spans = spans(&joined).filter(|span| with_spans && span.matches(' ').count() > 1);
     blocks.chain(spans).flat_map(|line| own_commands(&line)).collect()
 }
 
-/// Extracts the invocations of both binaries from a shell line, including loops, `docker exec` and `cargo run`.
+/// Extracts the invocations of both binaries from a shell line, including loops, containers and `cargo run`.
 fn own_commands(line: &str) -> Vec<String> {
     let own = |command: &str| {
-        let command = command.split(" | ").next()?.split(" > ").next()?.trim();
+        let command = command.split(" | ").next()?.split(" > ").next()?.split(" < ").next()?.trim();
         let command = command.strip_prefix("do ").unwrap_or(command);
-        let command = match command.strip_prefix("docker exec ") {
-            Some(in_container) => in_container.split_once(' ')?.1,
-            None => command,
+        let command = if let Some(in_container) = command.strip_prefix("docker exec ") {
+            in_container.split_once(' ')?.1.to_owned()
+        } else if let Some(in_service) = command.strip_prefix("docker compose run --rm ") {
+            // The image's entry point is the binary.
+            format!("tidings {}", in_service.split_once(' ')?.1)
+        } else if let Some(in_pod) = command.strip_prefix("kubectl exec ") {
+            in_pod.split_once(" -- ")?.1.to_owned()
+        } else {
+            command.replace("cargo run -- ", "tidings ")
         };
-        let command = command.replace("cargo run -- ", "tidings ");
         (command.starts_with("tidings ") || command.starts_with("tidings-edge ")).then_some(command)
     };
     let line = line.split(" #").next().unwrap_or_default().replace(" && ", "; ").replace(" & ", "; ");
