@@ -46,9 +46,7 @@ pub(super) enum AuthError {
          password of any user. Networks in admin.trusted_readers may read without it"
     )]
     InvalidToken,
-    #[error(
-        "this node has no token: set admin.token_file or node.data_dir, or add your network to admin.trusted_readers"
-    )]
+    #[error("this node has no token: set admin.token_file or node.data_dir, and restart it")]
     NoTokenFile,
 }
 
