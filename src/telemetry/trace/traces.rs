@@ -191,8 +191,8 @@ impl Traces {
     pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref().filter(|_| !of.is_empty())?;
         let mut root = OpenSpan::begin(inner, span::REPLICATE, SpanKind::Internal, None, made);
-        for of in of.iter() {
-            root.link(*of);
+        for cause in of {
+            root.link(*cause);
         }
         Some(Box::new(RequestTrace::of(root)))
     }

@@ -82,8 +82,8 @@ impl Clients {
     }
 
     pub(super) fn set_trackers(&self, region: &str, trackers: &[SocketAddr]) {
-        for it in self.regions.iter().filter(|it| it.name == region) {
-            it.load.set_targets(trackers);
+        for clients in self.regions.iter().filter(|clients| clients.name == region) {
+            clients.load.set_targets(trackers);
         }
     }
 

@@ -154,6 +154,7 @@ impl Queue {
     fn start_of(&self, index: usize) -> usize {
         if index == 0 { 0 } else { self.replies[index - 1].end }
     }
+
     fn flush(&mut self, outbox: &Outbox) {
         self.flush_due = false;
         let mut next = 0;
