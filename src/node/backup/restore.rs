@@ -239,6 +239,7 @@ pub fn accept_loss(settings: &Settings) -> Result<Kept, BackupError> {
 fn lock(dir: &Path) -> Result<DataDir, BackupError> {
     DataDir::open(dir).map_err(|error| match error {
         DataDirError::InUse { .. } => BackupError::Running,
+        DataDirError::Newer(newer) => BackupError::Newer(newer),
         error => BackupError::DataDir(error),
     })
 }
