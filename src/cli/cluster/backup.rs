@@ -213,11 +213,14 @@ fn describe(summary: &Summary) -> String {
     if summary.has_authority {
         parts.push("the CA".to_owned());
     }
-    parts.push(match summary.accounts {
-        Some(accounts) => format!("the tables and {}", counted(accounts as usize, "account", "accounts")),
-        None => "the tables".to_owned(),
-    });
-    parts.join(", ")
+    parts.push("the tables".to_owned());
+    if let Some(accounts) = summary.accounts {
+        parts.push(counted(accounts as usize, "account", "accounts"));
+    }
+    match parts.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => parts.concat(),
+    }
 }
 
 /// Whether the file is missing, or sets nothing but the data directory, like the one that the package installs.

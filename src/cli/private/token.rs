@@ -96,8 +96,11 @@ impl Args {
             }),
             Action::Rotate { grace } => {
                 let key: TokenKey = common.post("token-key", &RotationRequest { grace_seconds: grace.as_secs() })?;
-                let grace = humantime::format_duration(grace);
-                common.show(&key, |_| format!("Replaced the signing keys. Earlier tokens expire within {grace}. Make the site fetch the key again.\n"))
+                let effect = match grace.as_secs() {
+                    0 => "Earlier tokens are revoked".to_owned(),
+                    _ => format!("Earlier tokens expire within {}", humantime::format_duration(grace)),
+                };
+                common.show(&key, |_| format!("Replaced the signing keys. {effect}. Make the site fetch the key again.\n"))
             }
         }
     }
