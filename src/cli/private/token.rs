@@ -100,7 +100,9 @@ impl Args {
                     0 => "Earlier tokens are revoked".to_owned(),
                     _ => format!("Earlier tokens expire within {}", humantime::format_duration(grace)),
                 };
-                common.show(&key, |_| format!("Replaced the signing keys. {effect}. Make the site fetch the key again.\n"))
+                common.show(&key, |_| {
+                    format!("Replaced the signing keys. {effect}. Make the site fetch the key again.\n")
+                })
             }
         }
     }
