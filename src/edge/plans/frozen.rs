@@ -10,6 +10,8 @@ use tidings_common::frozen::{Format, Schema};
 use super::audit::AuditRecord;
 use super::evaluate::Submission;
 use super::plan::Plan;
+use super::signature::NAMESPACE;
+use super::state::digest;
 use super::store::SavedState;
 
 fn assert_frozen<T: Debug + DeserializeOwned + PartialEq + Serialize>(name: &str) {
@@ -29,4 +31,12 @@ fn plans_and_state_are_written_and_read_as_released() {
     assert_frozen::<Submission>("submission");
     assert_frozen::<AuditRecord>("audit");
     assert_frozen::<SavedState>("state");
+}
+
+/// Sites evaluate the published plans again, which works only while they verify and chain them as their authors did.
+#[test]
+fn plans_are_signed_and_chained_as_released() {
+    let text = Schema::<Plan>::trace().examples[0].text();
+    let signed = format!("{text}namespace {NAMESPACE}\ndigest {}\n", digest(&text));
+    Format::new("plans", VERSION).assert_unchanged("signed.txt", signed);
 }

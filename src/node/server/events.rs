@@ -21,8 +21,7 @@ pub(super) fn start(
     workers: &Workers,
 ) -> Result<(), StartError> {
     let Some(queue) = core.common.events.clone() else { return Ok(()) };
-    // The placement key cannot be rotated in a running cluster, so a revoked node would keep reversing pseudonyms.
-    let key = Box::new(move || connection_ids.load().derive_key("tidings: key for events"));
+    let key = Box::new(move || derive_key(&connection_ids.load()));
     let exporter = Exporter::open(settings, queue, core.common.clock.clone(), key)?;
     let (keep_running, stopped) = mpsc::channel();
     let (running, mut exited) = oneshot::channel::<()>();
@@ -37,4 +36,22 @@ pub(super) fn start(
         }
     });
     Ok(())
+}
+
+/// The placement key cannot be rotated in a running cluster, so with it a revoked node would keep reversing pseudonyms.
+fn derive_key(connection_ids: &ConnectionIds) -> [u8; 16] {
+    connection_ids.derive_key("tidings: key for events")
+}
+
+#[cfg(test)]
+mod frozen {
+    use tidings_common::frozen::Format;
+
+    use super::*;
+
+    #[test]
+    fn key_of_ids_and_pseudonyms() {
+        let key = derive_key(&ConnectionIds::new(&[[2; 16]]));
+        Format::new("events", tidings_events::VERSION).assert_unchanged("key.txt", hex::encode(key));
+    }
 }

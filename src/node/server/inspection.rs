@@ -266,3 +266,25 @@ mod tests {
         assert!(is_reported(8, &[1]) && !is_reported(10, &[]));
     }
 }
+
+#[cfg(test)]
+mod frozen {
+    use ipnet::IpNet;
+    use tidings_cluster::link::testing::rpc_format;
+    use tidings_protocol::InfoHash;
+    use tidings_tracker::frontend::udp::ConnectionIds;
+
+    use super::*;
+
+    /// Fingerprints use [`Hash`], whose output changes with the fields of a type, and may change with the compiler.
+    #[test]
+    fn fingerprints() {
+        let key = FingerprintKey::new(&[1; 16]);
+        let networks: [IpNet; 2] = ["192.0.2.0/24", "2001:db8::/32"].map(|network| network.parse().unwrap());
+        let torrents = TorrentList::Deny([InfoHash([1; 20]), InfoHash([2; 20])].into_iter().collect());
+        let mut facts = list_facts(&FileLists { torrents, blocked: networks.into_iter().collect() }, key);
+        facts.add_fingerprint(CONNECTION_ID_KEYS, "", key.fingerprint(ConnectionIds::new(&[[2; 16], [3; 16]])));
+        facts.add_fingerprint("a URL", "", key.fingerprint("https://collector"));
+        rpc_format().assert_unchanged("fingerprints.json", serde_json::to_vec_pretty(&facts).unwrap());
+    }
+}

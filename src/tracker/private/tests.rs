@@ -1,5 +1,6 @@
 //! The decisions of [`Private::authorize`], as tables of cases.
 
+mod frozen;
 mod withdrawals;
 
 use std::net::{IpAddr, Ipv4Addr};

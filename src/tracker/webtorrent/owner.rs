@@ -11,7 +11,7 @@ use tidings_cluster::link::{Class, Completion, Link, LinkError, RemoteNode};
 use tidings_cluster::rpc::RejectReason;
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::Source;
-use tidings_swarm::Partition;
+use tidings_swarm::{KeyedHash, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::{ErrorType, TraceContext};
 use tokio::sync::oneshot;
@@ -81,12 +81,10 @@ impl OwnerClient {
         let Some(routes) = self.router.routes() else { return WebTorrentOwner::Here };
         let table = &routes.table;
         let hasher = self.router.owners().hasher();
-        // Rendezvous hashing, so that the loss of a region moves only its own partitions.
         let rank = |node: &NodeIndex| {
             let region = &table.node(*node).region;
-            let seed = hasher.hash(region.as_str().as_bytes()) ^ u64::from(partition.0);
             let is_slow = table.is_demoted(*node, partition) || table.is_slow_region(region);
-            (is_slow, hasher.hash(&seed.to_le_bytes()))
+            (is_slow, region_rank(region.as_str(), partition, &hasher))
         };
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
@@ -223,5 +221,32 @@ impl Completion for RemoteCall {
         if let Some(call) = self.call {
             call.finish(Err(error));
         }
+    }
+}
+
+/// Rendezvous hashing, so that the loss of a region moves only its own partitions.
+fn region_rank(region: &str, partition: Partition, hasher: &KeyedHash) -> u64 {
+    let seed = hasher.hash(region.as_bytes()) ^ u64::from(partition.0);
+    hasher.hash(&seed.to_le_bytes())
+}
+
+#[cfg(test)]
+mod frozen {
+    use tidings_cluster::link::testing::rpc_format;
+    use tidings_protocol::LocalNetworks;
+
+    use super::*;
+    use crate::partition::HostHash;
+
+    #[test]
+    fn region_ranks_and_host_hashes() {
+        let hasher = KeyedHash::new(&[1; 16]);
+        let mut text = format!("rank of eu for partition 7: {:016x}\n", region_rank("eu", Partition(7), &hasher));
+        for client in ["192.0.2.1", "2001:db8:1:2::3", "10.0.0.1", "fd00::1"] {
+            let host = LocalNetworks::new([]).host(client.parse().unwrap());
+            let HostHash { prefix, id } = HostHash::new(host, &hasher);
+            text += &format!("{client}: prefix {prefix:016x}, host {id:016x}\n");
+        }
+        rpc_format().assert_unchanged("webtorrent.txt", text);
     }
 }

@@ -262,3 +262,29 @@ fn peer_row(row: &Row, ledger: u64) -> Option<PeerRow> {
     peer.is_own = row.count("tidings_fingerprint") == u64::from(peer.fingerprint(ledger)) + row.count("peer_instant");
     Some(peer)
 }
+
+#[cfg(test)]
+mod frozen {
+    use tidings_common::format::VERSION;
+    use tidings_common::frozen::Format;
+
+    use super::*;
+
+    /// With another fingerprint, the rows of an earlier release would be taken for another tracker's.
+    #[test]
+    fn peer_fingerprint() {
+        let row = PeerRow {
+            peer_id: [1; 20],
+            addr: None,
+            agent: "agent".into(),
+            updated_at: 2,
+            uploaded: 3,
+            downloaded: 4,
+            is_seeder: true,
+            is_active: true,
+            is_visible: true,
+            is_own: true,
+        };
+        Format::new("unit3d", VERSION).assert_unchanged("peer-fingerprint.txt", row.fingerprint(5).to_string());
+    }
+}

@@ -147,3 +147,35 @@ mod tests {
         assert!(text.lines().all(|line| line.len() <= 64), "{text}");
     }
 }
+
+#[cfg(test)]
+mod frozen {
+    use tidings_common::clock::Clock;
+    use tidings_common::format::VERSION;
+    use tidings_common::frozen::Format;
+    use tidings_config::Settings;
+
+    use super::*;
+    use crate::access::{Access, Emergency, FileLists};
+    use crate::metadata::tests::{START, WallClock, audit};
+    use crate::tables::Tables;
+
+    /// To its table, the certificate is only a byte string.
+    #[test]
+    fn released_certificate_is_decrypted() {
+        let settings = Settings::default();
+        let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
+        let clock: Arc<dyn Clock> = WallClock::at(START);
+        let tables = Tables::open(None, &access, &clock, 1, false).unwrap();
+        let shared = SharedCertificate::new(&[1; 16], tables.certificate.clone());
+        let format = Format::new("tables", VERSION);
+        format.current("certificate.bin", || {
+            let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+            shared.share(pair.cert.pem(), pair.signing_key.serialize_pem(), audit()).unwrap();
+            shared.table.snapshot().index().get(&()).unwrap().to_vec()
+        });
+        for sample in format.samples("certificate.bin") {
+            assert!(shared.open(&sample.bytes).is_some(), "cannot read version {}", sample.version);
+        }
+    }
+}
