@@ -291,6 +291,20 @@ fn newer_data_directory_is_refused_and_untouched() {
         host.assert_refuses(&format!("{arguments} --config tidings.toml"), "data");
     }
     host.assert_refuses("cluster keys init data --node eu-1", "data");
+    host.assert_refuses("cluster keys init data/authority --node eu-1", "data");
+}
+
+#[test]
+fn newer_authority_is_refused_and_untouched() {
+    let host = Host::new();
+    fs::write(host.path("secret"), "ab".repeat(32)).unwrap();
+    let bootstrap = "cluster bootstrap --region eu --id eu-1 --advertise 127.0.0.1 --data-dir data --secret-file secret \
+                     --config tidings.toml";
+    succeed(host.run(bootstrap));
+    fs::write(host.path(&format!("data/authority/format-version.{NEWER}")), "").unwrap();
+    for arguments in [bootstrap, "cluster keys renew data/authority"] {
+        host.assert_refuses(arguments, "authority");
+    }
 }
 
 #[test]

@@ -71,11 +71,19 @@ impl ConfigArg {
 
     fn load(&self) -> Result<Settings, Failure> {
         let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
-        // The keys are usually inside it.
-        if let Some(Err(FormatError::Newer(newer))) = settings.node.data_dir.as_deref().map(format::check_dir) {
-            return Err(Failure::Settings(newer.into()));
+        if let Some(data_dir) = &settings.node.data_dir {
+            refuse_newer(data_dir)?;
         }
         Ok(settings)
+    }
+}
+
+/// Refuses a data directory from a newer release, whose version also covers the keys in it. One that this user cannot
+/// list passes, because the keys may be elsewhere.
+fn refuse_newer(data_dir: &Path) -> Result<(), Failure> {
+    match format::check_dir(data_dir) {
+        Err(FormatError::Newer(newer)) => Err(Failure::Settings(newer.into())),
+        Ok(()) | Err(FormatError::Unreadable { .. }) => Ok(()),
     }
 }
 
@@ -298,7 +306,8 @@ fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> 
     let (dir, assignments) = with_authority(node, file, vec![assignment("cluster.seeds", seeds)])?;
     let setup = node.setup(file, &node.advertise_host(None)?, assignments)?;
     let Settings { node, cluster, .. } = &setup.settings;
-    setup.write(|| pki::bootstrap(&dir, secret.trim().as_bytes(), &node.id, cluster.certificate_validity))?;
+    let write_keys = || pki::bootstrap(&dir, secret.trim().as_bytes(), &node.id, cluster.certificate_validity);
+    setup.write(|| pki::with_dir(&dir, write_keys))?;
     Ok(setup.summary())
 }
 

@@ -84,6 +84,7 @@ impl NodeArgs {
         let id = self.id.clone().or(configured).map_or_else(host_name, Ok)?;
         pki::check_id(&id)?;
         let data_dir = self.data_dir.clone().or(existing.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
+        super::refuse_newer(&data_dir)?;
         Ok((id, path::absolute(data_dir).context("invalid data directory")?))
     }
 
