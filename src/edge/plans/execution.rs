@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tidings_api::{ApiClient, PlanRequest, Token};
 use tidings_common::clock::Clock;
+use tidings_common::format;
 use tokio::time::{sleep, timeout};
 
 use super::audit::AuditLog;
@@ -33,6 +34,7 @@ impl<'a> Execution<'a> {
     /// Returns [`PlanError::Rejected`] if this site would reject the plan.
     pub fn new(edge: &'a EdgeSettings, submission: &Submission, clock: &'a dyn Clock) -> Result<Self, PlanError> {
         let settings = edge.plans()?;
+        format::check_dir(&settings.state_dir)?;
         let text = serde_json::to_string(submission)?;
         let plan = if recorded_outcome(settings, &text)? == Some(PlanOutcome::Executed) {
             // An interrupted run already published the plan. Validating it again would report a replay.

@@ -36,8 +36,11 @@ pub(crate) struct PlanStore {
 }
 
 impl SavedState {
-    /// Returns the default state if the file does not exist.
+    /// Returns the default state if the file does not exist. Refuses a directory from a newer release.
     pub(crate) fn read(path: &Path) -> Result<Self, PlanError> {
+        if let Some(dir) = path.parent() {
+            format::check_dir(dir)?;
+        }
         let state = match fs::read(path) {
             Ok(json) => serde_json::from_slice(&json).map_err(io::Error::from),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
@@ -115,7 +118,6 @@ impl PlanStore {
 
 /// Verifies a site's audit log against its state file. Returns the records and the saved digest of the last one.
 pub fn verify_audit_log(settings: &PlanSettings) -> Result<(Vec<AuditRecord>, String), PlanError> {
-    format::check_dir(&settings.state_dir)?;
     let head = SavedState::read(&settings.state_file())?.audit;
     Ok((AuditLog::verify(&settings.audit_file(), Some(&head))?, head))
 }
@@ -146,6 +148,16 @@ mod tests {
         assert_eq!(store.state().site("eu").routes, Routes::Depreferenced);
         assert_eq!(store.update(vec![(now, text)], years_later).unwrap(), []);
         assert_eq!(store.state().site("eu").routes, Routes::Depreferenced);
+    }
+
+    #[test]
+    fn newer_state_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings(dir.path());
+        fs::write(dir.path().join(format!("format-version.{}", format::VERSION + 1)), "").unwrap();
+        assert!(matches!(SavedState::read(&settings.state_file()), Err(PlanError::Format(_))));
+        assert!(matches!(PlanStore::open(&settings), Err(PlanError::Format(_))));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
