@@ -302,7 +302,7 @@ fn newer_authority_is_refused_and_untouched() {
                      --config tidings.toml";
     succeed(host.run(bootstrap));
     fs::write(host.path(&format!("data/authority/format-version.{NEWER}")), "").unwrap();
-    for arguments in [bootstrap, "cluster keys renew data/authority"] {
+    for arguments in [bootstrap, "cluster keys renew data/authority", "serve --config tidings.toml"] {
         host.assert_refuses(arguments, "authority");
     }
 }

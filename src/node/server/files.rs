@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use tidings_cluster::KeyDir;
 use tidings_common::clock::Clock;
+use tidings_common::format::{self, FormatError};
 use tidings_common::site::SiteId;
 use tidings_config::Settings;
 use tidings_tracker::access::FileLists;
 use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
 use tidings_tracker::frontend::udp::ConnectionIds;
-use tidings_tracker::partition::snapshot::DataDir;
+use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
 
 use super::cluster::{Cluster, Keys};
 use super::error::{ReloadError, StartError};
@@ -37,6 +38,10 @@ impl Files {
     pub(crate) fn load(settings: &Settings, clock: &dyn Clock, adopted: Option<SiteId>) -> Result<Self, StartError> {
         let on_reload = FileSet::read(settings, Applied::OnReload);
         let lists = FileLists::load(settings)?;
+        // An issuer serves despite any other fault of its CA.
+        if let Some(Err(FormatError::Newer(newer))) = settings.cluster.authority_dir.as_deref().map(format::check_dir) {
+            return Err(DataDirError::Newer(newer).into());
+        }
         let data_dir = settings.node.data_dir.as_deref().map(DataDir::open).transpose()?;
         // Before a secret is created, so that a refusal changes nothing.
         let data = check_data(settings)?;
