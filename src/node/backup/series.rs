@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tidings_common::clock::Now;
 use tidings_common::files::TEMPORARY;
 
+use super::format::check_replaceable;
 use super::{Backup, BackupError, Summary, io_error};
 
 /// The form of a name, in which `0` stands for any digit. Names sort by time.
@@ -45,12 +46,13 @@ pub fn reject_emptied(dir: &Path, written: &Path, summary: &Summary) -> Result<(
 }
 
 /// Deletes the oldest backups in `dir` until `keep` remain, and the remains of interrupted ones. `written` stays even if
-/// a wrong clock has made it the oldest.
+/// a wrong clock has made it the oldest. Backups in a newer format stay too, and do not count.
 ///
 /// # Errors
 /// If the directory is unreadable, or a file cannot be deleted.
 pub fn prune(dir: &Path, written: &Path, keep: NonZeroUsize) -> Result<(), BackupError> {
-    let others = list(dir, PATTERN)?.into_iter().rev().filter(|path| path != written);
+    let is_newer = |path: &Path| matches!(check_replaceable(path), Err(BackupError::Newer(_)));
+    let others = list(dir, PATTERN)?.into_iter().rev().filter(|path| path != written && !is_newer(path));
     // A later one may still be in progress.
     let interrupted = list(dir, &format!("{PATTERN}.{TEMPORARY}"))?.into_iter().filter(|path| path < written);
     for path in others.skip(keep.get() - 1).chain(interrupted) {
@@ -70,4 +72,27 @@ fn list(dir: &Path, pattern: &str) -> Result<Vec<PathBuf>, BackupError> {
     }
     paths.sort_unstable();
     Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings_common::format::VERSION;
+
+    use super::*;
+
+    #[test]
+    fn pruning_spares_backups_in_a_newer_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |day: u8, version: u16| {
+            let path = dir.path().join(format!("tidings-2026120{day}T000000Z.backup"));
+            let start = format!("tidings backup {version}\n");
+            fs::write(&path, zstd::encode_all(start.as_bytes(), 0).unwrap()).unwrap();
+            path
+        };
+        write(1, VERSION);
+        let newer = write(2, VERSION + 1);
+        let written = write(3, VERSION);
+        prune(dir.path(), &written, NonZeroUsize::MIN).unwrap();
+        assert_eq!(list(dir.path(), PATTERN).unwrap(), [newer, written]);
+    }
 }
