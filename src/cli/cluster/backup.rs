@@ -145,6 +145,9 @@ impl RestoreArgs {
         if let Some(text) = saved_settings {
             write_settings(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             report += &format!("Restored the settings to {}.\n", file.display());
+            if let Some(host) = &settings.cluster.advertise_host {
+                report += &format!("If this host's address is not {host}, change cluster.advertise_host there.\n");
+            }
         }
         let summary = restore.summary;
         let restored = restore.finish().map_err(anyhow::Error::from)?;

@@ -97,7 +97,10 @@ pub(super) fn issuer(settings: &Settings) -> Result<(&Path, SocketAddr), Failure
     let cluster = &settings.cluster;
     cluster.authority_dir.as_deref().zip(cluster.join_listen).ok_or_else(|| {
         Failure::Settings(match &cluster.issuer {
-            Some(address) => anyhow!("this node is not the issuer; run the command on the host at {address}"),
+            Some(address) => anyhow!(
+                "this node is not the issuer; run the command on the host at {address}. If that host is lost, see \
+                 docs/guide/backup.md#replacing-a-host"
+            ),
             None => anyhow!("this node is not an issuer; run the command where `tidings cluster init` was run"),
         })
     })
