@@ -43,11 +43,16 @@ pub(crate) fn comparisons(
 pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partitions: PartitionCount) -> u64 {
     let mut failed_over: BTreeMap<&NodeId, u64> = BTreeMap::new();
     for partition in partitions.iter() {
-        let Some(&owner) = before.in_region(partition).first() else { continue };
-        let owner = before.node(owner);
-        let is_owner = after.in_region(partition).first() == Some(&after.me());
+        if after.in_region(partition).first() != Some(&after.me()) {
+            continue;
+        }
+        let holders = before.in_region(partition);
+        // A node that crashes is late to all others, so it may be demoted before gossip declares it dead.
+        let preferred = before.assigned(partition).iter().find(|node| holders.contains(node));
+        let demoted_owner = preferred.filter(|node| before.is_demoted(**node, partition));
+        let mut owners = holders.first().into_iter().chain(demoted_owner).map(|node| before.node(*node));
         // If the owner was this node, it is not gone, since it is running.
-        if is_owner && is_gone(after, owner) {
+        if let Some(owner) = owners.find(|owner| is_gone(after, owner)) {
             *failed_over.entry(&owner.id).or_default() += 1;
         }
     }
@@ -80,7 +85,7 @@ fn owners(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &Tabl
 
 #[cfg(test)]
 mod tests {
-    use tidings_cluster::Member;
+    use tidings_cluster::{Level, Member};
 
     use super::*;
     use crate::partition::manager::testing::{self, PARTITIONS, member, newcomer};
@@ -125,6 +130,21 @@ mod tests {
             elsewhere.sort_unstable();
             assert_eq!(elsewhere, lost, "one node of the other region must compare each partition");
         }
+    }
+
+    #[test]
+    fn failover_is_counted_although_the_node_was_demoted_first() {
+        let witness = |id: &str| member(id).suspecting(&["eu-1"], Level::FULL);
+        let demoted = testing::table("eu-2", [witness("ap-1"), witness("ap-2"), member("eu-1"), witness("eu-2")]);
+        assert!(PARTITIONS.iter().all(|partition| demoted.in_region(partition)[0] == demoted.me()));
+        let healthy = table("eu-2", None);
+        let failed = table("eu-2", dead("eu-1"));
+
+        let owned = log_failovers(&healthy, &failed, PARTITIONS);
+        assert!(owned > 0);
+        assert_eq!(log_failovers(&healthy, &demoted, PARTITIONS), 0);
+        assert_eq!(log_failovers(&demoted, &failed, PARTITIONS), owned);
+        assert_eq!(log_failovers(&failed, &failed, PARTITIONS), 0);
     }
 
     #[test]
