@@ -125,11 +125,12 @@ impl Threads {
         let scaler = Arc::new(Scaler::new(self.threads.len(), sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());
         // In a cluster, the clients of queued requests have retried elsewhere, and may have sent newer announces since.
-        let discard_queued = self.inherited && udp.router.cluster().is_some();
+        // Datagrams also queue in new sockets, while the node restores its peers and joins.
+        let is_clustered = udp.router.cluster().is_some();
         for (number, thread) in self.threads.iter_mut().enumerate() {
             let _runtime = thread.runtime.enter();
             for (index, listener) in thread.http.drain(..).enumerate() {
-                if discard_queued {
+                if is_clustered && self.inherited {
                     listener.close_pending(&http.outcomes)?;
                 }
                 let context = http.clone();
@@ -144,7 +145,7 @@ impl Threads {
                 let sockets = thread.udp.clone();
                 let outbox = thread.outbox.clone();
                 let pauses = thread.pauses.clone();
-                let arrivals = match discard_queued {
+                let arrivals = match is_clustered {
                     true => Arrivals::inherited(pauses, udp.clock.uptime()),
                     false => Arrivals::new(pauses),
                 };

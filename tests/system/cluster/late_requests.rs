@@ -1,4 +1,4 @@
-//! Announces queued at a paused node must not override newer announces sent to another node.
+//! Announces queued at a paused or starting node must not override newer announces sent to another node.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
@@ -61,6 +61,34 @@ fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Clien
             (seeders, peers.iter().any(|peer| peer.port() == 1_000))
         });
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn announce_queued_during_startup_cannot_override_newer() {
+    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
+    let [starting, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
+    cluster.signal("eu-1", Signal::TERM);
+    cluster.wait_for_exit("eu-1");
+
+    // The admin port is bound last, and well before the node has joined.
+    cluster.start_node("eu-1");
+    let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+    while TcpStream::connect(admin).is_err() {
+        assert!(cluster.is_alive("eu-1"), "{}", cluster.log("eu-1"));
+        sleep(Duration::from_millis(1));
+    }
+    cluster.signal("eu-1", Signal::STOP);
+    sleep(PAUSE_DURATION);
+    starting.socket.send(&leecher(1_000).bytes(starting.id, 7)).unwrap();
+    other.announce(&Announce { event: STOPPED, ..leecher(1_000) });
+    cluster.signal("eu-1", Signal::CONT);
+    cluster.wait_ready();
+
+    let count = |labels: &[&str]| cluster.metric("eu-1", "tidings_requests_total", labels);
+    wait_until("eu-1 has read the announce", || count(&["action=\"announce\""]) > 0.0);
+    assert_eq!(count(&["reason=\"late\""]), 1.0);
+    assert_eq!(other.announce(&leecher(2_000)).peers, []);
 }
 
 #[test]
