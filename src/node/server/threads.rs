@@ -146,7 +146,7 @@ impl Threads {
                 let outbox = thread.outbox.clone();
                 let pauses = thread.pauses.clone();
                 let arrivals = match is_clustered {
-                    true => Arrivals::inherited(pauses, udp.clock.uptime()),
+                    true => Arrivals::with_backlog(pauses, udp.clock.uptime()),
                     false => Arrivals::new(pauses),
                 };
                 let on_backlog = {

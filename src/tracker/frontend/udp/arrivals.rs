@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidings_common::clock::Pauses;
 
-/// Maximum time after startup for which an inherited socket is assumed to hold old datagrams.
-const INHERITED_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time after startup for which a socket is assumed to hold old datagrams.
+const STARTUP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bounds the age of the datagrams in a socket's receive queue.
 ///
@@ -18,25 +18,25 @@ pub struct Arrivals {
     last: Duration,
     /// The queue was empty at this uptime or later.
     drained_at: Duration,
-    /// Datagrams may predate this process until this uptime, or until the queue drains.
-    inherited_until: Duration,
+    /// Datagrams may predate the first read until this uptime, or until the queue drains.
+    backlog_until: Duration,
 }
 
 impl Arrivals {
     /// Tracks a socket that is read on the thread monitored by `pauses`.
     pub fn new(pauses: Arc<Pauses>) -> Self {
-        Self { pauses, last: Duration::ZERO, drained_at: Duration::ZERO, inherited_until: Duration::ZERO }
+        Self { pauses, last: Duration::ZERO, drained_at: Duration::ZERO, backlog_until: Duration::ZERO }
     }
 
-    /// Tracks a socket inherited from the previous process. Reading starts at uptime `now`.
-    pub fn inherited(pauses: Arc<Pauses>, now: Duration) -> Self {
-        Self { last: now, inherited_until: now + INHERITED_BACKLOG_TIMEOUT, ..Self::new(pauses) }
+    /// Tracks a socket in which datagrams may have queued during a restart. Reading starts at uptime `now`.
+    pub fn with_backlog(pauses: Arc<Pauses>, now: Duration) -> Self {
+        Self { last: now, backlog_until: now + STARTUP_BACKLOG_TIMEOUT, ..Self::new(pauses) }
     }
 
     /// Records a received batch, and returns whether its datagrams may have been queued during a pause.
     pub fn batch(&mut self, now: Duration, drained_queue: bool) -> bool {
         self.pauses.observe(now);
-        let late = self.pauses.since(self.drained_at, now) || now < self.inherited_until;
+        let late = self.pauses.since(self.drained_at, now) || now < self.backlog_until;
         if drained_queue {
             self.mark_drained();
         }
@@ -48,7 +48,7 @@ impl Arrivals {
     /// the only safe timestamp.
     pub fn mark_drained(&mut self) {
         self.drained_at = self.last;
-        self.inherited_until = Duration::ZERO;
+        self.backlog_until = Duration::ZERO;
     }
 }
 
@@ -89,9 +89,9 @@ mod tests {
     }
 
     #[test]
-    fn only_inherited_backlog_is_late() {
+    fn only_the_backlog_at_startup_is_late() {
         for has_backlog in [true, false] {
-            let mut arrivals = Arrivals::inherited(Arc::default(), seconds(3));
+            let mut arrivals = Arrivals::with_backlog(Arc::default(), seconds(3));
             if has_backlog {
                 assert!(arrivals.batch(Duration::from_millis(3_001), false));
                 assert!(arrivals.batch(Duration::from_millis(3_002), true));
