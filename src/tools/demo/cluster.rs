@@ -39,7 +39,7 @@ const SLOW_RUNNING_TIME: Duration = Duration::from_millis(20);
 pub(super) enum Goal {
     /// The correct membership.
     Membership,
-    /// That, and all its assigned partitions.
+    /// That, and all its assigned partitions. In private mode, also the users, torrents and totals.
     Partitions,
 }
 
@@ -290,8 +290,13 @@ impl Demo {
         timeout(CONVERGENCE_TIMEOUT, convergence).await.ok()
     }
 
-    /// Whether `node` reports as up exactly the active nodes that it can reach.
+    /// Whether `node` has reached `goal`. It must report as up exactly the active nodes that it can reach.
     fn has_converged(&self, node: &NodeSpec, status: &ClusterStatus, active: &[NodeSpec], goal: Goal) -> bool {
+        // Partitions can arrive before the private data, without which a node refuses the registration and the audit.
+        let is_loading = status.conditions.iter().any(|condition| condition.name == "loading" && condition.unready);
+        if is_loading && goal == Goal::Partitions {
+            return false;
+        }
         // A standalone node reports no cluster.
         let Some(cluster) = &status.cluster else { return self.topology.borrow().nodes.len() == 1 };
         let sees_up = |id: &str| cluster.members.iter().any(|it| it.id == id && it.state == MemberState::Up);
