@@ -77,6 +77,7 @@ remove_stale_namespaces() {
 
 # Usage: run_short_forms FILTERSET [NEXTEST_ARGUMENT...]
 # Runs the matching tests in parallel against the test build. Those that this machine cannot run go into `left_out`.
+# Sets `scheduled` to a line "BINARY TEST" for each test that is to run.
 run_short_forms() {
     local filter="($1)" selected ignored name kind needs need missing
     local -A is_met
@@ -101,6 +102,8 @@ run_short_forms() {
         [[ -z $missing ]] || left_out+=("$name: needs ${missing#, }")
         [[ -z $missing && $kind != acceptance ]] || filter+=" - test(=$name)"
     done <<<"$ignored"
+    # shellcheck disable=SC2034
+    scheduled=$(nextest list --cargo-quiet --message-format oneline --filterset "$filter" | sed -E 's/^\S*:://') || exit
     nextest run --filterset "$filter" "${@:2}"
 }
 
