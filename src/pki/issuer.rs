@@ -49,7 +49,8 @@ pub enum Refusal {
     #[error("the join token was revoked; create a new one with `tidings cluster token create`")]
     RevokedToken,
     #[error(
-        "node ID {0} is in use; choose another with --id or, if that node is gone for good, run `tidings cluster revoke {0}`"
+        "node ID {0} is in use; choose another with --id or, to replace that node, join with a token from \
+         `tidings cluster token create --replace {0}`"
     )]
     IdInUse(String),
     #[error("invalid node ID or public key")]
