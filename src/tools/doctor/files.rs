@@ -8,6 +8,7 @@ use rustix::fs::{Access, access, statvfs};
 use tidings_cluster::key_dir::{CA, CERT, GOSSIP_KEYS, KEY, SECRET};
 use tidings_cluster::{KeyDir, NodeId};
 use tidings_common::clock::{Clock, SystemClock};
+use tidings_common::format::{self, FormatError};
 use tidings_config::Settings;
 use tidings_pki::not_after;
 
@@ -58,6 +59,8 @@ pub(crate) struct DataDirFacts {
     pub path: PathBuf,
     /// The error from the write access check.
     pub unwritable: Option<String>,
+    /// The format version, if it is that of a later release.
+    pub newer_format: Option<u64>,
     /// Free and total bytes of the file system.
     pub disk: Option<(u64, u64)>,
     /// Total size of the current snapshots in bytes.
@@ -196,11 +199,15 @@ impl DataDirFacts {
         let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
         let unwritable =
             access(existing, Access::WRITE_OK | Access::EXEC_OK).err().map(|error| io::Error::from(error).to_string());
+        let newer_format = match format::check_dir(path) {
+            Err(FormatError::Newer(newer)) => Some(newer.found),
+            Ok(()) | Err(FormatError::Unreadable { .. }) => None,
+        };
         let disk = statvfs(existing).ok().map(|disk| (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize));
         let files = fs::read_dir(path.join("snapshot")).into_iter().flatten().filter_map(Result::ok);
         let snapshots = files.filter(|file| file.path().extension().is_some_and(|it| it == "snap"));
         let snapshots = snapshots.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-        Self { path: path.to_owned(), unwritable, disk, snapshots }
+        Self { path: path.to_owned(), unwritable, newer_format, disk, snapshots }
     }
 
     fn check(&self, report: &mut Report) {
@@ -211,6 +218,14 @@ impl DataDirFacts {
                 format!("{path} is not writable: {error}"),
                 "The node cannot start, or will lose all peers at its next restart.",
                 format!("chown -R tidings: {path} (the node's user), or change node.data_dir"),
+            );
+        }
+        if let Some(version) = self.newer_format {
+            report.error(
+                Check::DataDirectory,
+                format!("{path} is from a newer release of Tidings: it has format version {version}"),
+                "This release refuses to start with it.",
+                "use the newer release, or restore a backup from before the upgrade into an empty directory".into(),
             );
         }
         let Some((free, all)) = self.disk else {

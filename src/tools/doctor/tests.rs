@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
 use tidings_api::Condition;
+use tidings_common::format;
 use tidings_config::Settings;
 use tidings_pki as pki;
 use tidings_telemetry::trace::Transport;
@@ -127,6 +128,7 @@ fn reports_key_certificate_and_disk_problems() {
             data_dir: Some(DataDirFacts {
                 path: "/data".into(),
                 unwritable: None,
+                newer_format: None,
                 disk: Some((50 * GIB, 100 * GIB)),
                 snapshots: GIB,
             }),
@@ -185,6 +187,22 @@ fn reports_unusable_key_directory_once() {
     assert_eq!(files("eu-2"), [(Check::Keys, Severity::Error)], "the directory of another node");
     fs::set_permissions(dir.path().join("eu-1/node.key"), Permissions::from_mode(0o644)).unwrap();
     assert_eq!(files("eu-1"), [(Check::Keys, Severity::Error)], "an exposed key");
+}
+
+#[test]
+fn reports_data_directory_of_a_newer_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = Settings::default();
+    settings.node.data_dir = Some(dir.path().to_owned());
+    let findings_at = |version: u16| {
+        fs::write(dir.path().join(format!("format-version.{version}")), "").unwrap();
+        let mut facts = FileFacts::gather(&settings);
+        // The test must also pass on a nearly full disk.
+        facts.data_dir.as_mut().unwrap().disk = None;
+        found(|report| facts.check(&settings, report))
+    };
+    assert_eq!(findings_at(format::VERSION), []);
+    assert_eq!(findings_at(format::VERSION + 1), [(Check::DataDirectory, Severity::Error)]);
 }
 
 #[test]
