@@ -40,8 +40,6 @@ fn reason(error: &io::Error, key: &str) -> String {
 /// The sockets of all threads.
 pub(crate) struct Sockets {
     pub addrs: Addrs,
-    /// Whether the sockets come from a previous process and may hold queued requests.
-    pub inherited: bool,
     /// Default addresses skipped because the host lacks their family.
     skipped: Vec<SocketAddr>,
     /// Each thread's sockets are in the order of `addrs`.
@@ -103,8 +101,7 @@ impl Sockets {
         mut inherited: InheritedSockets,
     ) -> Result<Self, BindError> {
         let per_thread = (0..threads).map(|_| ThreadSockets::default()).collect();
-        let inherits = !inherited.is_empty();
-        let mut sockets = Self { addrs: Addrs::default(), inherited: inherits, skipped: Vec::new(), per_thread };
+        let mut sockets = Self { addrs: Addrs::default(), skipped: Vec::new(), per_thread };
         let default = config::Announce::default();
         // `SO_REUSEPORT` would silently share the port with another tracker. Binding exclusively first detects that.
         for (key, addrs) in

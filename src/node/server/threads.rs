@@ -14,6 +14,7 @@ use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{self, HttpListener};
 use tidings_tracker::frontend::udp::{Arrivals, ProxiedFrontend, UdpContext, UdpFrontend};
 use tidings_tracker::net::outbox::Outbox;
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
 use tidings_tracker::workers::{WorkerRegistry, Workers};
 use tokio::runtime::{Builder, Handle};
@@ -27,8 +28,6 @@ use super::sockets::Sockets;
 /// The serving threads of a node. They exit when this is dropped.
 pub(crate) struct Threads {
     threads: Vec<Thread>,
-    /// Whether the sockets come from a previous process and may hold queued requests.
-    inherited: bool,
     udp_frontends: Workers,
     http_frontends: Workers,
     /// Flush the outboxes and tick the owners, also while the frontends drain.
@@ -80,7 +79,7 @@ impl Threads {
         }
         // The kernel keeps delivering a share of the traffic to a socket whose worker is down.
         let [udp_frontends, http_frontends, drivers] = [(); 3].map(|()| registry.group().without_backoff());
-        Ok(Self { threads, inherited: sockets.inherited, udp_frontends, http_frontends, drivers, scaler: None, exit })
+        Ok(Self { threads, udp_frontends, http_frontends, drivers, scaler: None, exit })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -124,15 +123,15 @@ impl Threads {
         let sockets = self.threads[0].udp.clone();
         let scaler = Arc::new(Scaler::new(self.threads.len(), sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());
-        // In a cluster, the clients of queued requests have retried elsewhere, and may have sent newer announces since.
-        // Datagrams also queue in new sockets, while the node restores its peers and joins.
+        // Requests have queued since the sockets were bound, by this process or its predecessor. In a cluster, their
+        // clients have retried elsewhere, and may have sent newer announces since.
         let is_clustered = udp.router.cluster().is_some();
+        if is_clustered {
+            self.discard_pending(&udp.outcomes)?;
+        }
         for (number, thread) in self.threads.iter_mut().enumerate() {
             let _runtime = thread.runtime.enter();
             for (index, listener) in thread.http.drain(..).enumerate() {
-                if is_clustered && self.inherited {
-                    listener.close_pending(&http.outcomes)?;
-                }
                 let context = http.clone();
                 let pauses = thread.pauses.clone();
                 self.http_frontends.spawn_graceful(&format!("serve-{number}/http-{index}"), |stop| async move {
@@ -183,6 +182,19 @@ impl Threads {
                 scaler: scaler.clone(),
             };
             self.drivers.spawn(&format!("serve-{number}/tick"), ticker, Ticker::run);
+        }
+        Ok(())
+    }
+
+    /// Empties the queues of the HTTP listeners and of the sockets for proxies. [`Arrivals`] covers the other sockets.
+    fn discard_pending(&self, outcomes: &Outcomes) -> io::Result<()> {
+        for thread in &self.threads {
+            for listener in &thread.http {
+                listener.close_pending(outcomes)?;
+            }
+            for socket in &thread.proxied {
+                ProxiedFrontend::discard_pending(socket, outcomes)?;
+            }
         }
         Ok(())
     }

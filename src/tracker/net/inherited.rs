@@ -63,10 +63,6 @@ impl InheritedSockets {
         barrier().await
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Duplicates the sockets, so that a failed startup attempt does not close them.
     ///
     /// # Errors

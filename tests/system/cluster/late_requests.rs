@@ -1,7 +1,7 @@
 //! Announces queued at a paused or starting node must not override newer announces sent to another node.
 
 use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::udp_client::{Announce, COMPLETED, Client, Reply, STOPPED, leecher};
+use tidings_testkit::udp_proxy::{PROXY_IP, header};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
 /// Long enough for a client to time out and for the node to detect the pause.
@@ -27,7 +28,7 @@ fn client(cluster: &Cluster, node: &str) -> Client {
 }
 
 /// Queues an announce per peer at the paused eu-1, sends a newer one to eu-2, and checks that the newer one wins.
-fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Client, &Announce) -> Option<TcpStream>) {
+fn check_newer_announce_wins<T>(transport: &str, send_old: impl Fn(&Cluster, &Client, &Announce) -> T) {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &["cluster.ack=replica"]);
     let [paused, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
     let peer = |swarm: u8| Announce { info_hash: [swarm; 20], ..leecher(1_000) };
@@ -63,16 +64,15 @@ fn check_newer_announce_wins(transport: &str, send_old: impl Fn(&Cluster, &Clien
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn announce_queued_during_startup_cannot_override_newer() {
+/// Queues an announce at eu-1 while it starts, stops the peer at eu-2, and checks that the peer stays away.
+fn check_startup_drops_announce<T>(settings: fn(&Cluster) -> Vec<String>, send_old: fn(&Cluster, &Client) -> T) {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
     let [starting, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
     cluster.signal("eu-1", Signal::TERM);
     cluster.wait_for_exit("eu-1");
 
     // The admin port is bound last, and well before the node has joined.
-    cluster.start_node("eu-1");
+    cluster.start_node_with("eu-1", &settings(&cluster));
     let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
     while TcpStream::connect(admin).is_err() {
         assert!(cluster.is_alive("eu-1"), "{}", cluster.log("eu-1"));
@@ -80,45 +80,77 @@ fn announce_queued_during_startup_cannot_override_newer() {
     }
     cluster.signal("eu-1", Signal::STOP);
     sleep(PAUSE_DURATION);
-    starting.socket.send(&leecher(1_000).bytes(starting.id, 7)).unwrap();
+    let _waiting = send_old(&cluster, &starting);
     other.announce(&Announce { event: STOPPED, ..leecher(1_000) });
     cluster.signal("eu-1", Signal::CONT);
     cluster.wait_ready();
 
-    let count = |labels: &[&str]| cluster.metric("eu-1", "tidings_requests_total", labels);
-    wait_until("eu-1 has read the announce", || count(&["action=\"announce\""]) > 0.0);
-    assert_eq!(count(&["reason=\"late\""]), 1.0);
+    let count = |label: &str| cluster.metric("eu-1", "tidings_requests_total", &[label]);
+    wait_until("eu-1 has read the announce", || count("action=\"announce\"") + count("reason=\"late\"") > 0.0);
+    assert_eq!(count("reason=\"late\""), 1.0);
     assert_eq!(other.announce(&leecher(2_000)).peers, []);
+}
+
+fn send_udp(client: &Client, announce: &Announce) {
+    client.socket.send(&announce.bytes(client.id, 7)).unwrap();
+}
+
+fn send_http(cluster: &Cluster, announce: &Announce) -> TcpStream {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&client_addr(cluster).into()).unwrap();
+    socket.connect(&cluster.announce("eu-1").into()).unwrap();
+    let mut connection = TcpStream::from(socket);
+    let escaped = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02x}")).collect::<String>();
+    write!(
+        connection,
+        "GET /announce?info_hash={}&peer_id={}&port={}&uploaded=0&downloaded=0&left=1 HTTP/1.1\r\nHost: t\r\n\r\n",
+        escaped(&announce.info_hash),
+        escaped(&announce.peer_id),
+        announce.port
+    )
+    .unwrap();
+    connection
+}
+
+#[test]
+#[ignore = "slow"]
+fn udp_announce_queued_during_startup_cannot_override_newer() {
+    check_startup_drops_announce(|_| Vec::new(), |_, client| send_udp(client, &leecher(1_000)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn http_announce_queued_during_startup_cannot_override_newer() {
+    check_startup_drops_announce(|_| Vec::new(), |cluster, _| send_http(cluster, &leecher(1_000)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn proxied_announce_queued_during_startup_cannot_override_newer() {
+    fn listener(cluster: &Cluster) -> SocketAddr {
+        SocketAddr::new(cluster.announce("eu-1").ip(), 6970)
+    }
+    let settings = |cluster: &Cluster| {
+        vec![
+            format!("announce.udp_proxy_listen=[\"{}\"]", listener(cluster)),
+            format!("announce.trusted_proxies=[\"{PROXY_IP}/32\"]"),
+        ]
+    };
+    check_startup_drops_announce(settings, |cluster, client| {
+        let header = header(client.socket.local_addr().unwrap(), listener(cluster));
+        let datagram = [header, leecher(1_000).bytes(client.id, 7)].concat();
+        UdpSocket::bind((PROXY_IP, 0)).unwrap().send_to(&datagram, listener(cluster)).unwrap();
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn late_udp_announce_cannot_override_newer() {
-    let send = |_: &Cluster, client: &Client, old: &Announce| {
-        client.socket.send(&old.bytes(client.id, 7)).unwrap();
-        None
-    };
-    check_newer_announce_wins("udp", send);
+    check_newer_announce_wins("udp", |_, client, old| send_udp(client, old));
 }
 
 #[test]
 #[ignore = "slow"]
 fn late_http_announce_cannot_override_newer() {
-    let send = |cluster: &Cluster, _: &Client, old: &Announce| {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&client_addr(cluster).into()).unwrap();
-        socket.connect(&cluster.announce("eu-1").into()).unwrap();
-        let mut connection = TcpStream::from(socket);
-        let escaped = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02x}")).collect::<String>();
-        write!(
-            connection,
-            "GET /announce?info_hash={}&peer_id={}&port={}&uploaded=0&downloaded=0&left=1 HTTP/1.1\r\nHost: t\r\n\r\n",
-            escaped(&old.info_hash),
-            escaped(&old.peer_id),
-            old.port
-        )
-        .unwrap();
-        Some(connection)
-    };
-    check_newer_announce_wins("http", send);
+    check_newer_announce_wins("http", |cluster, _, old| send_http(cluster, old));
 }

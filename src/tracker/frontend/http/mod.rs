@@ -48,6 +48,7 @@ pub use short_path::Head;
 use tidings_common::clock::Pauses;
 use tidings_common::coalescing::{Coalescing, Queue};
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_telemetry::trace::Transport;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -71,12 +72,20 @@ impl HttpListener {
     /// # Errors
     /// Fails if the listener cannot be made non-blocking.
     pub fn close_pending(&self, outcomes: &Outcomes) -> io::Result<()> {
-        // Other listeners are never inherited.
-        let Self::Tcp(listener) = self else { return Ok(()) };
-        listener.set_nonblocking(true)?;
         // Linux queues one more than the backlog.
-        for (_, remote) in (0..=TCP_BACKLOG).map_while(|_| listener.accept().ok()) {
-            outcomes.refuse_client(connections::caller(remote.ip()), Action::Other, Reason::Late, 1);
+        let queue = 0..=TCP_BACKLOG;
+        match self {
+            Self::Tcp(listener) | Self::Mutual(listener) => {
+                listener.set_nonblocking(true)?;
+                for (_, remote) in queue.map_while(|_| listener.accept().ok()) {
+                    outcomes.refuse_client(connections::caller(remote.ip()), Action::Other, Reason::Late, 1);
+                }
+            }
+            Self::Unix(listener) => {
+                listener.set_nonblocking(true)?;
+                let closed = queue.map_while(|_| listener.accept().ok()).count();
+                outcomes.refuse_unknown(Transport::Http, None, Action::Other, Reason::Late, closed as u64);
+            }
         }
         Ok(())
     }

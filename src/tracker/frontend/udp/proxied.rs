@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use socket2::SockRef;
 use tidings_common::clock::Pauses;
 use tidings_protocol::spp::{self, HEADER_LEN};
 use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::Caller;
+use tidings_telemetry::trace::{Caller, Transport};
 use tokio::net::UdpSocket;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
@@ -25,6 +26,7 @@ use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, is_proxied};
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::outbox::send_failure;
+use crate::outcomes::Outcomes;
 
 /// Maximum concurrent requests per socket.
 const MAX_IN_FLIGHT: usize = 4096;
@@ -41,6 +43,19 @@ pub struct ProxiedFrontend {
 }
 
 impl ProxiedFrontend {
+    /// Drops the datagrams in the receive queue of `socket`, and records them as late.
+    ///
+    /// # Errors
+    /// Fails if the socket cannot be inspected or made non-blocking.
+    pub fn discard_pending(socket: &std::net::UdpSocket, outcomes: &Outcomes) -> io::Result<()> {
+        socket.set_nonblocking(true)?;
+        // A flood must not hold up the start.
+        let capacity = SockRef::from(socket).recv_buffer_size()? / HEADER_LEN;
+        let dropped = (0..capacity).map_while(|_| socket.recv_from(&mut [0]).ok()).count();
+        outcomes.refuse_unknown(Transport::Udp, None, Action::Other, Reason::Late, dropped as u64);
+        Ok(())
+    }
+
     /// Serves `socket` until the task is aborted.
     pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let in_flight = Pool::new(MAX_IN_FLIGHT);
