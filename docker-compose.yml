@@ -33,6 +33,8 @@ x-settings: &settings
   # Gives keepalived time to move the floating address before the node stops answering.
   TIDINGS_NODE__SHUTDOWN_DELAY: 5s
   TIDINGS_CLUSTER__KEYS_DIR: /keys
+  # Unoptimised nodes that share a few cores often take longer than the default, and would find each other slow.
+  TIDINGS_CLUSTER__HEDGE_DELAY: 100ms
   TIDINGS_ADMIN__LISTEN: 0.0.0.0:7070
   # The backbone is reachable only from the host and the monitoring containers. Connections to the ports on localhost
   # come from the gateway of the region's network.

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidings_config::Settings;
 use tidings_testkit::cluster::readiness;
+use tidings_testkit::figures::is_full_scale;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::wait::{wait_for_ok, wait_until};
@@ -62,7 +64,11 @@ impl Cluster {
         // All peers of a load share one address, and the default limit at this memory size is 84,000 per host.
         let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000, \
                          TIDINGS_TELEMETRY__SAMPLE_RATIO: '0.0001'";
-        let extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
+        let mut extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
+        // The time bounds hold for the default, which the Compose file raises.
+        if is_full_scale() {
+            extra += &format!(", TIDINGS_CLUSTER__HEDGE_DELAY: {:?}", Settings::default().cluster.hedge_delay);
+        }
         let nodes = NODES.map(|node| format!("  {node}: {{environment: {{{variables}{extra}}}}}\n"));
         let text = format!("services:\n  clients: {{profiles: [unused]}}\n{}", nodes.concat());
         fs::write(cluster.settings.path().join("override.yml"), text).unwrap();

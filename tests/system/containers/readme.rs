@@ -1,6 +1,7 @@
 //! The Compose commands of the README, run literally against the unmodified `docker-compose.yml`.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::Value;
 use tidings_testkit::cluster::readiness;
@@ -8,13 +9,14 @@ use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::load_report::{COOLDOWN, MAX_LOAD_SECS, Report, check_safety};
 use tidings_testkit::readme::{self, Step};
-use tidings_testkit::wait::{wait_for, wait_for_ok, wait_until};
+use tidings_testkit::wait::{wait_for_ok, wait_until};
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, TOOLS_CONFIG, docker, try_docker};
 
 /// Long enough to build the images.
 const TIMEOUT_SECS: u32 = 1800;
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[test]
 #[ignore = "needs docker, compose-v2"]
@@ -67,11 +69,16 @@ fn run(cluster: &Cluster, step: &Step) -> String {
 /// Checks that the simulated clients' announces are traced across nodes, and so is one that an operator sends.
 fn check_traces(cluster: &Cluster) {
     let exec = |args: &[&str]| docker(&[&["exec", &cluster.container("eu-1"), "tidings"], args].concat());
-    let id = wait_for("the trace of a forwarded announce", || {
+    let id = wait_for_ok("the trace of a forwarded announce", || {
+        // Queries without a break would take the CPU time that the nodes need to reply promptly.
+        std::thread::sleep(QUERY_INTERVAL);
         let report: Value = serde_json::from_str(&exec(&["trace", "--json", "--limit", "100"])).unwrap();
         let is_forwarded =
             |trace: &&Value| trace["root"] == "announce" && trace["nodes"].as_array().unwrap().len() == 2;
-        Some(report["traces"].as_array().unwrap().iter().find(is_forwarded)?["id"].as_str()?.to_owned())
+        match report["traces"].as_array().unwrap().iter().find(is_forwarded) {
+            Some(trace) => Ok(trace["id"].as_str().unwrap().to_owned()),
+            None => Err(format!("none in {report}")),
+        }
     });
     let page = http::get(cluster.console("eu-1"), &format!("/console/traces/{id}")).text();
     assert!(page.contains("partition.announce"), "{page}");
