@@ -145,8 +145,8 @@ impl Link {
         self.path.distant_round_trip
     }
 
-    /// Returns `base` plus an allowance for the network: nothing for a nearby node, and six median round trips for
-    /// a distant one, which covers a packet that is lost twice. Does not lock.
+    /// Returns `base` plus an allowance for the network: nothing for a nearby node, and for a distant one six median
+    /// round trips, or four and 400 ms if that is more. This covers a packet that is lost twice. Does not lock.
     pub fn timeout(&self, base: Duration) -> Duration {
         self.path.timeout(base)
     }

@@ -18,6 +18,8 @@ const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
 /// Round trips added to timeouts on a distant path: one for the request, two for a tail loss probe (RFC 8985) and three
 /// for a retransmission timeout (RFC 6298).
 const TIMEOUT_ROUND_TRIPS: u32 = 6;
+/// Linux waits for a round trip and at least this long before it retransmits (`TCP_RTO_MIN`).
+const MIN_RTO: Duration = Duration::from_millis(200);
 
 /// Written by the tasks of the connections. The estimates are read without locking.
 pub(super) struct Path {
@@ -80,7 +82,10 @@ impl Path {
         if !self.is_distant() || faults::FIXED_TIMEOUTS.is_on() {
             return base;
         }
-        base.saturating_add(self.median_round_trip() * TIMEOUT_ROUND_TRIPS)
+        let round_trip = self.median_round_trip();
+        // On a shorter path, the minimum dominates each of the two retransmissions.
+        let floor = round_trip * 4 + MIN_RTO * 2;
+        base.saturating_add((round_trip * TIMEOUT_ROUND_TRIPS).max(floor))
     }
 
     pub(super) fn received(&self, now: Instant) {
@@ -122,6 +127,7 @@ mod tests {
         assert_eq!(timeout(&[]), 250);
         assert_eq!(timeout(&[(1, 1), (30, 900)]), 250, "a slow neighbour");
         assert_eq!(timeout(&[(1, 400)]), 2_650);
+        assert_eq!(timeout(&[(1, 120)]), 1_130, "the minimum retransmission timeout");
         assert_eq!(timeout(&[(30, 400), (10, 1_500)]), 2_650, "retransmissions");
         assert_eq!(timeout(&[(10, 100), (30, 400)]), 2_650, "queueing");
         assert_eq!(timeout(&[(40, 1), (40, 400)]), 2_650, "a new route");
