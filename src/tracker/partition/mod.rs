@@ -20,9 +20,9 @@ pub use layouts::{AnyRecord, StoredFamily};
 pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
-    ANSWERS_PER_ANNOUNCE, AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Answering, Cause, Command, HostHash, Offers,
-    Overloaded, OwnerMessage, PartialReplies, PeerKey, Recipient, Registration, ReplyData, ReplyWriter, RoutedReply,
-    SETTLE_TIME, SocketId, Verdict, WebRtcRequest,
+    ANSWERS_PER_ANNOUNCE, AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Answering, CachedReply, Cause, Command,
+    HostHash, Offers, Overloaded, OwnerMessage, PartialReplies, PeerKey, Recipient, Registration, ReplyData,
+    ReplyWriter, RoutedReply, SETTLE_TIME, SocketId, Verdict, WebRtcRequest,
 };
 pub use owner::{
     MAX_LARGEST_SWARMS, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,

@@ -19,7 +19,8 @@ use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
 use crate::net::outbox::Outbox;
 use crate::outcomes::TraceSlot;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerHandle, OwnerIndex, OwnerMessage, Route, RoutedReply, Routes,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerHandle, OwnerIndex, OwnerMessage, Route,
+    RoutedReply, Routes,
 };
 
 /// Owners and routes, loaded once per batch.
@@ -197,17 +198,23 @@ impl Router {
     }
 
     /// Sends announces that could not be forwarded to local owners.
-    pub(super) fn send_to_owners(&self, requests: Vec<AnnounceRequest>, times: BatchTimes, until: Duration) {
-        for (owner, requests) in self.owners.group_by_owner(requests, |request| request.hash) {
+    pub(super) fn send_to_owners(
+        &self,
+        requests: Vec<(AnnounceRequest, Option<CachedReply>)>,
+        times: BatchTimes,
+        until: Duration,
+    ) {
+        for (owner, group) in self.owners.group_by_owner(requests, |(request, _)| request.hash) {
+            let (requests, cached) = group.into_iter().unzip();
             let outcomes = self.outcomes.clone();
-            self.send_batch(Some(&owner), AnnounceBatch { requests, times, until, forwarded: None, outcomes });
+            self.send_batch(Some(&owner), AnnounceBatch { requests, cached, times, until, forwarded: None, outcomes });
         }
     }
 
     fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) {
         let until = times.received + self.max_age();
         let outcomes = self.outcomes.clone();
-        self.send_batch(owner, AnnounceBatch { requests, times, until, forwarded: None, outcomes });
+        self.send_batch(owner, AnnounceBatch { requests, cached: Vec::new(), times, until, forwarded: None, outcomes });
     }
 
     fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {

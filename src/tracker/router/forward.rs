@@ -9,22 +9,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
-use tidings_cluster::rpc::announces::Write;
-use tidings_protocol::{Audience, Source};
+use tidings_protocol::{Announce, Audience, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::outcome::Reason;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, Tail};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, Tail};
 
 use super::attempt::{Attempt, Holder};
 use super::budget::Budget;
 use super::{ClusterRouting, Router};
-use crate::access::Freshness;
 use crate::net::outbox::Outbox;
-use crate::outcomes::TraceSlot;
-use crate::partition::{AnnounceReplyTo, AnnounceRequest, ReplyData, ReplyWriter, Routes};
+use crate::partition::{AnnounceRequest, CachedReply, Routes};
 
 /// An in-flight batch of forwarded announces.
 pub(super) struct Forwarding {
@@ -94,8 +92,8 @@ impl Forwarding {
         }
     }
 
-    /// Fallback when no holder is reachable in time: replies from the stale cache or the local store, and stores the
-    /// announces locally until the holders return.
+    /// Fallback when no holder is reachable in time: a local owner stores the announces until the holders return, and
+    /// then replies from the stale cache or its store.
     pub(super) fn answer_stale(&self, requests: Vec<AnnounceRequest>, budget: &Budget) {
         let now = self.cluster.clock.uptime();
         let until = self.router.deadline(self.times, budget);
@@ -106,8 +104,6 @@ impl Forwarding {
             }
             return;
         }
-        let intervals = self.cluster.emergency.intervals(now);
-        let mut out = ReplyWriter::new(self.outbox.as_deref());
         let mut here = Vec::with_capacity(requests.len());
         for mut request in requests {
             self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
@@ -115,27 +111,21 @@ impl Forwarding {
             if let Some(trace) = request.trace(Tail::Failed, self.times, &self.router.outcomes) {
                 trace.fail(ErrorType::NoHolder);
             }
-
-            let AnnounceRequest { announce, hash, source, time, .. } = request;
-            let family = announce.peer.family();
-            let audience = self.router.local_networks.audience(announce.peer.ip());
-            let stale = self.cluster.stale.get(hash, family, audience, announce.num_want, now);
-            let Some((counts, mut peers)) = stale else {
-                here.push(request);
-                continue;
-            };
-            // The cached reply may have been for a local client.
-            if audience == Audience::Internet {
-                peers = self.router.local_networks.external().for_internet(&peers, family, announce.num_want.into());
-            }
-            let interval = request.choose_interval(intervals, Freshness::of(true, &announce, &peers), rand::random());
-            let user = request.user.take();
-            let answer = ReplyData { counts, peers: &peers, interval, write: Write::Skipped, from: ReplySource::Cache };
-            request.answer(&answer, &mut out);
-            let reply_to = AnnounceReplyTo::Answered;
-            here.push(AnnounceRequest { announce, hash, source, time, reply_to, trace: TraceSlot::Missed, user });
+            let cached = self.cached_reply(&request, now);
+            here.push((request, cached));
         }
-        out.finish(None, self.times, &self.router.outcomes);
         self.router.send_to_owners(here, self.times, until);
+    }
+
+    fn cached_reply(&self, request: &AnnounceRequest, now: Duration) -> Option<CachedReply> {
+        let Announce { peer, num_want, .. } = request.announce;
+        let family = peer.family();
+        let audience = self.router.local_networks.audience(peer.ip());
+        let (counts, mut peers) = self.cluster.stale.get(request.hash, family, audience, num_want, now)?;
+        // The cached reply may have been for a local client.
+        if audience == Audience::Internet {
+            peers = self.router.local_networks.external().for_internet(&peers, family, num_want.into());
+        }
+        Some(CachedReply { counts, peers })
     }
 }

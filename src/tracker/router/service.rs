@@ -168,7 +168,14 @@ impl Router {
         for (owner, requests) in groups {
             let count = requests.len();
             let outcomes = self.outcomes.clone();
-            let batch = AnnounceBatch { requests, times, until, forwarded: Some(replies.clone()), outcomes };
+            let batch = AnnounceBatch {
+                requests,
+                cached: Vec::new(),
+                times,
+                until,
+                forwarded: Some(replies.clone()),
+                outcomes,
+            };
             // An overloaded owner sends an empty part.
             if self.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
                 taken += count;

@@ -207,6 +207,22 @@ async fn scrape_uses_the_stale_cache_if_no_holder_replies() {
 }
 
 #[tokio::test]
+async fn cached_reply_is_not_sent_unless_the_announce_is_stored() {
+    // The only holder has no link, and the local owner sheds everything.
+    let router = router(routes(None, &["a", "b"], &["b"]));
+    let (owner, _) = Empty::spawn(None, Empty, ()).await.unwrap();
+    router.owners.set(OwnerIndex(0), &OwnerHandle::new(owner, Arc::default(), 0));
+    let hash = router.owners.hash(&announce().info_hash);
+    let counts = Counts::default();
+    let reply = SwarmReply { hash, family: Family::V4, audience: Audience::Local, counts, peers: &[1; 6] };
+    let stale = &router.cluster.as_ref().unwrap().stale;
+    stale.put(vec![reply], router.clock.uptime());
+
+    assert!(router.announce(announce()).await.is_err());
+    assert_eq!(stale.served.load(Relaxed), 1, "the cache was not used");
+}
+
+#[tokio::test]
 async fn rejects_requests_from_non_members() {
     let router = router(routes(None, &["a", "b"], &["a"]));
     let a = testing::start(testing::config("a"), services(&router)).await;

@@ -277,7 +277,7 @@ impl OwnerState {
         if now.uptime > batch.until {
             return batch.shed(Reason::Late);
         }
-        let AnnounceBatch { ref mut requests, times, ref forwarded, ref outcomes, .. } = batch;
+        let AnnounceBatch { ref mut requests, ref cached, times, ref forwarded, ref outcomes, .. } = batch;
         self.prefetch(requests);
         self.count_busiest(requests, now);
         let randoms = std::mem::take(&mut self.randoms);
@@ -291,7 +291,7 @@ impl OwnerState {
         let mut peers = std::mem::take(&mut self.peers);
         let waits_for_replica =
             self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
-        for (request, &random) in requests.iter_mut().zip(&randoms) {
+        for (at, (request, &random)) in requests.iter_mut().zip(&randoms).enumerate() {
             let is_stale = request.source == Source::Stale;
             let jitter = self.random.next_u32();
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
@@ -323,9 +323,13 @@ impl OwnerState {
             if let Some(limit) = refused_by {
                 warn_unstored(&mut request, limit, times, outcomes);
             }
-            let freshness = Freshness::of(is_stale, &request.announce, &peers);
+            let (counts, peers, from) = match cached.get(at) {
+                Some(Some(reply)) => (reply.counts, &reply.peers, ReplySource::Cache),
+                _ => (counts, &peers, ReplySource::Local),
+            };
+            let freshness = Freshness::of(is_stale, &request.announce, peers);
             let interval = request.choose_interval(intervals, freshness, jitter);
-            let answer = ReplyData { counts, peers: &peers, interval, write, from: ReplySource::Local };
+            let answer = ReplyData { counts, peers, interval, write, from };
             let replica = if changed { self.replica_to_wait_for(&request) } else { None };
             match replica {
                 None => {

@@ -69,7 +69,7 @@ pub enum AnnounceReplyTo {
     Forwarded(u16),
     /// A task that awaits the reply: an HTTP or proxied UDP request.
     Channel(Caller, oneshot::Sender<RoutedReply>),
-    /// The client already has a reply; the announce only needs to be stored.
+    /// Nobody: the announce has been taken out of its batch.
     Answered,
 }
 
@@ -95,6 +95,8 @@ pub struct RoutedReply {
 /// Those that remain when it is dropped, as with the mailbox of a crashed owner, are counted as lost.
 pub struct AnnounceBatch {
     pub requests: Vec<AnnounceRequest>,
+    /// For each request, the reply to send in place of the owner's. Empty unless no holder was reachable.
+    pub cached: Vec<Option<CachedReply>>,
     /// Receive and dispatch times.
     pub times: BatchTimes,
     /// Deadline for applying the batch, as an uptime. After it, the client or forwarding node has retried elsewhere.
@@ -102,6 +104,13 @@ pub struct AnnounceBatch {
     /// Set if the batch was forwarded. The router that did so answers the clients and writes the events.
     pub forwarded: Option<Arc<PartialReplies>>,
     pub outcomes: Arc<Outcomes>,
+}
+
+/// What the stale cache knows of a swarm. The owner sends it, so that no announce is acknowledged before it is stored.
+pub struct CachedReply {
+    pub counts: Counts,
+    /// In the compact format (BEP 23).
+    pub peers: Vec<u8>,
 }
 
 impl AnnounceRequest {

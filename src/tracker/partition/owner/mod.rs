@@ -23,7 +23,7 @@ pub(crate) use handle::Overloaded;
 pub(crate) use handle::OwnerStatus;
 pub use handle::{OwnerHandle, OwnerIndex, Owners};
 pub use message::UdpClient;
-pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage, RoutedReply};
+pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerMessage, RoutedReply};
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};

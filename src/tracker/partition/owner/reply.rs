@@ -209,6 +209,7 @@ struct StoredReply {
     counts: Counts,
     interval: u32,
     write: Write,
+    from: ReplySource,
     /// End offset of this reply's peer list.
     end: usize,
 }
@@ -221,8 +222,8 @@ impl PendingReplies {
     fn push(&mut self, request: AnnounceRequest, answer: &ReplyData<'_>) {
         self.requests.push(request);
         self.peers.extend_from_slice(answer.peers);
-        let ReplyData { counts, interval, write, .. } = *answer;
-        self.replies.push(StoredReply { counts, interval, write, end: self.peers.len() });
+        let ReplyData { counts, interval, write, from, .. } = *answer;
+        self.replies.push(StoredReply { counts, interval, write, from, end: self.peers.len() });
     }
 
     /// Sends the replies, whether or not another node has their changes.
@@ -247,7 +248,7 @@ impl PendingReplies {
         let error = if replicated { None } else { Some(ErrorType::NotAcknowledged) };
         let mut out = ReplyWriter::new(Some(&outbox));
         let mut start = 0;
-        for (mut request, StoredReply { counts, interval, write, end }) in requests.into_iter().zip(replies) {
+        for (mut request, StoredReply { counts, interval, write, from, end }) in requests.into_iter().zip(replies) {
             if let Some(tail) = tail
                 && !request.trace.is_traced()
                 && let Some(trace) = request.trace(tail, times, &outcomes)
@@ -263,7 +264,7 @@ impl PendingReplies {
                     error,
                 });
             }
-            let answer = ReplyData { counts, peers: &peers[start..end], interval, write, from: ReplySource::Local };
+            let answer = ReplyData { counts, peers: &peers[start..end], interval, write, from };
             request.answer(&answer, &mut out);
             start = end;
         }

@@ -103,6 +103,7 @@ impl TestOwner {
             user: None,
         };
         let batch = AnnounceBatch {
+            cached: Vec::new(),
             requests: vec![request],
             times: BatchTimes::default(),
             until: Duration::MAX,
