@@ -34,15 +34,15 @@ impl<'a> CensusState<'a> {
         Self { population, acknowledged, seen, swarms_observed: AtomicU32::new(0) }
     }
 
-    /// Returns `None` unless the tracker responded for every swarm.
-    pub(super) fn census(&self) -> Option<Census> {
+    /// Ends a pass. Returns `None` unless the tracker has responded for every swarm in it.
+    pub(super) fn end_pass(&self) -> Option<Census> {
         let missing = self.acknowledged.iter().filter(|peer| !self.seen[**peer as usize].load(Relaxed)).count() as u64;
-        let complete = self.swarms_observed.load(Relaxed) == self.population.swarms();
+        let complete = self.swarms_observed.swap(0, Relaxed) == self.population.swarms();
         complete.then_some(Census { acknowledged: self.acknowledged.len() as u64, missing })
     }
 }
 
-/// Joins every swarm once and leaves it again.
+/// Joins every swarm once and leaves it again. Each pass adds to the peers that earlier ones have seen.
 pub(super) struct CensusWorkload<'a> {
     state: &'a CensusState<'a>,
     next: Vec<u32>,
@@ -102,7 +102,7 @@ mod tests {
         let job = workload.next(0).unwrap();
         assert!((1..7).all(|source| workload.next(source).is_none()));
         workload.failed(0, job);
-        assert_eq!((workload.next(0), state.census()), (Some(job), None));
+        assert_eq!((workload.next(0), state.end_pass()), (Some(job), None));
 
         // Acknowledged during the census, so neither expected nor missing.
         population.set_state(3, PeerState::Seeder);
@@ -112,7 +112,7 @@ mod tests {
             [ip[0], ip[1], ip[2], ip[3], port[0], port[1]]
         };
         workload.succeeded(0, job, &TrackerResponse::Announce(Peers::V4(&[peer(0), peer(2)])));
-        assert_eq!(state.census(), Some(Census { acknowledged: 3, missing: 1 }));
+        assert_eq!(state.end_pass(), Some(Census { acknowledged: 3, missing: 1 }));
         assert_eq!(workload.next(0), Some(Job::Observe { swarm: 0, leave: true }));
         assert_eq!(workload.next(0), None);
     }

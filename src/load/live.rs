@@ -18,6 +18,9 @@ use crate::workload::{Fill, MixedLoad};
 
 /// The load restarts at this interval, which applies new targets and bounds the per-second timeline.
 const PHASE_DURATION: Duration = Duration::from_secs(10);
+/// While peers are missing, a census makes up to this many passes.
+const CENSUS_PASSES: u32 = 4;
+const CENSUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Small enough for the largest swarm (Zipf exponent 1) to fit in one response, which the census relies on.
 const PEERS: u32 = 2000;
 const SWARMS: u32 = 500;
@@ -121,8 +124,17 @@ impl LiveLoad {
             ..self.spec.lock().clone()
         };
         let state = CensusState::new(&self.population);
-        Engine::new(&spec, &self.population)?.run(|_| CensusWorkload::new(&state), Pace::All, &Progress::default())?;
-        Ok(state.census())
+        let mut engine = Engine::new(&spec, &self.population)?;
+        let mut passes = 0;
+        loop {
+            engine.run(|_| CensusWorkload::new(&state), Pace::All, &Progress::default())?;
+            passes += 1;
+            match state.end_pass() {
+                // A hedged or stale reply lacks the peers that are still being replicated.
+                Some(census) if census.missing > 0 && passes < CENSUS_PASSES => std::thread::sleep(CENSUS_INTERVAL),
+                census => return Ok(census),
+            }
+        }
     }
 }
 
