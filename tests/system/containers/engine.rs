@@ -83,8 +83,9 @@ fn run(command: &mut Command) -> Output {
 pub fn output(command: &mut Command) -> String {
     let output = run(command);
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {} {errors}", output.status);
-    String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{command:?}: {}\n{text}{errors}", output.status);
+    text.trim_end().to_owned()
 }
 
 /// Runs `docker`, asserts success, and returns its output.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tidings_testkit::figures::Figures;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::cluster::{Cluster, NODES};
-use super::engine::{self, Compose, docker};
+use super::engine::{self, Compose, docker, try_docker};
 
 /// Complete contents of the image.
 const FILES: [&str; 21] = [
@@ -80,8 +80,10 @@ fn lifecycle(cluster: &Cluster) {
     let mut figures = Figures::default();
     check_startup(cluster, &mut figures);
     let exec = |args: &[&str]| docker(&[&["exec", &cluster.container("us-2"), "/usr/bin/tidings"], args].concat());
-    // Without flags: the admin address comes from the container's settings.
-    let status = exec(&["status"]);
+    // Without flags: the admin address comes from the container's settings. Health checks that came before the first
+    // holder had stale replies, which are an error for some seconds.
+    let command = ["exec", &cluster.container("us-2"), "/usr/bin/tidings", "status"];
+    let status = wait_for("status reports no error", || try_docker(&command));
     assert!(NODES.iter().all(|node| status.contains(node)), "{status}");
     check_key_isolation(cluster);
     exec(&["probe", "--target", "udp://eu-1:6969", "--target", "udp://ap-2:6969"]);
