@@ -201,14 +201,30 @@ impl<'a> Raised<'a> {
         }
     }
 
+    /// Returns one condition for each name and subject. It fails readiness if any of those that it stands for does.
     pub(super) fn finish(self) -> Vec<Condition> {
-        Condition::deduplicate(self.conditions)
+        let unready: Vec<_> = self.conditions.iter().filter(|it| it.unready).map(Condition::id).collect();
+        let mut conditions = Condition::deduplicate(self.conditions);
+        for condition in &mut conditions {
+            condition.unready = unready.contains(&condition.id());
+        }
+        conditions
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn graver_duplicate_does_not_make_the_node_ready() {
+        let mut raised = Raised::new("eu-1");
+        raised.transient(Kind::NetworkFault, "eu-1", "recent".into(), Duration::MAX).unready = true;
+        raised.own(Kind::NetworkFault, "lasting".into());
+        raised.excuse_recent(&mut Onsets::default(), Duration::ZERO);
+        let [condition] = &raised.finish()[..] else { panic!("not one condition") };
+        assert_eq!((condition.severity, condition.unready), (Severity::Error, true));
+    }
 
     #[test]
     fn runbook_has_a_section_for_each_condition() {
