@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tidings_testkit::figures::choose;
-use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
@@ -31,7 +30,7 @@ impl EchoingClient {
     #[track_caller]
     fn announce(&mut self, host: &Host<'_>, rest: &str) {
         let rest = format!("{rest}&trackerid={}", self.tracker_id);
-        let reply = http::get(host.addr(6969), &target(&passkey(self.user), 1, &rest));
+        let reply = host.request(&target(&passkey(self.user), 1, &rest));
         self.tracker_id = text_field(&reply.body, "tracker id").unwrap_or_else(|| panic!("{}", reply.text()));
     }
 }

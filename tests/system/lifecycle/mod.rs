@@ -14,6 +14,7 @@ mod sites;
 mod withdrawals;
 
 use std::fs;
+use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -62,9 +63,17 @@ impl Host<'_> {
 
     /// Returns the failure reason, if there is one.
     fn announce(&self, user: u32, torrent: u32, rest: &str) -> Option<String> {
+        text_field(&self.request(&target(&passkey(user), torrent, rest)).body, "failure reason")
+    }
+
+    /// Sends a request to the announce port. Like a client, it asks again if the node was starting and has not read it.
+    fn request(&self, target: &str) -> http::Reply {
         let addr = self.addr(6969);
-        let reply = self.network.enter(&self.id[..2], || http::get(addr, &target(&passkey(user), torrent, rest)));
-        text_field(&reply.body, "failure reason")
+        self.network.enter(&self.id[..2], || match http::send(addr, &format!("GET {target}"), "") {
+            Ok(reply) => reply,
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => http::get(addr, target),
+            Err(error) => panic!("GET {target} at {addr}: {error}"),
+        })
     }
 
     /// Each of `users` starts a client, uploads `bytes` and stops it.

@@ -5,7 +5,6 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
@@ -30,7 +29,7 @@ impl Host<'_> {
     fn refusal(&self, credential: &str, torrent: u32) -> Option<String> {
         // Slower than the rate limit.
         sleep(Duration::from_millis(200));
-        text_field(&http::get(self.addr(6969), &target(credential, torrent, "")).body, "failure reason")
+        text_field(&self.request(&target(credential, torrent, "")).body, "failure reason")
     }
 
     #[track_caller]
