@@ -8,7 +8,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::{binary, command};
-use tidings_testkit::cluster::{Cluster, SIX_NODES};
+use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
@@ -70,8 +70,9 @@ fn new_entries(network: &Network) -> u64 {
 #[test]
 #[ignore = "needs root, ip, iptables, nft"]
 fn finds_exactly_the_injected_faults() {
-    let mut cluster =
-        Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &["node.snapshot_interval=1s"]);
+    // On a busy machine, doctor would rightly find slow links.
+    let settings = ["node.snapshot_interval=1s", NO_HEDGING];
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &settings);
     let data = cluster.dir.path().join("eu-1");
     for node in SIX_NODES {
         cluster.start_node_with(node, &[format!("node.data_dir={}", cluster.dir.path().join(node).display())]);
