@@ -289,7 +289,7 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
     let bad_proxy_over =
         |transport| Action::ALL.map(|it| context.outcomes.requests_over(transport, it, Reason::BadProxy));
     let bad_proxy: u64 = Transport::ALL.into_iter().flat_map(bad_proxy_over).sum();
-    let stale = context.router.cluster().map_or(0, |cluster| cluster.stale.served.load(Relaxed));
+    let stale = context.outcomes.cached_replies.load(Relaxed);
     let wrong = bad_proxy + stale + http.connection_panics.load(Relaxed);
     let late = |sources: &[Source], threshold: std::time::Duration| {
         let bound = BOUNDS_MICROS.partition_point(|bound| u128::from(*bound) < threshold.as_micros());

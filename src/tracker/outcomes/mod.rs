@@ -60,6 +60,8 @@ pub struct Outcomes {
     pub watches: Watches,
     /// Replies sent without the acknowledgement required by `cluster.ack = "replica"`.
     pub unreplicated: AtomicU64,
+    /// Announces answered from the stale cache.
+    pub cached_replies: AtomicU64,
 }
 
 /// Number of UDP replies in one batch, by family and source.
@@ -106,6 +108,7 @@ impl Outcomes {
             hosts: AffectedHosts::default(),
             watches: Watches::default(),
             unreplicated: AtomicU64::new(0),
+            cached_replies: AtomicU64::new(0),
         }
     }
 

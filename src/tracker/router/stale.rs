@@ -3,8 +3,6 @@
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use lru::LruCache;
@@ -28,8 +26,6 @@ pub struct StaleCache {
     ttl: Duration,
     bans: Arc<Bans>,
     last_ban: Mutex<LastBan>,
-    /// Cache hits since node startup.
-    pub served: AtomicU64,
 }
 
 /// A remote node's reply for one swarm.
@@ -70,7 +66,7 @@ impl StaleCache {
             entries.resize(swarms);
             Mutex::new(entries)
         });
-        Self { entries, ttl, bans, last_ban: Mutex::default(), served: AtomicU64::new(0) }
+        Self { entries, ttl, bans, last_ban: Mutex::default() }
     }
 
     /// Returns the time of the oldest entry that may be served. Replies do not name users, so a ban outdates them all.
@@ -133,7 +129,6 @@ impl StaleCache {
         let bans = self.bans.list();
         let is_allowed = |peer: &&[u8]| address(peer, family).is_some_and(|ip| !bans.hides(ip, None));
         let peers = entry.peers.chunks(family.stride()).filter(is_allowed).take(num_want.into());
-        self.served.fetch_add(1, Relaxed);
         Some((latest(&entries, hash)?.counts, peers.flatten().copied().collect()))
     }
 }
@@ -177,7 +172,6 @@ mod tests {
         assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 62 * SECOND), None);
         cache.put(reply(1, counts, &[2; 6]), 3 * SECOND);
         assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 3 * SECOND).unwrap().1, [2; 6]);
-        assert_eq!(cache.served.load(Relaxed), 3);
         let held = || cache.entries.as_ref().unwrap().lock().len();
         cache.evict_expired(63 * SECOND);
         assert_eq!(held(), 1);

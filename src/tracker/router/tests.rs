@@ -219,7 +219,8 @@ async fn cached_reply_is_not_sent_unless_the_announce_is_stored() {
     stale.put(vec![reply], router.clock.uptime());
 
     assert!(router.announce(announce()).await.is_err());
-    assert_eq!(stale.served.load(Relaxed), 1, "the cache was not used");
+    assert!(stale.get(hash, Family::V4, Audience::Local, 1, router.clock.uptime()).is_some());
+    assert_eq!(router.outcomes.cached_replies.load(Relaxed), 0);
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ fn routing(out: &mut Exposition, context: &Context) {
         let hedges =
             [("won", &counts.hedges_won), ("lost", &counts.hedges_lost), ("throttled", &counts.hedges_throttled)];
         out.by_label(&metric::HEDGES, hedges.map(|(result, count)| ([result], count.load(Relaxed) as f64)));
-        out.single(&metric::STALE_REPLIES, cluster.stale.served.load(Relaxed) as f64);
+        out.single(&metric::STALE_REPLIES, context.outcomes.cached_replies.load(Relaxed) as f64);
         out.single(&metric::RESIDENCY_VIOLATIONS, cluster.metrics.residency_violations.load(Relaxed) as f64);
     }
     if let Some(replication) = &context.replication {

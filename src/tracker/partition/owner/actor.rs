@@ -324,7 +324,10 @@ impl OwnerState {
                 warn_unstored(&mut request, limit, times, outcomes);
             }
             let (counts, peers, from) = match cached.get(at) {
-                Some(Some(reply)) => (reply.counts, &reply.peers, ReplySource::Cache),
+                Some(Some(reply)) => {
+                    outcomes.cached_replies.fetch_add(1, Relaxed);
+                    (reply.counts, &reply.peers, ReplySource::Cache)
+                }
                 _ => (counts, &peers, ReplySource::Local),
             };
             let freshness = Freshness::of(is_stale, &request.announce, peers);
