@@ -80,8 +80,7 @@ fn lifecycle(cluster: &Cluster) {
     let mut figures = Figures::default();
     check_startup(cluster, &mut figures);
     let exec = |args: &[&str]| docker(&[&["exec", &cluster.container("us-2"), "/usr/bin/tidings"], args].concat());
-    // Without flags: the admin address comes from the container's settings. Health checks that came before the first
-    // holder had stale replies, which are an error for some seconds.
+    // Without flags: the admin address comes from the container's settings.
     let command = ["exec", &cluster.container("us-2"), "/usr/bin/tidings", "status"];
     let status = wait_for("status reports no error", || try_docker(&command));
     assert!(NODES.iter().all(|node| status.contains(node)), "{status}");

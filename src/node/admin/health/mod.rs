@@ -64,7 +64,7 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
         cluster::Facts::gather(context, view, is_starved).check(&mut raised);
     }
     setup::check(&context.setup.findings.load(), &mut raised);
-    requests::check(&load.requests, &context.load.load(MINUTE).requests, &mut raised);
+    requests::check(&load.requests, &context.load.load(MINUTE).requests, context.clock.uptime(), &mut raised);
     outliers::check(context, &mut raised);
     raised.excuse_recent(&mut context.health.onsets.lock(), context.clock.uptime());
     let mut conditions = raised.finish();

@@ -1,9 +1,12 @@
 //! Rules about requests that the tracker has failed. No rate of these is normal, so they need no comparison.
 
+use std::time::Duration;
+
 use tidings_api::Severity;
 use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::kind::{Kind, Raised};
+use super::onsets::RESTART_GRACE;
 use crate::admin::load::RequestCounts;
 
 /// Fewer failures than this are not evidence.
@@ -13,7 +16,7 @@ const MIN_UNSENT_CONNECTS: u64 = 30;
 
 /// `recent` covers the last five seconds, so that the conditions of a fault clear with it. On a quiet node, failures add
 /// up only over the `minute`.
-pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, raised: &mut Raised<'_>) {
+pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, uptime: Duration, raised: &mut Raised<'_>) {
     let me = raised.me;
     if recent.with_outcome(Outcome::Failed) > 0
         && let Some(failures) = failures(recent).or_else(|| failures(minute))
@@ -29,7 +32,11 @@ pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, raised: &mut
     if stale > 0 {
         let cause =
             format!("{me} reaches no holder of some partitions, and answered {stale} announces from stale data");
-        raised.own(Kind::StaleReplies, cause);
+        let condition = raised.own(Kind::StaleReplies, cause);
+        // Nodes that start together serve before every partition has a holder.
+        if uptime < RESTART_GRACE {
+            condition.severity = Severity::Warning;
+        }
     }
 }
 
@@ -63,12 +70,24 @@ mod tests {
             let mut counts = RequestCounts::default().with(Reason::ConnectUnsent, unsent);
             counts.udp_connects = connects;
             let mut raised = Raised::new("eu-1");
-            check(&counts, &counts, &mut raised);
+            check(&counts, &counts, RESTART_GRACE, &mut raised);
             raised.finish().into_iter().map(|condition| condition.severity).collect::<Vec<_>>()
         };
         assert!(severities(10, 10).is_empty());
         assert!(severities(100, 10_000).is_empty());
         assert_eq!(severities(100, 100), [Severity::Warning]);
+    }
+
+    #[test]
+    fn stale_replies_are_a_warning_just_after_a_start() {
+        let severity = |uptime| {
+            let counts = RequestCounts::default().with(Reason::Stale, 1);
+            let mut raised = Raised::new("eu-1");
+            check(&counts, &counts, uptime, &mut raised);
+            raised.finish()[0].severity
+        };
+        assert_eq!(severity(Duration::from_secs(5)), Severity::Warning);
+        assert_eq!(severity(RESTART_GRACE), Severity::Error);
     }
 
     #[test]
@@ -84,7 +103,7 @@ mod tests {
         for (reason, counts, expected) in cases {
             let [recent, minute] = counts.map(|it| RequestCounts::default().with(Reason::Served, 100).with(reason, it));
             let mut raised = Raised::new("eu-1");
-            check(&recent, &minute, &mut raised);
+            check(&recent, &minute, RESTART_GRACE, &mut raised);
             let names: Vec<_> = raised.finish().into_iter().map(|condition| condition.name).collect();
             assert_eq!(names, expected, "{counts:?} {reason:?}");
         }
