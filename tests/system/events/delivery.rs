@@ -60,9 +60,11 @@ fn outage_and_restart_lose_no_event() {
     });
     figures.note("announces, all answered", sent);
     figures.note("backlog at the end of the outage", count(&cluster, &NODES, "backlog"));
+    // librdkafka reports the outage only when a reconnection fails.
+    wait_until("eu-1 warns of the outage", || cluster.log("eu-1").contains("cannot send events to Kafka"));
     // The spool also survives a kill.
     sleep(Duration::from_secs(1));
-    assert!(count(&cluster, &["eu-1"], "backlog") > 0 && cluster.log("eu-1").contains("cannot send events to Kafka"));
+    assert!(count(&cluster, &["eu-1"], "backlog") > 0);
     cluster.signal("eu-1", Signal::KILL);
     launch(&mut cluster, "eu-1", &[]);
     cluster.wait_ready();
