@@ -16,6 +16,8 @@ mod withdrawals;
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -71,7 +73,11 @@ impl Host<'_> {
         let addr = self.addr(6969);
         self.network.enter(&self.id[..2], || match http::send(addr, &format!("GET {target}"), "") {
             Ok(reply) => reply,
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => http::get(addr, target),
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => {
+                // A connection made at once would join the queue that the node is still emptying.
+                sleep(Duration::from_secs(1));
+                http::get(addr, target)
+            }
             Err(error) => panic!("GET {target} at {addr}: {error}"),
         })
     }
