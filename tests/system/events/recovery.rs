@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tidings_testkit::binary::command;
-use tidings_testkit::broker::{Broker, MEMORY};
+use tidings_testkit::broker::{Broker, MEMORY, TOPIC};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
@@ -58,6 +59,31 @@ fn compare(cluster: &Cluster, node: &str, oracle: &Oracle) -> [u64; 2] {
     wrong
 }
 
+/// Returns the events that the broker withholds from a reader that resumes at `checkpoint`, one per line. See
+/// findings/tansu-memory-fetch-within-batch.sh.
+fn withheld_events(broker: &Broker, network: &Network, checkpoint: &Path) -> String {
+    let checkpoint: Value = serde_json::from_slice(&fs::read(checkpoint).unwrap()).unwrap();
+    let mut withheld = BTreeMap::new();
+    for (name, saved) in checkpoint["offsets"].as_object().unwrap() {
+        let saved = saved.as_u64().unwrap();
+        let (_, partition) = name.split_once('/').unwrap();
+        let args = format!("-C -e -q -c 1 -f %o -b {} -t {TOPIC} -p {partition} -o {saved}", broker.address);
+        let output = Command::new("kcat").args(args.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let first = String::from_utf8(output.stdout).unwrap();
+        let end = if first.is_empty() { u64::MAX } else { first.parse().unwrap() };
+        withheld.insert(partition, saved..end);
+    }
+    let mut events = String::new();
+    for line in broker.dump(network, "%p %o %s\\n").lines() {
+        let [partition, offset, event] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        if withheld.get(partition).is_some_and(|offsets| offsets.contains(&offset.parse().unwrap())) {
+            events.extend([event, "\n"]);
+        }
+    }
+    events
+}
+
 #[test]
 #[ignore = "needs kafka, kcat"]
 fn lost_cluster_is_restored_from_the_topic() {
@@ -97,6 +123,8 @@ fn lost_cluster_is_restored_from_the_topic() {
     wait_until("a quarter is restored", || checkpoint.exists() && new.metrics("us-1").records() > peers as f64 / 4.0);
     killed.kill().unwrap();
     assert!(!killed.wait().unwrap().success(), "the run ended before it was killed");
+    let withheld = withheld_events(&broker, &new.network, &checkpoint);
+    figures.note("events that the broker withholds from a resumed run", withheld.lines().count());
     let resumed = summary(&replay(&new, "eu-1", &source).output().unwrap());
     let read = resumed["events"].as_u64().unwrap();
     figures.check(
@@ -105,6 +133,8 @@ fn lost_cluster_is_restored_from_the_topic() {
         format!("< {events}"),
         resumed["resumed"] == true && read < events,
     );
+    fs::write(new.dir.path().join("withheld"), withheld).unwrap();
+    summary(&replay(&new, "eu-1", "withheld").output().unwrap());
     let again = summary(&replay(&new, "eu-1", &source).output().unwrap());
     assert_eq!((again["events"].as_u64(), checkpoint.exists()), (Some(events), false));
     figures.zero("changes by a second run", again["changed"].as_u64().unwrap());
