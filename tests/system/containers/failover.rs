@@ -72,11 +72,16 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
         verify_after: choose(10, 2),
         failover: false,
     };
-    let unreplicated = cluster.unreplicated(node);
+    let before_load = cluster.unreplicated(node);
     let mut loads = Loads::start(cluster, &spec);
-    sleep(Duration::from_secs(choose(4, 6)));
+    sleep(Duration::from_secs(choose(3, 5)));
+    // The start of the load's containers stalls the nodes. Those records are replicated before the fault, and excusing
+    // them would hide as many real losses.
+    let settled = cluster.unreplicated(node) - before_load;
+    sleep(Duration::from_secs(1));
     // A paused node keeps its unreplicated records.
-    let max_lost = if command == "pause" { 0 } else { excused_losses(cluster.unreplicated(node) - unreplicated) };
+    let max_lost =
+        if command == "pause" { 0 } else { excused_losses(cluster.unreplicated(node) - before_load) - settled };
     let failed_at = load::now_millis();
     docker(&[command, &cluster.container(node)]);
     then();
