@@ -108,7 +108,8 @@ fn build_tidings() -> Result<PathBuf> {
             build.env_remove(&key);
         }
     }
-    build.args(["build", "--profile", "dist", "--locked", "--no-default-features", "--bin", "tidings"]);
+    build.args(["build", "--profile", "dist", "--locked", "--bin", "tidings"]);
+    build.args(["--no-default-features", "--features", "edge,kafka,unit3d"]);
     ensure!(build.arg("--target-dir").arg(target()).status()?.success(), "cannot build tidings");
     Ok(target().join("dist/tidings"))
 }
