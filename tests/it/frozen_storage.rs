@@ -308,6 +308,20 @@ fn newer_authority_is_refused_and_untouched() {
 }
 
 #[test]
+fn newer_authority_outside_the_data_directory_is_refused_and_untouched() {
+    let host = Host::with_sample(&private_samples().pop().unwrap());
+    let settings = "node = { id = 'eu-1', data_dir = 'data' }
+                    cluster = { authority_dir = 'authority', keys_dir = 'authority/eu-1' }
+                    private.enabled = true";
+    fs::write(host.path("issuer.toml"), settings).unwrap();
+    fs::create_dir(host.path("authority")).unwrap();
+    fs::write(host.path(&format!("authority/format-version.{NEWER}")), "").unwrap();
+    for command in ["restore backup", "restore --accept-loss", "backup backup", "token create", "certificates"] {
+        host.assert_refuses(&format!("cluster {command} --config issuer.toml"), "authority");
+    }
+}
+
+#[test]
 fn newer_backup_is_refused_and_untouched() {
     let host = Host::with_sample(&private_samples().pop().unwrap());
     let backup = zstd::encode_all(format!("tidings backup {NEWER}\nanything").as_bytes(), 0).unwrap();

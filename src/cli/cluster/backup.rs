@@ -20,6 +20,7 @@ use tidings_tools::output::{counted, print};
 use tidings_tools::runtime::block_on;
 
 use super::node::make_data_dir;
+use super::refuse_newer_node;
 use crate::admin::AdminArgs;
 
 const TERMINAL: &str = "a terminal would corrupt the backup; redirect it, and run kubectl, docker or ssh without -t";
@@ -75,9 +76,12 @@ pub(crate) struct RestoreArgs {
 impl BackupArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let path = self.path()?;
-        let target = self.node.node()?;
         let is_local = self.node.admin.is_none();
         let settings = is_local.then(|| config::load_node(self.node.config.as_deref(), &[])).transpose()?;
+        if let Some(settings) = &settings {
+            refuse_newer_node(settings)?;
+        }
+        let target = self.node.node()?;
         let file = config::file(self.node.config.as_deref());
         let local = settings.as_ref().map(|settings| LocalNode { settings, file: file.as_deref() });
         let spinner = ProgressBar::new_spinner();
@@ -122,7 +126,7 @@ impl RestoreArgs {
         let config = self.config.as_deref();
         let Some(path) = &self.file else {
             let settings = config::load_node(config, &[])?;
-            create_data_dir(&settings)?;
+            prepare_data_dir(&settings)?;
             let Kept { users, torrents } = backup::accept_loss(&settings).map_err(failure)?;
             if !settings.private.enabled {
                 return print("The node now goes on with the lists that it still has. Start it.\n").map(drop);
@@ -138,7 +142,7 @@ impl RestoreArgs {
             Some(text) => config::load_text(&file, text)?,
             None => config::load_node(config, &[])?,
         };
-        let dir = create_data_dir(&settings)?;
+        let dir = prepare_data_dir(&settings)?;
         let origin = if self.force { Origin::Any } else { Origin::SameSite };
         let restore = backup.begin(&settings, origin).map_err(failure)?;
         let mut report = String::new();
@@ -244,7 +248,9 @@ fn write_settings(file: &Path, text: &str) -> io::Result<()> {
     fs::set_permissions(file, Permissions::from_mode(0o644))
 }
 
-fn create_data_dir(settings: &Settings) -> Result<&Path, Failure> {
+/// Returns the data directory that a restore may write to, and creates it if it is missing.
+fn prepare_data_dir(settings: &Settings) -> Result<&Path, Failure> {
+    refuse_newer_node(settings)?;
     let dir = settings.node.data_dir.as_deref().ok_or(Failure::Settings(BackupError::NoDataDir.into()))?;
     make_data_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     Ok(dir)

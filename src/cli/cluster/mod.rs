@@ -71,17 +71,23 @@ impl ConfigArg {
 
     fn load(&self) -> Result<Settings, Failure> {
         let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
-        if let Some(data_dir) = &settings.node.data_dir {
-            refuse_newer(data_dir)?;
-        }
+        refuse_newer_node(&settings)?;
         Ok(settings)
     }
 }
 
-/// Refuses a data directory from a newer release, whose version also covers the keys in it. One that this user cannot
-/// list passes, because the keys may be elsewhere.
-fn refuse_newer(data_dir: &Path) -> Result<(), Failure> {
-    match format::check_dir(data_dir) {
+/// Refuses a node if any of its versioned directories is from a newer release.
+fn refuse_newer_node(settings: &Settings) -> Result<(), Failure> {
+    for dir in [&settings.node.data_dir, &settings.cluster.authority_dir].into_iter().flatten() {
+        refuse_newer(dir)?;
+    }
+    Ok(())
+}
+
+/// Refuses a directory from a newer release, whose version also covers the keys in it. One that this user cannot list
+/// passes, because the keys may be elsewhere.
+fn refuse_newer(dir: &Path) -> Result<(), Failure> {
+    match format::check_dir(dir) {
         Err(FormatError::Newer(newer)) => Err(Failure::Settings(newer.into())),
         Ok(()) | Err(FormatError::Unreadable { .. }) => Ok(()),
     }
