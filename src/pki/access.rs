@@ -2,17 +2,18 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{self, Path};
 use std::{io, panic, thread};
 
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
-use tidings_common::format;
+use tidings_common::format::{self, FormatError};
 
 use super::error::PkiError;
 use super::files::io_error;
 
-/// Runs `change` while holding an exclusive lock on `dir`, if that exists. Refuses a directory from a newer release.
+/// Runs `change` while holding an exclusive lock on `dir`, if that exists. Refuses a directory from a newer release,
+/// and one directly within such a directory, as an issuer's CA is within its data directory.
 ///
 /// For root, `change` runs as the owner of `dir`. The node can then read the new files, and symbolic links in its
 /// directory cannot redirect root's writes.
@@ -20,6 +21,7 @@ pub fn with_dir<T: Send, E: From<PkiError> + Send>(
     dir: &Path,
     change: impl FnOnce() -> Result<T, E> + Send,
 ) -> Result<T, E> {
+    check_parent(dir)?;
     let Some(metadata) = fs::metadata(dir).ok().filter(fs::Metadata::is_dir) else { return change() };
     let locked = || {
         let lock = File::open(dir).and_then(|lock| lock.lock().map(|()| lock));
@@ -36,6 +38,15 @@ pub fn with_dir<T: Send, E: From<PkiError> + Send>(
         locked()
     };
     thread::scope(|scope| scope.spawn(as_owner).join().unwrap_or_else(|payload| panic::resume_unwind(payload)))
+}
+
+/// A parent that this user cannot list passes: it need not belong to a node.
+fn check_parent(dir: &Path) -> Result<(), PkiError> {
+    let dir = fs::canonicalize(dir).or_else(|_| path::absolute(dir)).map_err(io_error("find", dir))?;
+    match dir.parent().map(format::check_dir) {
+        Some(Err(newer @ FormatError::Newer(_))) => Err(newer.into()),
+        _ => Ok(()),
+    }
 }
 
 fn switch_user(owner: &fs::Metadata) -> io::Result<()> {

@@ -292,6 +292,8 @@ fn newer_data_directory_is_refused_and_untouched() {
     }
     host.assert_refuses("cluster keys init data --node eu-1", "data");
     host.assert_refuses("cluster keys init data/authority --node eu-1", "data");
+    fs::create_dir_all(host.path("data/authority/eu-1")).unwrap();
+    host.assert_refuses("cluster keys init data/authority/eu-1/.. --node eu-2", "data");
 }
 
 #[test]

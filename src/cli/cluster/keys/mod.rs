@@ -139,12 +139,6 @@ enum KeyKind {
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        // An issuer's CA is in its data directory.
-        if let Ok(dir) = std::path::absolute(self.action.dir())
-            && let Some(parent) = dir.parent()
-        {
-            super::refuse_newer(parent)?;
-        }
         match self.action {
             Action::Renew(renew) if renew.watch => renew.watch(),
             action => {
