@@ -177,11 +177,17 @@ fn empty_tracker_does_not_displace_a_series() {
     fs::create_dir(&dir).unwrap();
     let good = dir.join("tidings-20200101T000000Z.backup");
     succeed(host.admin(node.admin, &format!("cluster backup {}", good.display())));
+    let newer = dir.join("tidings-20200102T000000Z.backup");
+    fs::write(&newer, zstd::encode_all(&b"tidings backup 99\n"[..], 0).unwrap()).unwrap();
+    let truncated = dir.join("tidings-20200103T000000Z.backup");
+    fs::write(&truncated, &fs::read(&good).unwrap()[..100]).unwrap();
 
     let (empty, node) = Host::with_user();
     let output = empty.admin(node.admin, &format!("cluster backup {} --keep 1", dir.display())).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("has no accounts"), "{output:?}");
-    assert_eq!(fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>(), [good]);
+    let mut left: Vec<_> = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect();
+    left.sort();
+    assert_eq!(left, [good, newer, truncated]);
 }
 
 #[test]

@@ -28,8 +28,8 @@ pub fn newest(dir: &Path) -> Result<PathBuf, BackupError> {
     list(dir, PATTERN)?.pop().ok_or_else(|| BackupError::EmptySeries(dir.to_owned()))
 }
 
-/// Deletes `written` if it has no accounts, although the backup before it has. A cluster that has lost all its volumes starts
-/// empty, and must not displace the backups from which it is to be restored.
+/// Deletes `written` if it has no accounts, although the newest other backup that this release can restore has. A cluster
+/// that has lost all its volumes starts empty, and must not displace the backups from which it is to be restored.
 ///
 /// # Errors
 /// [`BackupError::Emptied`] in that case, or if the directory is unreadable or the file cannot be deleted.
@@ -37,8 +37,12 @@ pub fn reject_emptied(dir: &Path, written: &Path, summary: &Summary) -> Result<(
     if summary.accounts.is_some_and(|accounts| accounts > 0) {
         return Ok(());
     }
-    let Some(previous) = list(dir, PATTERN)?.into_iter().rfind(|path| path != written) else { return Ok(()) };
-    if let Ok(Summary { accounts: Some(1..), .. }) = Backup::open(&previous).and_then(|backup| backup.verify()) {
+    let verified = |path: PathBuf| {
+        let summary = Backup::open(&path).and_then(|backup| backup.verify()).ok()?;
+        Some((path, summary))
+    };
+    let previous = list(dir, PATTERN)?.into_iter().rev().filter(|path| path != written).find_map(verified);
+    if let Some((previous, Summary { accounts: Some(1..), .. })) = previous {
         fs::remove_file(written).map_err(io_error("delete", written))?;
         return Err(BackupError::Emptied(previous));
     }
