@@ -27,6 +27,8 @@ pub(crate) struct FileFacts {
     pub certificates: Vec<Certificate>,
     /// Error messages for unreadable or invalid files.
     pub broken: Vec<String>,
+    /// Directories from a later release, with their format versions.
+    pub newer: Vec<(PathBuf, u64)>,
     pub data_dir: Option<DataDirFacts>,
 }
 
@@ -59,8 +61,6 @@ pub(crate) struct DataDirFacts {
     pub path: PathBuf,
     /// The error from the write access check.
     pub unwritable: Option<String>,
-    /// The format version, if it is that of a later release.
-    pub newer_format: Option<u64>,
     /// Free and total bytes of the file system.
     pub disk: Option<(u64, u64)>,
     /// Total size of the current snapshots in bytes.
@@ -100,6 +100,11 @@ impl FileFacts {
         if let Some(path) = &settings.tls.cert_file {
             it.certificate(path.clone(), CertificateKind::Https, now);
         }
+        for dir in [&settings.node.data_dir, &settings.cluster.authority_dir].into_iter().flatten() {
+            if let Err(FormatError::Newer(newer)) = format::check_dir(dir) {
+                it.newer.push((newer.path, newer.found));
+            }
+        }
         it.data_dir = settings.node.data_dir.as_deref().map(DataDirFacts::gather);
         it
     }
@@ -132,6 +137,14 @@ impl FileFacts {
                 "The node cannot start or reload with this file.",
                 "check the configured path and the file's permissions; see tidings cluster keys --help for new keys"
                     .into(),
+            );
+        }
+        for (dir, version) in &self.newer {
+            report.error(
+                Check::DataDirectory,
+                format!("{} is from a newer release of Tidings: it has format version {version}", dir.display()),
+                "This release refuses to start with it.",
+                "use the newer release, or restore a backup from before the upgrade into an empty directory".into(),
             );
         }
         match &self.data_dir {
@@ -199,15 +212,11 @@ impl DataDirFacts {
         let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
         let unwritable =
             access(existing, Access::WRITE_OK | Access::EXEC_OK).err().map(|error| io::Error::from(error).to_string());
-        let newer_format = match format::check_dir(path) {
-            Err(FormatError::Newer(newer)) => Some(newer.found),
-            Ok(()) | Err(FormatError::Unreadable { .. }) => None,
-        };
         let disk = statvfs(existing).ok().map(|disk| (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize));
         let files = fs::read_dir(path.join("snapshot")).into_iter().flatten().filter_map(Result::ok);
         let snapshots = files.filter(|file| file.path().extension().is_some_and(|it| it == "snap"));
         let snapshots = snapshots.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-        Self { path: path.to_owned(), unwritable, newer_format, disk, snapshots }
+        Self { path: path.to_owned(), unwritable, disk, snapshots }
     }
 
     fn check(&self, report: &mut Report) {
@@ -218,14 +227,6 @@ impl DataDirFacts {
                 format!("{path} is not writable: {error}"),
                 "The node cannot start, or will lose all peers at its next restart.",
                 format!("chown -R tidings: {path} (the node's user), or change node.data_dir"),
-            );
-        }
-        if let Some(version) = self.newer_format {
-            report.error(
-                Check::DataDirectory,
-                format!("{path} is from a newer release of Tidings: it has format version {version}"),
-                "This release refuses to start with it.",
-                "use the newer release, or restore a backup from before the upgrade into an empty directory".into(),
             );
         }
         let Some((free, all)) = self.disk else {

@@ -125,10 +125,10 @@ fn reports_key_certificate_and_disk_problems() {
             private: vec![PrivateFile { path: "node.key".into(), mode: 0o640, enforced: true }],
             certificates: vec![certificate(CertificateKind::Node), certificate(CertificateKind::Https)],
             broken: Vec::new(),
+            newer: Vec::new(),
             data_dir: Some(DataDirFacts {
                 path: "/data".into(),
                 unwritable: None,
-                newer_format: None,
                 disk: Some((50 * GIB, 100 * GIB)),
                 snapshots: GIB,
             }),
@@ -190,19 +190,23 @@ fn reports_unusable_key_directory_once() {
 }
 
 #[test]
-fn reports_data_directory_of_a_newer_release() {
+fn reports_directories_of_a_newer_release() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = Settings::default();
+    let authority = tempfile::tempdir().unwrap();
     settings.node.data_dir = Some(dir.path().to_owned());
+    settings.cluster.authority_dir = Some(authority.path().to_owned());
     let findings_at = |version: u16| {
-        fs::write(dir.path().join(format!("format-version.{version}")), "").unwrap();
+        for dir in [&dir, &authority] {
+            fs::write(dir.path().join(format!("format-version.{version}")), "").unwrap();
+        }
         let mut facts = FileFacts::gather(&settings);
         // The test must also pass on a nearly full disk.
         facts.data_dir.as_mut().unwrap().disk = None;
         found(|report| facts.check(&settings, report))
     };
     assert_eq!(findings_at(format::VERSION), []);
-    assert_eq!(findings_at(format::VERSION + 1), [(Check::DataDirectory, Severity::Error)]);
+    assert_eq!(findings_at(format::VERSION + 1), [(Check::DataDirectory, Severity::Error); 2]);
 }
 
 #[test]
