@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::figures::{choose, is_full_scale};
+use tidings_testkit::figures::is_full_scale;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
@@ -73,7 +73,8 @@ fn wrong_passkey_and_disabled_user() {
 #[ignore = "needs root, ip"]
 fn rate_limited_client() {
     let address = Ipv4Addr::new(198, 51, 100, 7);
-    let settings = choose(&["rate_limit.burst=5s"][..], &[]);
+    // This client's connection ID would expire before it had used up the default burst of 720,000 requests.
+    let settings = &["rate_limit.burst=5s"];
     let site = public(Network::Namespaces(Namespaces::new(&["eu"])), &["eu-1", "eu-2"], settings);
     site.network.namespaces().add_address("eu", address);
     let client = site.network.enter("eu", || Client::from_address(site.announce("eu-2"), address));
