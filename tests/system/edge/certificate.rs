@@ -40,8 +40,9 @@ struct Authority {
 }
 
 impl Authority {
-    /// Starts a CA that validates challenges at `dns` and issues certificates for `valid` seconds.
-    fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64) -> Self {
+    /// Starts a CA that validates challenges at `dns` and issues certificates for `valid` seconds. It skips the
+    /// challenge of `reuse_percent` of an account's later orders.
+    fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64, reuse_percent: u8) -> Self {
         let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let dir = dir.join(format!("pebble{number}"));
         fs::create_dir(&dir).unwrap();
@@ -59,6 +60,7 @@ impl Authority {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "pebble", "-strict", "-dnsserver", &dns.to_string(), "-config"]);
         command.arg(dir.join("pebble.json")).env("PEBBLE_VA_SLEEPTIME", "4");
+        command.env("PEBBLE_AUTHZREUSE", reuse_percent.to_string());
         let process = Process::spawn(command, &dir.join("pebble.log"));
         wait_until("the authority listens", || TcpStream::connect(("127.0.0.1", management)).is_ok());
         Self { _process: process, directory: format!("https://localhost:{port}/dir"), roots, management }
@@ -179,8 +181,8 @@ fn renewal_survives_agent_crashes() {
     let cluster = start(nodes);
     let dir = cluster.dir.path();
     let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
-    // One CA validates against Knot, the other against BIND.
-    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, VALIDITY_SECS));
+    // One CA validates against Knot, the other against BIND. Every order must have all the steps that are interrupted.
+    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, VALIDITY_SECS, 0));
     let roots = dir.join("roots.pem");
     fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
     let served = |node: &str| served_until(&cluster, node, &roots);
@@ -260,7 +262,7 @@ fn rotation_replaces_key_and_optionally_revokes() {
     let cluster = start(nodes);
     let dir = cluster.dir.path();
     let servers: Vec<Server> = (0..3).map(|number| Server::new(dir, number)).collect();
-    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, 86_400));
+    let authorities = [0, 1].map(|number| Authority::start(dir, number, servers[number].addr, 86_400, 100));
     let roots = dir.join("roots.pem");
     fs::write(&roots, authorities.each_ref().map(Authority::issuer).concat()).unwrap();
     // Waits until all nodes serve one certificate whose key differs from the key of `old`.
