@@ -2,6 +2,7 @@
 
 mod acl;
 mod api;
+mod bodies;
 mod emergency;
 mod metrics;
 mod openapi;

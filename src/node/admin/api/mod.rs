@@ -11,6 +11,7 @@ pub(super) mod events;
 #[cfg(test)]
 mod frozen;
 pub(super) mod history;
+mod json;
 pub(super) mod lookup;
 mod node;
 pub(super) mod nodes;

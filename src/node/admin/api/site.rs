@@ -7,7 +7,7 @@ use axum::response::Response;
 use tidings_api::SiteReport;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
 use crate::admin::state::AdminState;
 
 /// Report the state of this node's site, for display in `/api/v1/nodes`.
@@ -32,7 +32,7 @@ pub(super) async fn report_site(
 }
 
 fn parse(body: &[u8]) -> Result<SiteReport, ApiError> {
-    let report: SiteReport = serde_json::from_slice(body)?;
+    let report: SiteReport = json::parse(body)?;
     let digest = &report.state_digest;
     let is_hex = digest.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     if is_hex && matches!(digest.len(), 0 | 64) { Ok(report) } else { Err(ApiError::Digest) }
