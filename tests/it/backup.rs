@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::thread;
@@ -183,11 +184,19 @@ fn empty_tracker_does_not_displace_a_series() {
     fs::write(&truncated, &fs::read(&good).unwrap()[..100]).unwrap();
 
     let (empty, node) = Host::with_user();
-    let output = empty.admin(node.admin, &format!("cluster backup {} --keep 1", dir.display())).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("has no accounts"), "{output:?}");
-    let mut left: Vec<_> = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect();
-    left.sort();
-    assert_eq!(left, [good, newer, truncated]);
+    let assert_refused = |reason| {
+        let output = empty.admin(node.admin, &format!("cluster backup {} --keep 1", dir.display())).output().unwrap();
+        assert_fails(&output, 1, reason);
+        let mut left: Vec<_> = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect();
+        left.sort();
+        assert_eq!(left, [&*good, &*newer, &*truncated]);
+    };
+    assert_refused("has no accounts");
+
+    // Unlike a file without permissions, a dangling link cannot be opened by root either.
+    fs::remove_file(&good).unwrap();
+    symlink(host.path("unmounted"), &good).unwrap();
+    assert_refused("cannot read");
 }
 
 #[test]

@@ -87,8 +87,12 @@ impl BackupArgs {
         let spinner = ProgressBar::new_spinner();
         let progress = |summary: &Summary| spinner.set_message(describe(summary));
         let source = Source { client: &target.client, local, progress: &progress };
+        let check = |summary: &Summary| match self.keep {
+            Some(_) => series::reject_emptied(&self.file, summary),
+            None => Ok(()),
+        };
         let result = match &path {
-            Some(path) => block_on(source.save(path))?,
+            Some(path) => block_on(source.save(path, check))?,
             None => block_on(source.stream(io::stdout(), Path::new("standard output")))?,
         };
         spinner.finish_and_clear();
@@ -101,7 +105,6 @@ impl BackupArgs {
             return Ok(());
         };
         if let Some(keep) = self.keep {
-            series::reject_emptied(&self.file, &path, &summary).map_err(anyhow::Error::from)?;
             series::prune(&self.file, &path, keep).map_err(anyhow::Error::from)?;
         }
         print(&format!("Wrote {}, with {}.\n", path.display(), describe(&summary))).map(drop)

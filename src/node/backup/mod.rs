@@ -103,11 +103,15 @@ impl Drop for Temporary {
 }
 
 impl Source<'_> {
-    /// Writes a backup to `path`, which appears only once it is complete.
+    /// Writes a backup to `path`, which appears only once it is complete and has passed `check`.
     ///
     /// # Errors
-    /// As for [`Self::stream`], or if `path` is something other than a backup, or a newer one.
-    pub async fn save(self, path: &Path) -> Result<Summary, BackupError> {
+    /// As for [`Self::stream`] and `check`, or if `path` is something other than a backup, or a newer one.
+    pub async fn save(
+        self,
+        path: &Path,
+        check: impl FnOnce(&Summary) -> Result<(), BackupError>,
+    ) -> Result<Summary, BackupError> {
         // A slip of the shell's completion must not replace the CA's key.
         format::check_replaceable(path)?;
         let failed = io_error("write", path);
@@ -116,6 +120,7 @@ impl Source<'_> {
         let _ = fs::remove_file(&temporary.0);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary.0).map_err(&failed)?;
         let summary = self.stream(&file, path).await?;
+        check(&summary)?;
         file.sync_all().map_err(&failed)?;
         fs::rename(&temporary.0, path).map_err(&failed)?;
         sync_dir(path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))).map_err(failed)?;

@@ -28,23 +28,23 @@ pub fn newest(dir: &Path) -> Result<PathBuf, BackupError> {
     list(dir, PATTERN)?.pop().ok_or_else(|| BackupError::EmptySeries(dir.to_owned()))
 }
 
-/// Deletes `written` if it has no accounts, although the newest other backup that this release can restore has. A cluster
+/// Rejects a new backup without accounts if the newest one in `dir` that this release can restore has some. A cluster
 /// that has lost all its volumes starts empty, and must not displace the backups from which it is to be restored.
 ///
 /// # Errors
-/// [`BackupError::Emptied`] in that case, or if the directory is unreadable or the file cannot be deleted.
-pub fn reject_emptied(dir: &Path, written: &Path, summary: &Summary) -> Result<(), BackupError> {
+/// [`BackupError::Emptied`] in that case, or if the directory is unreadable or a backup cannot be opened.
+pub fn reject_emptied(dir: &Path, summary: &Summary) -> Result<(), BackupError> {
     if summary.accounts.is_some_and(|accounts| accounts > 0) {
         return Ok(());
     }
-    let verified = |path: PathBuf| {
-        let summary = Backup::open(&path).and_then(|backup| backup.verify()).ok()?;
-        Some((path, summary))
-    };
-    let previous = list(dir, PATTERN)?.into_iter().rev().filter(|path| path != written).find_map(verified);
-    if let Some((previous, Summary { accounts: Some(1..), .. })) = previous {
-        fs::remove_file(written).map_err(io_error("delete", written))?;
-        return Err(BackupError::Emptied(previous));
+    for path in list(dir, PATTERN)?.into_iter().rev() {
+        match Backup::open(&path).and_then(|backup| backup.verify()) {
+            Ok(Summary { accounts: Some(1..), .. }) => return Err(BackupError::Emptied(path)),
+            Ok(_) => break,
+            // It may be the last good one.
+            Err(error @ BackupError::Io { .. }) => return Err(error),
+            Err(_) => {}
+        }
     }
     Ok(())
 }
