@@ -21,6 +21,9 @@ const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 const MAX_MEMORY_BYTES: u64 = 256 << 20;
 /// Maximum increase of the clients' p99 during an attack.
 const MAX_P99_INCREASE: Duration = Duration::from_millis(5);
+/// For attacks with datagrams. The clients alone are too few for the 7 ms pause that batches requests, so any further
+/// traffic would start it, and hide the delay that is due to the attack.
+const NO_PAUSE: &str = "announce.batch_delay=0s";
 
 /// A background load that measures the effect of an attack on well-behaved clients.
 pub(super) struct ClientMonitor {
@@ -91,7 +94,7 @@ pub(super) fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
 #[test]
 #[ignore = "slow"]
 fn tolerates_noise_on_all_ports() {
-    attack(&[], |cluster, deadline, _| {
+    attack(&[NO_PAUSE], |cluster, deadline, _| {
         let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
         let ports = [cluster.rpc("eu-1"), cluster.announce("eu-1"), admin];
         let udp = UdpSocket::bind("127.80.200.1:0").unwrap();
@@ -127,7 +130,8 @@ fn tolerates_noise_on_all_ports() {
 fn limits_peers_from_one_host() {
     const MAX_HOST_PEERS: u64 = 1_000;
     const BACKGROUND_PEERS: u64 = 2_000;
-    attack(&["limits.max_peers_per_host=1000", "limits.max_swarm_peers_per_host=500"], |cluster, deadline, figures| {
+    let settings = [NO_PAUSE, "limits.max_peers_per_host=1000", "limits.max_swarm_peers_per_host=500"];
+    attack(&settings, |cluster, deadline, figures| {
         let target = cluster.announce("eu-1");
         let socket = UdpSocket::bind((Ipv4Addr::new(127, 77, 0, 1), 0)).unwrap();
         socket.connect(target).unwrap();
