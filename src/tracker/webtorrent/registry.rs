@@ -274,9 +274,9 @@ impl WebTorrentRegistry {
         match &result {
             Ok(selection) => self.set_accepted(key, socket, !selection.is_standby),
             Err(Reason::PeerIdInUse) => {}
-            // The former owner may not have been asked. It must not lack the peer if it returns.
+            // Not every owner may have been asked, and none must lack the peer.
             Err(_) => {
-                if let Some(Tenancy { lease: Some(lease), .. }) = self.lock(partition).owners.former() {
+                for lease in self.lock(partition).owners.tenancies().filter_map(|tenancy| tenancy.lease.as_ref()) {
                     lease.is_broken.store(true, Relaxed);
                 }
             }
@@ -361,7 +361,7 @@ impl WebTorrentRegistry {
         }
     }
 
-    /// Sends a command to the owner, and during an overlap also to the former one. A slow former owner has only its
+    /// Sends a command to the owner, and then to every other owner that is in use. Of those, a slow one has only its
     /// hedge delay to reply.
     async fn call_owners(
         &self,
@@ -384,25 +384,29 @@ impl WebTorrentRegistry {
             pause(remaining.min(SETTLE_TIME), trace).await;
             reply = self.receive(send_to_current(trace), trace).await;
         }
-        let mut selection = reply.and_then(Selection::new)?;
+        let (asked, verdict) = reply?;
+        let mut selection = Selection::new((asked.clone(), verdict))?;
 
-        let mut to_former = {
+        // The former owner may have become the current one meanwhile, with a lease that lacks this command.
+        let to_others: Vec<Sent> = {
             let local = self.lock(partition);
-            let Some(former) = local.owners.former() else { return Ok(selection) };
-            send(&local, former, trace)
+            let others = local.owners.tenancies().filter(|tenancy| tenancy.owner != asked);
+            others.map(|tenancy| send(&local, tenancy, trace)).collect()
         };
-        let hedge_delay = self.owners.hedge_delay_if_slow(&to_former.owner, partition);
-        if let Some(hedge_delay) = hedge_delay {
-            to_former.patience = to_former.patience.min(hedge_delay);
-        }
-        match self.receive(to_former, trace).await.and_then(Selection::new) {
-            Ok(other) => selection.merge(other, wanted),
-            Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
-            // The former owner may be the only one that knows other peers.
-            Err(reason) if hedge_delay.is_none() && wanted > 0 && selection.recipients.is_empty() => {
-                return Err(reason);
+        for mut sent in to_others {
+            let hedge_delay = self.owners.hedge_delay_if_slow(&sent.owner, partition);
+            if let Some(hedge_delay) = hedge_delay {
+                sent.patience = sent.patience.min(hedge_delay);
             }
-            Err(_) => {}
+            match self.receive(sent, trace).await.and_then(Selection::new) {
+                Ok(other) => selection.merge(other, wanted),
+                Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
+                // That owner may be the only one that knows other peers.
+                Err(reason) if hedge_delay.is_none() && wanted > 0 && selection.recipients.is_empty() => {
+                    return Err(reason);
+                }
+                Err(_) => {}
+            }
         }
         Ok(selection)
     }

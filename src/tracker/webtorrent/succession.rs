@@ -45,7 +45,7 @@ impl<O: PartialEq, L> Succession<O, L> {
     }
 
     /// Returns the former owner, if it is still in use.
-    pub(super) fn former(&self) -> Option<&Tenancy<O, L>> {
+    fn former(&self) -> Option<&Tenancy<O, L>> {
         self.former.as_ref().filter(|former| former.is_usable).map(|former| &former.tenancy)
     }
 
