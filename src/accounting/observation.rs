@@ -91,6 +91,11 @@ impl Observation {
         matches!(self.event, Event::Started | Event::Paused)
     }
 
+    /// Whether the receipts show that the client has sent this announce after `other`, although the stamps do not.
+    pub(crate) fn overtakes(&self, other: &Self) -> bool {
+        self.stamp <= other.stamp && self.url == other.url && other.echo.is_some() && self.echo > other.echo
+    }
+
     /// Returns a record for delta coding. The stamp comes first.
     pub(crate) fn fields(&self) -> [u64; 11] {
         let [stamp, lead] = self.moment().fields();

@@ -71,7 +71,7 @@ impl Stream {
         self.last().0
     }
 
-    /// Returns up to 16 announces of the ten minutes before the latest, and its parent, oldest first.
+    /// Returns up to 16 announces, oldest first: those of the ten minutes before the latest, and all since its parent.
     pub fn recent(&self) -> impl Iterator<Item = &Observation> {
         self.recent.iter().map(|(observation, _)| observation)
     }
@@ -103,9 +103,9 @@ impl Stream {
     pub(crate) fn has_overtaken(&self, new: &Observation) -> bool {
         let Some(echo) = new.echo else { return false };
         let previous = self.latest();
-        // It would displace `previous`, which is the parent of the client's next announce.
+        // It would stay the latest announce, and become the parent of one without an echo.
         let is_late = new.stamp.since(previous.stamp) >= RECENT_TTL;
-        previous.url == new.url && previous.echo > Some(echo) && (is_late || !self.remembers(echo))
+        previous.overtakes(new) && (is_late || !self.remembers(echo))
     }
 
     /// Finds the run of the next announce. [`Self::push`] must follow.
@@ -124,9 +124,14 @@ impl Stream {
     pub(crate) fn push(&mut self, new: Observation, run: Run) {
         self.runs.retain(|other| other.number != run.number);
         self.runs.push(run);
-        self.recent.retain(|(seen, _)| new.stamp.since(seen.stamp) < RECENT_TTL || Some(seen.stamp) == new.echo);
+        // If `new` has stayed unanswered, the next announce may echo any of these, however much older their stamps are.
+        let may_be_echoed = |seen: &Observation| new.echo.is_some_and(|echo| seen.stamp >= echo);
+        self.recent.retain(|(seen, _)| new.stamp.since(seen.stamp) < RECENT_TTL || may_be_echoed(seen));
         self.recent.push((new, run.number));
-        self.recent.drain(..self.recent.len().saturating_sub(MAX_RECENT));
+        if self.recent.len() > MAX_RECENT {
+            let is_oldest_echoed = Some(self.recent[0].0.stamp) == new.echo;
+            self.recent.remove(if is_oldest_echoed { 1 } else { 0 });
+        }
         self.runs.retain(|run| self.recent.iter().any(|(_, number)| *number == run.number));
     }
 
@@ -171,15 +176,14 @@ impl Stream {
         (number.wrapping_add(is_reset.into()), parent.stamp)
     }
 
-    /// Returns the announce that `new` echoes. If that was thinned out and a delayed one has followed it, returns the last
-    /// one before it instead, which is of the same run.
+    /// Returns the announce that `new` echoes. If that is missing, returns the last one before it that was not delayed.
     fn ancestor(&self, new: &Observation) -> Option<(Observation, u32)> {
         let echo = new.echo?;
-        let previous = self.latest();
-        let is_previous_delayed = previous.stamp > echo && previous.echo.is_some_and(|older| older < echo);
+        let follows_previous = self.latest().echo.is_some_and(|older| older < echo);
+        let is_delayed = |seen: &Observation| self.recent().any(|other| other.overtakes(seen));
+        let precedes = |seen: &Observation| seen.stamp < echo && seen.url == new.url && !is_delayed(seen);
         let echoed = self.recent.iter().find(|(seen, _)| seen.stamp == echo);
-        let earlier =
-            || self.recent.iter().rfind(|(seen, _)| is_previous_delayed && seen.stamp < echo && seen.url == new.url);
+        let earlier = || self.recent.iter().rfind(|(seen, _)| follows_previous && precedes(seen));
         echoed.or_else(earlier).copied()
     }
 
@@ -198,7 +202,7 @@ impl Stream {
         }
         let shows_delay = |(seen, number): &&(Observation, u32)| {
             let is_original = *number == run.number && seen.counters == counters;
-            is_original || (seen.url == new.url && new.echo.is_some() && seen.echo > new.echo)
+            is_original || seen.overtakes(new)
         };
         if let Some((witness, _)) = self.recent.iter().find(shows_delay) {
             return Placement { depends_on: Some(witness.stamp), ..unremarkable };

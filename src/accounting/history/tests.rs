@@ -311,6 +311,16 @@ fn stale_tracker_id_makes_no_download_free() {
 }
 
 #[test]
+fn stale_tracker_id_does_not_prevent_thinning() {
+    let resumed = [report(Stopped, 200, None), report(Started, 0, None), plain(50)];
+    let reports = [report(Started, 0, None)].into_iter().chain((1..=20).map(|at| plain(at * 10))).chain(resumed);
+    let entries = with_echoes((0..).zip(reports).map(|(at, report)| (at * INTERVAL, report, Some(0))));
+    let mut at_once = History::default();
+    at_once.add(&entries);
+    assert_eq!(at_once, added(&entries));
+}
+
+#[test]
 fn replayed_receipts_erase_no_charge() {
     // The first run is as large as the second, so that the charge of the account as a whole proves nothing.
     let started = || Report { event: Started, ..download(0, 0, 60 * GIB) };

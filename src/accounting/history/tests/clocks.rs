@@ -70,3 +70,119 @@ fn allowance_accrues_while_the_stamps_stand_still() {
     let entries = [entry(0, plain(0)), Entry { time: 1800, ..entry(1, plain(1000 * GIB)) }];
     assert_eq!(added(&entries).account().totals.uploaded, 1000 * GIB);
 }
+
+#[test]
+fn unanswered_stop_with_a_later_stamp_does_not_hide_a_restart() {
+    let entries = with_echoes([
+        (0, report(Started, 0, None), None),
+        (1, report(Stopped, 200, None), Some(0)),
+        (DAY, report(Stopped, 200, None), Some(0)),
+        (DAY + 1, report(Started, 0, None), Some(1)),
+        (DAY + 2, report(Stopped, 300, None), Some(DAY as u32 + 1)),
+    ]);
+    assert_eq!(added(&entries).account().totals.uploaded, 500);
+}
+
+#[test]
+fn delayed_announce_does_not_take_the_place_of_a_thinned_one() {
+    let entries = with_echoes([
+        (0, report(Started, 0, None), None),
+        (1, report(Stopped, 200, None), Some(0)),
+        (2, report(Started, 0, None), Some(1)),
+        (4, plain(10), Some(2)),
+        (5, plain(20), Some(4)),
+        (6, plain(30), Some(5)),
+        (INTERVAL, plain(40), Some(6)),
+        (3, plain(0), Some(0)),
+    ]);
+    assert_eq!(added(&entries).account().totals.uploaded, 240);
+}
+
+#[test]
+fn late_announce_is_no_parent_of_one_without_a_receipt() {
+    let entries = with_echoes([
+        (0, report(Started, 0, None), None),
+        (1, report(Stopped, 200, None), Some(0)),
+        (2, report(Started, 0, None), Some(1)),
+        (3, report(Stopped, 100, None), Some(2)),
+        (DAY, report(Stopped, 200, None), Some(0)),
+        (DAY + 1, report(Started, 0, None), None),
+        (DAY + 2, report(Stopped, 300, None), Some(DAY as u32 + 1)),
+    ]);
+    assert_eq!(added(&entries).account().totals.uploaded, 600);
+}
+
+/// An announce that is stored, whether or not its reply arrives.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    /// Seconds since the previous one.
+    interval: u64,
+    /// Seconds by which its node's stamps are ahead of those of the last node that has answered.
+    lead: u64,
+    bytes: u64,
+    stops: bool,
+    is_answered: bool,
+}
+
+fn attempts() -> impl Strategy<Value = Vec<Attempt>> {
+    let interval = prop::sample::select(vec![2, 2, 10, INTERVAL]);
+    let lead = prop_oneof![2 => Just(0), 1 => prop::sample::select(vec![5, 15, 30, 700, 2000, DAY, 2 * DAY])];
+    let bytes = prop_oneof![Just(0), 1..1000u64];
+    let attempt = (interval, lead, bytes, prop::bool::weighted(0.4), prop::bool::weighted(0.6))
+        .prop_map(|(interval, lead, bytes, stops, is_answered)| Attempt { interval, lead, bytes, stops, is_answered });
+    prop::collection::vec(attempt, 1..30)
+}
+
+/// Returns the entries of a client that repeats its events until they are answered, and its uploaded bytes.
+fn repeating(attempts: &[Attempt]) -> (Vec<Entry>, u64) {
+    let mut entries = vec![entry(0, report(Started, 0, None))];
+    let mut echo = receipt(&entries[0]);
+    let mut unanswered = 0;
+    let mut uploaded = 0;
+    let mut second = 0;
+    for attempt in attempts {
+        let previous = &entries[entries.len() - 1].report;
+        let next = match previous.event {
+            Started | Stopped if unanswered > 0 => previous.clone(),
+            Stopped => report(Started, 0, echo),
+            _ => {
+                uploaded += attempt.bytes;
+                let event = if attempt.stops { Stopped } else { Event::None };
+                report(event, previous.counters.uploaded + attempt.bytes, echo)
+            }
+        };
+        second += attempt.interval;
+        let mut sent = entry(second + attempt.lead, next);
+        sent.stamp.0 += entries.len() as u64;
+        // Three late announces in a row cannot be told from a reset.
+        if attempt.is_answered || unanswered == 2 {
+            echo = receipt(&sent);
+            unanswered = 0;
+            second += attempt.lead;
+        } else {
+            unanswered += 1;
+        }
+        entries.push(sent);
+    }
+    (entries, uploaded)
+}
+
+proptest! {
+    #![proptest_config(crate::proptest_config())]
+
+    #[test]
+    fn stamps_of_unanswered_announces_change_no_total(attempts in attempts(), late: u32) {
+        let (mut entries, uploaded) = repeating(&attempts);
+        let arriving = |is_late| entries.iter().enumerate().filter(move |(at, _)| ((late >> at) & 1 == 1) == is_late);
+        let merged = added(arriving(false).chain(arriving(true)).map(|(_, entry)| entry));
+        prop_assert_eq!(merged.account().totals.uploaded, uploaded);
+
+        entries.sort_by_key(|entry| entry.stamp);
+        let mut archived = History::default();
+        for entry in &entries {
+            archived.add([entry]);
+            archived.compact(entry.stamp.plus(Duration::from_secs(2 * DAY)), 0);
+        }
+        prop_assert_eq!(archived.account().totals.uploaded, uploaded);
+    }
+}
