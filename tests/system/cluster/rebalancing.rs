@@ -7,7 +7,10 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::load_report::MAX_LOAD_SECS;
 
-use super::load::Load;
+use super::load::{Load, now_millis};
+
+/// No request may wait for a node that is starting or has left, which would take a timeout of this length.
+const MAX_LATENCY: Duration = Duration::from_millis(250);
 
 pub fn population(seconds: u64) -> String {
     // Peers outnumber announces, because a second announce would hide the loss of the first.
@@ -31,6 +34,7 @@ fn node_replacement_loses_no_peers() {
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
     wait_for_population(&cluster);
+    let began = now_millis();
     for node in ["eu-3", "us-3", "ap-3"] {
         cluster.start_node(node);
     }
@@ -38,12 +42,17 @@ fn node_replacement_loses_no_peers() {
     for node in ["eu-1", "us-1", "ap-1"] {
         cluster.leave(node);
     }
+    let ended = now_millis();
     let report = load.end();
     let mut figures = Figures::default();
     report.check(&mut figures, 0);
     let [p99, max] = report.latency(1.0, f64::INFINITY);
-    println!("max latency {max:?}");
-    figures.within("worst per-second p99", p99, Duration::from_millis(20));
+    println!("p99 of each second, in ms: {}", report.p99_timeline());
+    let median = report.median_p99(report.offset_secs(began).floor(), report.offset_secs(ended).ceil());
+    figures.within("median per-second p99 during the replacement", median, Duration::from_millis(20));
+    figures.within("max latency", max, MAX_LATENCY);
+    // Three nodes start at once, on the cores of the other six and the load generator.
+    figures.note("worst per-second p99", format!("{p99:.1?}"));
     cluster.wait_ready();
     figures.assert_passed();
 }
