@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::cluster::Cluster;
 use super::engine::{self, Compose, TOOLS_CONFIG, docker};
 
-/// Runs the script with the library that `tests/run --full` has built, and with `cargo` replaced by `cargo_stand_in`.
+/// Runs the script with the library of the test build, and with `cargo` replaced by `cargo_stand_in`.
 fn up(cluster: &Cluster, cargo_stand_in: &str, docker_config: Option<&str>) -> Output {
     let bin = TempDir::new().unwrap();
     symlink(cargo_stand_in, bin.path().join("cargo")).unwrap();
