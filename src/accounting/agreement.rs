@@ -17,6 +17,8 @@ use crate::timing::{CHECKPOINT_TIME, DELIVERY_TIME, HICCUP, REPAIR_TIME, SILENCE
 
 /// Number of pulls that ask only for recent changes, before all accounts are compared.
 const INCREMENTAL_PULLS: u32 = 2;
+/// Time after a restart in which the first status of each reachable node is awaited. A one-way fault may withhold it.
+const RETURN_TIME: Duration = REPAIR_TIME.saturating_mul(2);
 
 /// What a node tells all others about itself.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -77,6 +79,8 @@ pub(crate) struct Remotes {
     expected: Option<BTreeSet<NodeId>>,
     /// This node probably had all entries up to this stamp when it last stopped.
     restarted_from: LedgerTime,
+    /// Whether this node was complete when it started, so that it has been away rather than joined.
+    has_returned: bool,
 }
 
 #[derive(Clone)]
@@ -124,10 +128,10 @@ pub(crate) enum Comparison {
 }
 
 impl Remotes {
-    /// `latest` is the stamp of this node's latest entry.
-    pub(crate) fn new(latest: LedgerTime) -> Self {
+    /// `latest` is the stamp of this node's latest entry, and `is_complete` tells whether its files have all accounts.
+    pub(crate) fn new(latest: LedgerTime, is_complete: bool) -> Self {
         // It may have missed pushes just before it stopped.
-        Self { restarted_from: latest.minus(REPAIR_TIME), ..Self::default() }
+        Self { restarted_from: latest.minus(REPAIR_TIME), has_returned: is_complete, ..Self::default() }
     }
 
     pub(crate) fn had_entries_at_start(&self) -> bool {
@@ -170,14 +174,18 @@ impl Remotes {
         self.nodes.values().any(|remote| remote.is_responsive(uptime) && remote.comparison == Comparison::DifferentCuts)
     }
 
-    /// Whether this node has not yet compared its ledger with one that it has just reached.
-    pub(crate) fn is_any_unverified(&self, uptime: Duration) -> bool {
-        self.nodes.values().any(|remote| remote.may_be_ahead(uptime))
+    /// Whether this node has not yet compared its ledger with one that it hears, or with one of `reachable`.
+    pub(crate) fn is_any_unverified(&self, reachable: &[NodeId], uptime: Duration) -> bool {
+        let is_silent = |node| !self.nodes.get(node).is_some_and(|remote| remote.is_responsive(uptime));
+        reachable.iter().any(is_silent) || self.nodes.values().any(|remote| remote.may_be_ahead(uptime))
     }
 
-    /// Likewise, but ignores nodes that have only restarted or joined.
-    pub(crate) fn is_any_ahead(&self, uptime: Duration) -> bool {
-        self.nodes.values().any(|remote| remote.may_be_ahead(uptime) && !remote.is_behind)
+    /// Likewise, but ignores nodes that have only restarted or joined. Only its status tells that of a node, so one that
+    /// has sent none counts if this one has just restarted itself.
+    pub(crate) fn is_any_ahead(&self, reachable: &[NodeId], uptime: Duration) -> bool {
+        let has_just_returned = self.has_returned && uptime < RETURN_TIME;
+        (has_just_returned && reachable.iter().any(|node| !self.nodes.contains_key(node)))
+            || self.nodes.values().any(|remote| remote.may_be_ahead(uptime) && !remote.is_behind)
     }
 
     /// Returns the ledgers of the complete nodes that have the same entries as this one.
@@ -314,5 +322,21 @@ impl Remote {
         // What differs after a first pull is probably what the other node lacks and is fetching.
         let is_due = self.pulls == 0 || (self.heard_at >= self.pulled_at + interval && !self.status.is_pulling);
         differs && is_due && self.is_responsive(uptime)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restarted_node_awaits_the_status_of_each_reachable_node_for_a_while() {
+        let reachable = [NodeId::from("a"), NodeId::from("b")];
+        let mut remotes = Remotes::new(LedgerTime::ZERO, true);
+        remotes.receive(&reachable[0], Status::default(), Comparison::Equal, Duration::ZERO);
+        assert!(!remotes.is_any_ahead(&reachable[..1], Duration::ZERO));
+        assert!(remotes.is_any_ahead(&reachable, Duration::ZERO), "the first node may have been away too");
+        assert!(!remotes.is_any_ahead(&reachable, RETURN_TIME));
+        assert!(remotes.is_any_unverified(&reachable, RETURN_TIME));
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ractor::rpc::CallResult;
@@ -83,6 +83,8 @@ impl Recorded {
 pub struct Accounting {
     pub(crate) actor: ActorRef<Message>,
     pub(crate) shared: Arc<Shared>,
+    /// Weak, because the links own the service that owns this handle.
+    links: Weak<Links>,
     view: watch::Receiver<View>,
     completions: watch::Receiver<Completions>,
 }
@@ -94,11 +96,12 @@ impl Accounting {
     /// If the actor cannot be spawned.
     pub async fn start(parts: LedgerParts) -> Result<Arc<Self>, SpawnErr> {
         let completions = parts.storage.checkpoint.completions();
+        let links = parts.links.as_ref().map(Arc::downgrade).unwrap_or_default();
         let ledger = Ledger::new(parts);
         let shared = ledger.shared();
         let view = ledger.view();
         let (actor, _) = LedgerActor::spawn(None, LedgerActor, ledger).await?;
-        Ok(Arc::new(Self { actor, shared, view, completions }))
+        Ok(Arc::new(Self { actor, shared, links, view, completions }))
     }
 
     /// Stops the ledger, after which all announces fail. Call [`flush`](Self::flush) first.
@@ -205,15 +208,23 @@ impl Accounting {
         self.shared.summary.borrow().completeness.ids().contains(&id)
     }
 
-    /// Returns whether this node is incomplete, or has not yet compared its ledger with a node that it has just reached.
+    /// Returns whether this node is incomplete, or has not yet compared its ledger with a node that it is in contact with.
     pub fn is_unverified(&self) -> bool {
-        !self.is_complete() || self.view.borrow().remotes.is_any_unverified(self.shared.clock.uptime())
+        let reachable = self.reachable_nodes();
+        !self.is_complete() || self.view.borrow().remotes.is_any_unverified(&reachable, self.shared.clock.uptime())
     }
 
     /// Returns whether this node's totals may be far too low. Unlike [`is_unverified`](Self::is_unverified), this is
     /// false while only another node that has restarted or joined is being checked.
     pub fn is_catching_up(&self) -> bool {
-        !self.is_complete() || self.view.borrow().remotes.is_any_ahead(self.shared.clock.uptime())
+        let reachable = self.reachable_nodes();
+        !self.is_complete() || self.view.borrow().remotes.is_any_ahead(&reachable, self.shared.clock.uptime())
+    }
+
+    /// Returns the other nodes to which this one has a working link, whether or not their status has arrived.
+    pub fn reachable_nodes(&self) -> Vec<NodeId> {
+        let links = self.links.upgrade().map(|links| links.all()).unwrap_or_default();
+        links.iter().filter(|link| link.is_routable()).map(|link| link.target().id.clone()).collect()
     }
 
     /// Returns the other nodes that are sending their status.

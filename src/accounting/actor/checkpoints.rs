@@ -126,7 +126,7 @@ impl Ledger {
             && self.now().since(self.summary.manifest.cut.through) >= REPAIR_TIME + SILENCE
             // A node that is catching up takes the site for smaller than it is.
             && self.summary.completeness.is_complete()
-            && !self.remotes.is_any_ahead(uptime)
+            && !self.remotes.is_any_ahead(&[], uptime)
             // Nodes can agree only between cuts, so the slowest one sets the pace.
             && !self.remotes.is_any_at_another_cut(uptime)
     }

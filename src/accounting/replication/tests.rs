@@ -119,6 +119,36 @@ async fn new_node_is_complete_once_it_has_all_accounts_and_keeps_its_own() {
 }
 
 #[tokio::test]
+async fn restarted_node_is_catching_up_before_it_hears_a_node_that_it_reaches() {
+    let a = Node::in_memory("a").await;
+    let b = Node::in_memory("b").await;
+    for node in [&a, &b] {
+        node.accounting.initialize(7).await.unwrap();
+    }
+    let volume = b.volume.clone();
+    b.stop().await;
+    a.announce(1, Event::Started, 0).await;
+    a.announce(1, Event::None, 5).await;
+    let b = Node::start("b", volume, OPTIONS).await;
+    assert!(!b.accounting.is_unverified(), "a node that is alone has nothing to wait for");
+
+    testing::connect(&b.links, &[("a", &a.links)]).await;
+    assert!(b.accounting.is_unverified() && b.accounting.is_catching_up());
+    testing::connect(&a.links, &[("b", &b.links)]).await;
+    testing::until("b has caught up", || !b.accounting.is_catching_up()).await;
+    assert_eq!(b.uploaded().await, 5 * u64::from(USERS));
+}
+
+#[tokio::test]
+async fn silent_newcomer_does_not_withhold_the_totals() {
+    let a = Node::in_memory("a").await;
+    let b = Node::in_memory("b").await;
+    a.accounting.initialize(7).await.unwrap();
+    testing::connect(&a.links, &[("b", &b.links)]).await;
+    assert!(a.accounting.is_unverified() && !a.accounting.is_catching_up());
+}
+
+#[tokio::test]
 async fn nodes_that_have_both_settled_merge_their_accounts() {
     let a = Node::in_memory("a").await;
     let b = Node::in_memory("b").await;

@@ -199,7 +199,9 @@ impl Private {
         let tables = self.table_agreements();
         let is_source = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.is_complete);
         let lacks_tables = tables.iter().any(|copy| !copy.has_synced && is_source(&copy.node));
-        if self.accounting.is_unverified() || lacks_tables {
+        let is_silent = |node: &NodeId| !tables.iter().any(|copy| copy.node == *node);
+        let lacks_digests = self.accounting.reachable_nodes().iter().any(is_silent);
+        if self.accounting.is_unverified() || lacks_tables || lacks_digests {
             let is_behind = self.accounting.is_catching_up();
             found.push(Shortfall::CatchingUp { is_starting: self.is_starting.load(Relaxed) && is_behind });
         }

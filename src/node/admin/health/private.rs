@@ -31,7 +31,7 @@ pub(super) fn check(private: &Private, is_clustered: bool, raised: &mut Raised<'
             }
             Shortfall::Damaged { path } => raise_damaged(&path, is_clustered, raised),
             Shortfall::CatchingUp { is_starting } => {
-                let cause = format!("{me} is fetching the changes to users and totals that it may have missed");
+                let cause = format!("{me} is waiting for the changes to users and totals that it may have missed");
                 raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = is_starting;
             }
             Shortfall::Diverged { node, part } => {

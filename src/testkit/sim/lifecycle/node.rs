@@ -184,13 +184,7 @@ impl Process {
     pub(super) fn is_green(&self) -> bool {
         let private = &self.private;
         let alive = self.neighbours.lock().alive.clone();
-        let replicas = private.accounting.replicas();
-        let tables = private.metadata.as_ref().map(MetadataService::agreements).unwrap_or_default();
-        let is_reachable = |node: NodeId| {
-            self.links.link(&node).is_some_and(|link| link.is_routable())
-                && replicas.iter().any(|replica| replica.node == node)
-                && tables.iter().any(|table| table.node == node)
-        };
+        let is_reachable = |node: NodeId| self.links.link(&node).is_some_and(|link| link.is_routable());
         private.shortfalls().is_empty()
             && !private.is_loading()
             && private.accounting.journal_disk().error().is_none()
