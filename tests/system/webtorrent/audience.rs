@@ -110,7 +110,13 @@ impl Audience {
 impl State {
     /// Removes a viewer at random, with its connections.
     pub fn remove_one(&mut self) {
-        let id = *self.viewers.keys().choose(&mut rand::rng()).unwrap();
+        // No tracker can help a viewer that has no socket, so its last neighbour stays.
+        let is_helpless = |id| {
+            let viewer: &Viewer = &self.viewers[id];
+            viewer.sockets == 0 && viewer.neighbours.len() == 1
+        };
+        let may_leave = self.viewers.iter().filter(|(_, viewer)| !viewer.neighbours.iter().any(is_helpless));
+        let id = *may_leave.choose(&mut rand::rng()).unwrap().0;
         let viewer = self.viewers.remove(&id).unwrap();
         viewer.leaves.cancel();
         for neighbour in viewer.neighbours {
@@ -140,8 +146,9 @@ impl State {
             }
         }
         if !unreached.is_empty() {
-            let neighbours: BTreeMap<_, _> = unreached.iter().map(|id| (id, &self.viewers[id].neighbours)).collect();
-            self.errors.push(format!("cut off from the oldest viewer, with their neighbours: {neighbours:?}"));
+            let describe = |id| (id, (self.viewers[id].sockets, &self.viewers[id].neighbours));
+            let viewers: BTreeMap<&ViewerId, _> = unreached.iter().map(describe).collect();
+            self.errors.push(format!("cut off from the oldest viewer, with their sockets and neighbours: {viewers:?}"));
         }
     }
 
