@@ -516,10 +516,6 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     });
     it.wait_until_exact();
 
-    it.db.disconnect_nodes();
-    it.transfer();
-    it.wait_until_exact();
-
     let huge = format!("&peer_id=-qB5000-000000000000&downloaded={}&left=1", 1_u64 << 62);
     for _ in 0..5 {
         for rest in ["&peer_id=-qB5000-000000000000&left=1&event=started", &huge, &format!("{huge}&event=stopped")] {
@@ -536,6 +532,20 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     sleep(flush_interval() * 3);
     it.transfer();
     wait_for("credit still flows", || (it.db.sql("SELECT uploaded FROM users WHERE id = 2") != before).then_some(()));
+    wait_until_credit_flows(&it.site);
+}
+
+/// Not a step of the test above, which announces to a deleted torrent: a node that fails to write rereads the tables.
+#[test]
+#[ignore = "needs curl, mariadbd, mariadb, mariadb-dump, mariadb-install-db"]
+fn lost_connections_hold_nothing() {
+    let it = Fixture::start();
+    it.transfer();
+    it.wait_until_exact();
+
+    it.db.disconnect_nodes();
+    it.transfer();
+    it.wait_until_exact();
     wait_until_credit_flows(&it.site);
 }
 
