@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use tidings_common::faults::DOUBLE_COUNT_VAR;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::Database;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
@@ -23,6 +24,8 @@ use super::{Site, passkey};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 const TORRENTS: u32 = 100;
+/// The lossy link repairs about 500 accounts per second, and each of 100,000 may have changed.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A relay in front of the database that can stop a connection at a commit with credit.
 #[derive(Default)]
@@ -74,7 +77,22 @@ fn restart(site: &mut Site, node: &str, down: Duration) {
     site.wait_ready();
 }
 
-fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap) {
+/// Returns the time until all nodes have the accounts that changed during a network partition.
+fn wait_for_repair(site: &Site) -> Duration {
+    let start = Instant::now();
+    Cluster::wait_ready(site);
+    let is_loading = |node: &&str| {
+        let status = site.status(node);
+        status["conditions"].as_array().unwrap().iter().any(|condition| condition["name"] == "loading")
+    };
+    while let Some(node) = NODES.into_iter().find(is_loading) {
+        assert!(start.elapsed() < REPAIR_TIMEOUT, "{node} has not caught up after {REPAIR_TIMEOUT:?}");
+        sleep(Duration::from_millis(250));
+    }
+    start.elapsed()
+}
+
+fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap, figures: &Figures) {
     let seconds = |quick, full| Duration::from_secs(choose(quick, full));
     for reaches_database in [false, true] {
         *trap.armed.lock() = Some(reaches_database);
@@ -99,6 +117,7 @@ fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap) {
     site.network.namespaces().isolate("us");
     sleep(seconds(6, 60));
     site.network.namespaces().heal();
+    figures.note("repair after the network partition", format!("{:.0?}", wait_for_repair(site)));
     site.wait_ready();
     sleep(seconds(0, 300).saturating_sub(outage.elapsed()));
     db.start(&site.network);
@@ -139,7 +158,7 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
         // The bug doubles bytes only in one of 64 announces that follow an update.
         wait_until("about a thousand announces can trigger the bug", || load.answered() >= 2500);
     } else {
-        inject_faults(&mut site, &mut db, &trap);
+        inject_faults(&mut site, &mut db, &trap, figures);
     }
     count_wrong_totals(&site, &db, &load.finish(figures))
 }
