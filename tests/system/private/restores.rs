@@ -535,7 +535,7 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     wait_until_credit_flows(&it.site);
 }
 
-/// Not a step of the test above, which announces to a deleted torrent: a node that fails to write rereads the tables.
+/// A node that fails to write rereads the tables, so this test must not delete any torrent.
 #[test]
 #[ignore = "needs curl, mariadbd, mariadb, mariadb-dump, mariadb-install-db"]
 fn lost_connections_hold_nothing() {
