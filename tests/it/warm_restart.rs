@@ -346,7 +346,8 @@ async fn node_survives_and_counts_disk_errors() {
     let node = start(settings(dir.path())).await;
     announce(&node, 2).await;
     let snapshots = dir.path().join("snapshot");
-    fs::remove_dir_all(&snapshots).unwrap();
+    // In one step, because the node may still be creating its first files there.
+    fs::rename(&snapshots, dir.path().join("lost")).unwrap();
     fs::write(&snapshots, "").unwrap();
     let status = node.context().snapshots.as_ref().unwrap();
     eventually("an error is counted", async || status.errors.load(Relaxed) > 0).await;
