@@ -181,10 +181,12 @@ fn running_node_rewrites_a_damaged_snapshot() {
     let network = Network::loopback();
     let mut eu = Host::new(&network, "eu-1");
     eu.init("--set node.snapshot_interval=1s");
-    let is_intact = || fs::read(eu.path("data/snapshot/owner-0.snap")).is_ok_and(|it| it.starts_with(b"TIDSNAP"));
-    wait_until("there is a snapshot", is_intact);
+    let is_intact = |file: &str| fs::read(eu.path("data").join(file)).is_ok_and(|it| it.starts_with(b"TIDSNAP"));
+    for file in ["snapshot/owner-0.snap", "snapshot/owner-1.snap"] {
+        wait_until("each owner has a snapshot", || is_intact(file));
+    }
     let file = eu.flip_text("snapshot", b"TIDSNAP");
     eu.wait_for_damage_count("snapshots");
-    wait_until("the snapshot is rewritten", is_intact);
+    wait_until("the snapshot is rewritten", || is_intact(&file));
     assert!(eu.read("log").contains(&file));
 }
