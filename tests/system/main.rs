@@ -11,6 +11,7 @@ mod diagnosis;
 mod edge;
 #[cfg(feature = "kafka")]
 mod events;
+mod files;
 mod host;
 mod hosts;
 mod lifecycle;

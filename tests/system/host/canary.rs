@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::spawn;
 use std::time::Duration;
@@ -17,6 +16,8 @@ use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
+use crate::files::read_tree;
+
 /// One for each address family.
 const CLIENTS: [Canary; 2] = [
     Canary { address: IpAddr::V4(Ipv4Addr::new(127, 213, 174, 191)), peer_id: *b"-ZZ9876-canary213174" },
@@ -29,11 +30,6 @@ const HASH: [u8; 20] = *b"a swarm of a canary.";
 
 fn found(bytes: &[u8]) -> Vec<&'static str> {
     CLIENTS.iter().flat_map(|client| client.find_in(bytes)).collect()
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 /// Starts a fake trace collector that records all bytes it receives.
@@ -156,12 +152,8 @@ fn canaries() {
         outputs
     };
     let stored = || {
-        let found_in = |path: PathBuf| {
-            // The file may have been removed in the meantime.
-            let bytes = fs::read(&path).ok()?;
-            Some((path, found(&bytes))).filter(|(_, found)| !found.is_empty())
-        };
-        files(dir.path()).into_iter().filter_map(found_in).collect::<Vec<_>>()
+        let searched = read_tree(dir.path()).into_iter().map(|(path, bytes)| (path, found(&bytes)));
+        searched.filter(|(_, found)| !found.is_empty()).collect::<Vec<_>>()
     };
 
     wait_until("a snapshot has the peers", || {

@@ -1,8 +1,7 @@
 //! Data of another site or mode, new keys, and interrupted restores.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use tidings_testkit::http;
@@ -10,6 +9,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::{MB, TORRENTS, USERS, assert_totals, cluster, token_in};
+use crate::files::read_tree;
 use crate::hosts::{Host, wait_for_cluster};
 use crate::private::info_hash;
 
@@ -78,20 +78,6 @@ impl Host<'_> {
     }
 }
 
-/// Returns the contents of all files below `dir`.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            found.insert(path.clone(), fs::read(path).unwrap());
-        }
-    }
-    found
-}
-
 #[test]
 #[ignore = "slow"]
 fn private_data_becomes_public_only_on_purpose_and_without_its_peers() {
@@ -103,10 +89,10 @@ fn private_data_becomes_public_only_on_purpose_and_without_its_peers() {
     assert_eq!(eu.announce(1, 2, "&event=started"), None);
     eu.terminate();
 
-    let before = files(&eu.path("data"));
+    let before = read_tree(&eu.path("data"));
     eu.write_settings(false, "");
     eu.assert_refuses(&["holds a private tracker", "node.convert_to = \"public\""]);
-    assert!(files(&eu.path("data")) == before, "the refusal has changed a file");
+    assert!(read_tree(&eu.path("data")) == before, "the refusal has changed a file");
     fs::remove_dir_all(eu.path("data/site")).unwrap();
     eu.assert_refuses(&["holds a private tracker"]);
 
@@ -133,7 +119,7 @@ fn trial_host_joins_only_if_it_is_asked_to_merge() {
     trial.run_trial();
 
     let join = trial.setup(&format!("join --token {}", token_in(&eu.succeed("cluster token create"))));
-    let state = || [files(trial.dir.path()), files(&eu.path("data/authority"))];
+    let state = || [read_tree(trial.dir.path()), read_tree(&eu.path("data/authority"))];
     let before = state();
     for flags in ["", "--force"] {
         let (code, text) = trial.run(&format!("{join} {flags}"));

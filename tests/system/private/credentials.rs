@@ -21,9 +21,10 @@ use tidings_testkit::figures::Figures;
 use tidings_testkit::http::{self, escaped};
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{self, Client};
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::{Site, info_hash, passkey, query, target, text_field};
+use crate::files::read_tree;
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 
@@ -443,6 +444,7 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
 #[ignore = "slow"]
 fn credentials_appear_in_no_output() {
     const CANARY: &str = "canary0passkey0must0not0leak0000";
+    const NAME: &str = "nightingale";
     let mut site =
         Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
     site.environment.push(("TIDINGS_LOG", "trace"));
@@ -454,10 +456,10 @@ fn credentials_appear_in_no_output() {
     site.try_run(
         "eu-1",
         "private user import -",
-        &format!(r#"{{"id":1,"name":"ann","passkey":"{CANARY}","rotate_passkey":true}}"#),
+        &format!(r#"{{"id":1,"name":"{NAME}","passkey":"{CANARY}","rotate_passkey":true}}"#),
     )
     .unwrap();
-    let token = string(&site.json("eu-1", "private token create ann")["token"]);
+    let token = string(&site.json("eu-1", "private token create 1")["token"]);
     site.wait_for_access("eu-2", &token, 1);
     let mut output = Vec::new();
     for node in ["eu-1", "eu-2"] {
@@ -488,10 +490,11 @@ fn credentials_appear_in_no_output() {
         for path in pages.into_iter().chain(traces.iter().map(String::as_str)) {
             output.extend(site.get(node, path).unwrap().bytes());
         }
-        output.extend([site.log(node), site.json(node, "private user show ann").to_string()].concat().bytes());
-        for file in fs::read_dir(site.dir.path().join(node)).unwrap() {
-            output.extend(fs::read(file.unwrap().path()).unwrap_or_default());
-        }
+        output.extend([site.log(node), site.json(node, "private user show 1").to_string()].concat().bytes());
+        output.extend(wait_for("the files have the user's record", || {
+            let stored: Vec<u8> = read_tree(&site.dir.path().join(node)).into_values().flatten().collect();
+            String::from_utf8_lossy(&stored).contains(NAME).then_some(stored)
+        }));
     }
     let output = String::from_utf8_lossy(&output);
     let mut figures = Figures::default();
