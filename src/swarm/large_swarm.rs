@@ -218,14 +218,14 @@ impl<F: AddressFamily> LargeSwarm<F> {
         }
     }
 
-    /// Appends selected peers to `out`. A leecher gets half uploaders and half leechers; either class fills any
-    /// shortfall of the other.
+    /// Appends selected peers to `out`. If both are candidates, half are uploaders and half leechers; either class fills
+    /// any shortfall of the other.
     ///
     /// Examines at most `want` + [`MAX_SKIPPED`] records per class from a random offset, so it can miss live peers when
     /// nearly all have expired. Returns whether that may have happened.
     pub(crate) fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
-        let &PeerSelection { role, want, random, .. } = selection;
-        let (leechers, uploaders) = self.live();
+        let &PeerSelection { candidates, want, random, .. } = selection;
+        let (leechers, uploaders) = candidates.filter(self.live());
         let mut left = want;
         let mut take = |window: &mut Window<'_, F>, limit: usize| {
             left -= window.take(limit.min(left), |record| {
@@ -238,16 +238,12 @@ impl<F: AddressFamily> LargeSwarm<F> {
         };
         let max = want.saturating_add(MAX_SKIPPED);
         let mut from_leechers = Window::new(leechers, for_leechers(random), max);
-        if role == Role::Leecher {
-            let mut from_uploaders = Window::new(uploaders, for_uploaders(random), max);
-            let missing_leechers = want.saturating_sub(leechers.len());
-            take(&mut from_uploaders, want.div_ceil(2).max(missing_leechers));
-            take(&mut from_leechers, want);
-            take(&mut from_uploaders, want);
-        } else {
-            take(&mut from_leechers, want);
-        }
-        let has_unexamined = leechers.len() > max || (role == Role::Leecher && uploaders.len() > max);
+        let mut from_uploaders = Window::new(uploaders, for_uploaders(random), max);
+        let missing_leechers = want.saturating_sub(leechers.len());
+        take(&mut from_uploaders, want.div_ceil(2).max(missing_leechers));
+        take(&mut from_leechers, want);
+        take(&mut from_uploaders, want);
+        let has_unexamined = leechers.len() > max || uploaders.len() > max;
         left > 0 && has_unexamined
     }
 

@@ -208,19 +208,19 @@ impl<F: AddressFamily> Peers<F> {
         counts
     }
 
-    /// Appends up to `selection.want` live peers, excluding the requester, in compact form. Uploaders receive only
-    /// leechers. Returns whether expired records may have hidden live ones.
+    /// Appends up to `selection.want` live candidates, excluding the requester, in compact form. Returns whether expired
+    /// records may have hidden live ones.
     pub(crate) fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
         if let Self::Large(large) = self {
             return large.select(selection, out);
         }
-        let &PeerSelection { requester, role, want, random, .. } = selection;
+        let &PeerSelection { requester, candidates, want, random, .. } = selection;
         // Branchless filter: write every key, but advance only past eligible ones.
         let mut keys = [requester; MAX_SMALL];
         let mut count = 0;
         for record in self.records() {
             keys[count] = record.key;
-            count += usize::from(selection.admits(record) & eligible(role, record.role()));
+            count += usize::from(selection.admits(record) & candidates.include(record.role()));
         }
         // One window covers both classes.
         let (last, first) = keys[..count].split_at(start(count, for_uploaders(random)));
@@ -262,10 +262,40 @@ fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
     }
 }
 
-/// Whether a peer in role `other` may be returned to a peer in role `requester`.
-pub(crate) fn eligible(requester: Role, other: Role) -> bool {
-    // Without short-circuits, so that selection does not branch.
-    (other == Role::Leecher) | ((requester == Role::Leecher) & (other != Role::Stopped))
+/// The peers among which a selection chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Candidates {
+    All,
+    Leechers,
+    /// Seeders and partial seeds.
+    Uploaders,
+}
+
+impl Candidates {
+    /// Returns the peers that come first in a reply to a client with `role`.
+    pub(crate) fn preferred_by(role: Role) -> Self {
+        if role == Role::Leecher { Self::All } else { Self::Leechers }
+    }
+
+    /// Whether a peer with `role` is a candidate.
+    #[inline]
+    pub(crate) fn include(self, role: Role) -> bool {
+        match self {
+            Self::All => role != Role::Stopped,
+            Self::Leechers => role == Role::Leecher,
+            Self::Uploaders => matches!(role, Role::Seeder | Role::PartialSeed),
+        }
+    }
+
+    /// Takes a swarm's leechers and uploaders, and empties the group that has no candidates.
+    #[inline]
+    pub(crate) fn filter<'a, T>(self, (leechers, uploaders): (&'a [T], &'a [T])) -> (&'a [T], &'a [T]) {
+        match self {
+            Self::All => (leechers, uploaders),
+            Self::Leechers => (leechers, &[]),
+            Self::Uploaders => (&[], uploaders),
+        }
+    }
 }
 
 /// Parameters of peer selection for one announce.
@@ -273,8 +303,7 @@ pub(crate) fn eligible(requester: Role, other: Role) -> bool {
 pub(crate) struct PeerSelection<F: AddressFamily> {
     /// The announcing peer, which is never selected.
     pub requester: F::Key,
-    /// The requester's role.
-    pub role: Role,
+    pub candidates: Candidates,
     /// The maximum number of peers.
     pub want: usize,
     pub now: Second,

@@ -32,7 +32,7 @@ pub use self::filter::PeerFilter;
 use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::Index;
-use super::peers::{PeerSelection, Peers};
+use super::peers::{Candidates, PeerSelection, Peers};
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
 use super::slab::Slab;
@@ -180,7 +180,7 @@ impl<F: AddressFamily> Store<F> {
     /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a clock reading.
     ///
     /// The announce changes nothing unless `time` is later than the peer's record. Applying it again with the same time,
-    /// or merging its record from another store first, therefore has no further effect.
+    /// or merging its record from another store first, therefore has no further effect. A peer with port 0 is never stored.
     pub fn announce(
         &mut self,
         hash: u64,
@@ -197,7 +197,9 @@ impl<F: AddressFamily> Store<F> {
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
         let unexpired = known.filter(|record| !record.expired(now, self.ttl));
         let alive = unexpired.filter(|record| record.stamp.announced_role() != Role::Stopped);
-        let is_noop = role == Role::Stopped && alive.is_none() && !self.keeps_all_stops;
+        // Nobody can connect to a peer without a port (trap 13).
+        let has_port = announce.peer.port() != 0;
+        let is_noop = !has_port || (role == Role::Stopped && alive.is_none() && !self.keeps_all_stops);
         let rival = if alive.is_none() { self.latest_to_displace(at, key, now) } else { None };
         let latest = known.map(|record| record.stamp).max(rival);
         let newer = latest.filter(|stamp| stamp.time() >= time);
@@ -279,7 +281,8 @@ impl<F: AddressFamily> Store<F> {
             // No peer has port 0.
             let requester = F::Key::default();
             let is_public = audience == Audience::Internet;
-            let selection = PeerSelection { requester, role, want, now, ttl: self.ttl, random, is_public };
+            let candidates = Candidates::preferred_by(role);
+            let selection = PeerSelection { requester, candidates, want, now, ttl: self.ttl, random, is_public };
             self.append_peers(at, &selection, &mut out);
         }
         out
@@ -288,14 +291,15 @@ impl<F: AddressFamily> Store<F> {
     #[inline]
     fn selection(&self, Requester { key, role, want, random }: Requester<F>, now: Second) -> PeerSelection<F> {
         let is_public = self.quota.local_networks().audience(F::peer(key).ip()) == Audience::Internet;
-        PeerSelection { requester: key, role, want, now, ttl: self.ttl, random, is_public }
+        let candidates = Candidates::preferred_by(role);
+        PeerSelection { requester: key, candidates, want, now, ttl: self.ttl, random, is_public }
     }
 
     /// Appends the peers of a reply from the swarm at `at`. Returns whether expired records may have hidden live ones.
     #[inline]
     fn append_peers(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        let may_hide_live_peers = self.swarms[at].peers.select_fairly(selection, self.quota.local_networks(), out);
+        let may_hide_live_peers = self.swarms[at].peers.select_reply(selection, self.quota.local_networks(), out);
         self.add_external(at, selection, out, start);
         may_hide_live_peers
     }

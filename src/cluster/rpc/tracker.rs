@@ -18,7 +18,7 @@ pub enum TrackerRequest {
     /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`].
     Ipv4Peers {
         info_hash: ByteArray<20>,
-        /// The client is a seeder or a partial seed, and wants only leechers.
+        /// The client is a seeder or a partial seed, and gets leechers first.
         uploader: bool,
         num_want: u16,
         /// The client is on the internet, and must not get private addresses.

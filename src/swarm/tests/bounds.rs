@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::large_swarm::MAX_SKIPPED;
-use crate::peers::{PeerSelection, Peers};
+use crate::peers::{Candidates, PeerSelection, Peers};
 
 #[test]
 #[ignore = "slow"]
@@ -195,7 +195,7 @@ fn selection_scan_is_bounded() {
         let requester = key::<V4>(100_000);
         let random = random(seed);
         let selection =
-            PeerSelection { requester, role: Role::Leecher, want: 50, now, ttl: TTL, random, is_public: false };
+            PeerSelection { requester, candidates: Candidates::All, want: 50, now, ttl: TTL, random, is_public: false };
         let mut out = Vec::new();
         assert!(peers.select(&selection, &mut out), "the selection reports truncation");
         found += out.len() / 6;

@@ -64,7 +64,17 @@ fn private_seeders_need_an_external_address() {
     assert_eq!(reasons(&with), [(Withheld::ExternalPort, 1)]);
     assert_eq!([with.returned, with.available_seeders()], [1, 1]);
     let own = preview(&trackers[0], [10, 0, 0, 1], Role::Seeder);
-    assert_eq!(reasons(&own), [(Withheld::Itself, 1), (Withheld::Uploader, 1)]);
+    assert_eq!(reasons(&own), [(Withheld::Itself, 1)]);
+}
+
+#[test]
+fn seeder_lacks_all_but_ten_other_seeders() {
+    let mut tracker = Tracker::new();
+    for host in 0..15 {
+        join(&mut tracker, 0, [11, host, 0, 1], 1, true);
+    }
+    let explanation = preview(&tracker, STRANGER, Role::Seeder);
+    assert_eq!((explanation.returned, reasons(&explanation)), (10, vec![(Withheld::Uploader, 5)]));
 }
 
 #[test]

@@ -172,3 +172,13 @@ fn others_get_the_seeder_of_a_user_whose_own_clients_get_all() {
         assert_eq!(count(&tracker.reply(key(machines[0], 1, 0), 50), &machines), 7);
     }
 }
+
+#[test]
+fn flood_of_seeders_does_not_hide_the_real_one_from_a_magnet_link() {
+    let real = honest::<V4>(1);
+    let mut tracker = Tracker::<V4>::of(&[(&flood(one_host::<V4>, 600), Role::Seeder), (&real, Role::Seeder)]);
+    for _ in 0..100 {
+        let (_, returned) = tracker.announce(0, 1, Event::Started, true, 50);
+        assert!(returned.contains(&V4::key(real[0]).unwrap()));
+    }
+}

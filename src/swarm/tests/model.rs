@@ -102,17 +102,19 @@ impl Model {
         }
     }
 
-    /// The peers that may be returned to `requester`.
-    pub(crate) fn eligible(&self, swarm: u32, requester: u32, role: Role, now: u64) -> Vec<u32> {
-        let wanted = |(number, known): (u32, ModelPeer)| {
-            let is_eligible = match role {
-                Role::Leecher => true,
-                Role::Seeder | Role::PartialSeed => known.stamp.role() == Role::Leecher,
-                Role::Stopped => false,
-            };
-            (is_eligible && number != requester).then_some(number)
-        };
-        self.alive(swarm, now).into_iter().filter_map(wanted).collect()
+    /// Returns the peers that come first in a reply to `requester`, and those of which a few may follow.
+    pub(crate) fn eligible(&self, swarm: u32, requester: u32, role: Role, now: u64) -> [Vec<u32>; 2] {
+        let mut first = Vec::new();
+        let mut then = Vec::new();
+        for (number, known) in self.alive(swarm, now) {
+            match role {
+                _ if number == requester => {}
+                Role::Stopped => {}
+                Role::Seeder | Role::PartialSeed if known.stamp.role() != Role::Leecher => then.push(number),
+                _ => first.push(number),
+            }
+        }
+        [first, then]
     }
 }
 

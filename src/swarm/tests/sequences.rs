@@ -117,9 +117,12 @@ impl<F: AddressFamily> Pair<F> {
         let now = self.tracker.now;
         self.model.announce(swarm, number, event, seeder, now, self.tracker.last, self.tracker.change);
         let eligible = self.model.eligible(swarm, number, role(event, seeder), now);
-        assert_eq!(returned.len(), eligible.len().min(num_want.into()), "num_want is exact");
-        let eligible: Vec<_> = eligible.into_iter().map(key::<F>).collect();
-        assert!(returned.iter().all(|key| eligible.contains(key)), "ineligible peers were returned");
+        let [first, then] = eligible.map(|numbers| Vec::from_iter(numbers.into_iter().map(key::<F>)));
+        assert_eq!(returned.len(), (first.len() + then.len().min(10)).min(num_want.into()), "num_want is exact");
+        for (at, key) in returned.iter().enumerate() {
+            let eligible = if at < first.len() { &first } else { &then };
+            assert!(eligible.contains(key), "an ineligible peer was returned");
+        }
         assert_eq!(counts, self.tracker.counts(swarm));
     }
 

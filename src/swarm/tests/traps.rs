@@ -28,6 +28,22 @@ fn trap_08_mapped_address_is_ipv4() {
 }
 
 #[test]
+fn trap_13_peer_without_port_gets_peers_and_leaves_no_record() {
+    let mut tracker = Tracker::<V4>::new();
+    tracker.store.keep_all_stops();
+    tracker.seeder(0, 1);
+    let before = tracker.store.totals();
+    let portless = V4::key(PeerAddr::new(peer::<V4>(2).ip(), 0)).unwrap();
+    for event in [Event::Started, Event::Completed, Event::Stopped] {
+        let outcome = tracker.apply(0, portless, event, false);
+        let mut reply = Vec::new();
+        tracker.store.select(&outcome, 50, tracker.now(), 0, &mut reply);
+        assert_eq!(keys::<V4>(&reply).len(), usize::from(event != Event::Stopped));
+        assert_eq!((outcome.change, outcome.stamp, tracker.store.totals()), (None, None, before));
+    }
+}
+
+#[test]
 fn trap_14_num_want_is_exact() {
     for size in [1, 2, 3, 10, 31, 32, 33, 34, 100, 500] {
         let mut tracker = Tracker::<V4>::new();
@@ -106,8 +122,11 @@ fn trap_24_stop_and_start_stay_ordered() {
 }
 
 #[test]
-fn trap_25_uploaders_get_only_leechers() {
-    for (leechers, uploaders) in [(1, 1), (1, 2), (5, 20), (0, 40), (3, 300)] {
+fn trap_25_uploaders_get_leechers_and_then_a_few_uploaders() {
+    // The last number is that of the uploaders in a reply of up to 50 peers.
+    for (leechers, uploaders, expected) in
+        [(0, 1, 1), (1, 2, 2), (5, 20, 10), (0, 40, 10), (3, 300, 10), (45, 300, 5), (50, 300, 0)]
+    {
         let mut tracker = Tracker::<V4>::new();
         let wanted: Vec<_> = (0..leechers).map(key::<V4>).collect();
         for number in 0..leechers {
@@ -119,6 +138,7 @@ fn trap_25_uploaders_get_only_leechers() {
         }
         for event in [Event::None, Event::Paused] {
             let (_, mut returned) = tracker.announce(0, 9_000, event, event == Event::None, 50);
+            assert_eq!(returned.split_off(wanted.len()).len(), expected, "{leechers} and {uploaders}");
             returned.sort();
             assert_eq!(returned, wanted);
         }

@@ -248,16 +248,20 @@ fn trap_24_burst_preserves_event_order() {
 }
 
 #[test]
-fn trap_25_seeder_receives_only_leechers() {
+fn trap_25_seeder_receives_leechers_and_then_ten_seeders() {
     let node = Node::start(settings());
     let client = node.v4();
     let seeder = |port| Announce { left: 0, ..leecher(port) };
-    for port in 1..=5 {
+    client.announce(&seeder(1));
+    // rqbit sends no event while it lacks the metadata.
+    assert_eq!(client.announce(&Announce { event: 0, ..seeder(2) }).peers, [local(1)]);
+    for port in 3..=20 {
         client.announce(&seeder(port));
     }
-    client.announce(&leecher(6));
-    assert_eq!(client.announce(&seeder(7)).peers, [local(6)]);
-    assert_eq!(client.announce(&leecher(8)).peers.len(), 7);
+    client.announce(&leecher(21));
+    let peers = client.announce(&seeder(22)).peers;
+    assert_eq!((peers[0], peers.len()), (local(21), 11));
+    assert_eq!(client.announce(&leecher(23)).peers.len(), 22);
 }
 
 #[test]
