@@ -4,7 +4,7 @@
 
 use crate::bencode::Value;
 use crate::query::{AnnounceQuery, ScrapeQuery};
-use crate::{Event, Family, udp, webtorrent};
+use crate::{Family, udp, webtorrent};
 
 /// Valid requests round-trip, and error replies are no longer than the request.
 pub fn udp_request(datagram: &[u8]) {
@@ -44,11 +44,11 @@ pub fn udp_response(datagram: &[u8]) {
     }
 }
 
-/// Only `stopped` announces have port 0, and scrapes respect the hash limit.
+/// An announce is refused only for its info hash, and scrapes respect the hash limit.
 pub fn http_query(query: &[u8]) {
-    if let Ok(announce) = AnnounceQuery::parse(query) {
-        assert!(announce.port != 0 || announce.event == Event::Stopped);
-    }
+    assert!(AnnounceQuery::parse(&[query, b"&info_hash=aaaaaaaaaaaaaaaaaaaa"].concat()).is_ok());
+    // It may fail, but must not panic.
+    let _ = AnnounceQuery::parse(query);
     if let Ok(scrape) = ScrapeQuery::parse(query, 3) {
         assert!(scrape.info_hashes.len() <= 3);
     }

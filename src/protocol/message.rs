@@ -47,8 +47,7 @@ messages! {
     NoSuchPage => "the announce endpoint is /announce",
     WrongMethod => "use GET or POST",
     UnreadableForm => "the form is too large, too slow or malformed",
-    WrongPath => "wrong announce URL: its path is /announce",
-    WrongPrivatePath => "wrong announce URL: its path is /announce/ followed by your passkey",
+    WrongPath => "wrong announce URL: its path is /announce/ followed by your passkey",
     TlsOff => "this port does not serve TLS",
 
     // Proxies.
@@ -60,9 +59,7 @@ messages! {
 
     // Parameters.
     NoInfoHash => "info_hash is missing",
-    HexInfoHash => "info_hash is in hexadecimal: send its 20 raw bytes, percent-encoded",
     InfoHashLength => "info_hash must be 20 raw bytes, percent-encoded",
-    BadPort => "port must be a number from 1 to 65535",
     BadPeerId => "peer_id is missing or malformed",
     BadUploaded => "the upload counter is missing or malformed",
     BadDownloaded => "the download counter is missing or malformed",
@@ -73,7 +70,6 @@ messages! {
     TooShort => "too short",
     NoMagic => "no magic",
     BadAction => "bad action",
-    PortZero => "port is 0",
     NoHash => "no hash",
 
     // WebTorrent.

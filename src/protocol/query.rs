@@ -17,7 +17,6 @@ use std::fmt;
 use std::hint::select_unpredictable;
 
 use memchr::{memchr, memchr2};
-use percent_encoding::percent_decode;
 
 use crate::{Event, InfoHash, TrackerMessage};
 
@@ -27,7 +26,7 @@ use crate::{Event, InfoHash, TrackerMessage};
 pub struct AnnounceQuery {
     /// The torrent being announced.
     pub info_hash: InfoHash,
-    /// The port on which the peer accepts connections. Zero only if the peer has stopped.
+    /// The port on which the peer accepts connections. Zero if it accepts none, or if `port` is missing or invalid.
     pub port: u16,
     /// The reported state change; [`Event::None`] if absent or unknown.
     pub event: Event,
@@ -51,12 +50,8 @@ pub struct ScrapeQuery {
 pub enum QueryError {
     /// An announce has no `info_hash`.
     NoInfoHash,
-    /// The info hash is in hexadecimal, a common mistake.
-    HexInfoHash,
-    /// The info hash is not 20 bytes long.
+    /// The info hash is neither 20 bytes nor 40 hexadecimal digits.
     InfoHashLength,
-    /// The port is missing, out of range, or 0 in an announce other than `stopped`.
-    Port,
 }
 
 impl QueryError {
@@ -64,9 +59,7 @@ impl QueryError {
     pub const fn message(self) -> TrackerMessage {
         match self {
             Self::NoInfoHash => TrackerMessage::NoInfoHash,
-            Self::HexInfoHash => TrackerMessage::HexInfoHash,
             Self::InfoHashLength => TrackerMessage::InfoHashLength,
-            Self::Port => TrackerMessage::BadPort,
         }
     }
 }
@@ -83,7 +76,7 @@ impl AnnounceQuery {
     /// Parses a query string without the leading `?`. If a key is repeated, the last value wins.
     ///
     /// # Errors
-    /// Fails if `info_hash` or `port` is missing or invalid. Other invalid values fall back to their defaults.
+    /// Fails if `info_hash` is missing or invalid. Other invalid values fall back to their defaults.
     pub fn parse(query: &[u8]) -> Result<Self, QueryError> {
         let mut info_hash = None;
         let mut port = None;
@@ -103,18 +96,10 @@ impl AnnounceQuery {
             };
             *slot = Some(value);
         }
-        let info_hash = parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?;
-        let event = event.map_or(Event::None, parse_event);
-        let port = port.and_then(number).ok_or(QueryError::Port)?;
-        let port = u16::try_from(port).map_err(|_| QueryError::Port)?;
-        // Some clients send `stopped` with port 0, which is harmless because it adds no peer.
-        if port == 0 && event != Event::Stopped {
-            return Err(QueryError::Port);
-        }
         Ok(Self {
-            info_hash,
-            port,
-            event,
+            info_hash: parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?,
+            port: port.and_then(number).and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+            event: event.map_or(Event::None, parse_event),
             seeder: left.and_then(number) == Some(0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
             compact: compact != Some(b"0"),
@@ -132,7 +117,7 @@ impl ScrapeQuery {
     /// Parses a query string without the leading `?`. Info hashes beyond the first `max` are ignored.
     ///
     /// # Errors
-    /// Fails if an info hash does not decode to 20 bytes.
+    /// Fails if an info hash is invalid.
     pub fn parse(query: &[u8], max: usize) -> Result<Self, QueryError> {
         let info_hashes = pairs(query).filter(|&(key, _)| key == b"info_hash").take(max);
         let info_hashes = info_hashes.map(|(_, value)| parse_info_hash(value)).collect::<Result<_, _>>()?;
@@ -237,7 +222,7 @@ const HEX_DIGITS: [u8; 256] = {
 /// Percent-decodes the first 20 bytes of `text` and returns them with their encoded length; `None` if it is too short.
 /// A `%` without two hex digits is literal, and `+` is a space, as in forms (trap 30).
 ///
-/// Branchless, unlike [`percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
+/// Branchless, unlike [`percent_encoding::percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
 fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
     let mut decoded = [0; 20];
@@ -254,12 +239,11 @@ fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     Some((decoded, at))
 }
 
+/// Parses 20 percent-encoded bytes (BEP 3), or the 40 hexadecimal digits that people copy from a magnet link.
 pub(crate) fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
-    let is_hex = || percent_decode(value).count() == 40 && percent_decode(value).all(|byte| byte.is_ascii_hexdigit());
     match decode_20(value) {
         Some((hash, len)) if len == value.len() => Ok(InfoHash(hash)),
-        _ if is_hex() => Err(QueryError::HexInfoHash),
-        _ => Err(QueryError::InfoHashLength),
+        _ => str::from_utf8(value).ok().and_then(|hex| hex.parse().ok()).ok_or(QueryError::InfoHashLength),
     }
 }
 

@@ -72,7 +72,7 @@ async fn counts_each_datagram_once() {
     assert_eq!((action(&stopped), stopped.len()), (1, 20), "stopped with port 0 returns no peers");
     assert_eq!(stopped[12..20], [0, 0, 0, 1, 0, 0, 0, 0], "other peers are unaffected");
     assert_eq!(action(&reply(&scrape(connection_id))), 2);
-    assert_eq!(action(&reply(&announce(connection_id, Event::None, 0))), 3, "port 0");
+    assert_eq!(action(&reply(&announce(connection_id, Event::None, 1)[..90])), 3, "truncated");
     assert_eq!(action(&reply(&scrape(ConnectionId(1)))), 3, "invalid connection id");
     // Both are dropped, so the next reply is the connect reply.
     socket.send(b"not BitTorrent").unwrap();

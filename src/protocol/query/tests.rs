@@ -35,12 +35,10 @@ fn trap_09_claimed_addresses_are_ignored() {
 }
 
 #[test]
-fn trap_13_port_zero_only_on_stopped() {
+fn trap_13_missing_or_invalid_port_is_zero() {
     let query = |rest: &str| AnnounceQuery::parse(format!("{HASH}{rest}").as_bytes()).map(|query| query.port);
-    assert_eq!(query("&port=0&event=stopped"), Ok(0));
-    assert_eq!(query("&event=stopped&port=0"), Ok(0));
-    for rest in ["", "&port", "&port=", "&port=0", "&port=0&event=started", "&port=65536", "&port=-1", "&port=1a"] {
-        assert_eq!(query(rest), Err(QueryError::Port), "{rest}");
+    for rest in ["", "&port", "&port=", "&port=0", "&port=0&event=started", "&port=65537", "&port=-1", "&port=1a"] {
+        assert_eq!(query(rest), Ok(0), "{rest}");
     }
     assert_eq!(query("&port=65535"), Ok(65535));
 }
@@ -110,7 +108,7 @@ fn trap_30_info_hash_is_raw_bytes() {
     assert_eq!(hash(b"%aB%Abcdef+%2b%20%26%3d%3B%00%ff\xff\xc3%zz%"), Ok(*b"\xab\xabcdef + &=;\0\xff\xff\xc3%zz%"));
     assert_eq!(hash(&[b'%'; 20]), Ok([b'%'; 20]));
     assert_eq!(hash(b"aaaaaaaaaaaaaaaaaaa="), Ok(*b"aaaaaaaaaaaaaaaaaaa="));
-    assert_eq!(hash(b"0123456789abcdefABCD0123456789abcdef0123"), Err(QueryError::HexInfoHash));
+    assert_eq!(hash(&b"aBAb".repeat(10)), Ok([0xab; 20]));
     for invalid in [&b""[..], b"aaaaaaaaaaaaaaaaaaa", b"aaaaaaaaaaaaaaaaaaaaa", &[b'x'; 40], &[b'a'; 64]] {
         assert_eq!(hash(invalid), Err(QueryError::InfoHashLength));
     }
@@ -159,7 +157,7 @@ fn trap_30_raw_values_may_contain_separators() {
 #[test]
 fn last_duplicate_key_wins() {
     assert_eq!(announce("&port=x&port=7").map(|query| query.port), Ok(7));
-    assert_eq!(announce("&port=7&port=x"), Err(QueryError::Port));
+    assert_eq!(announce("&port=7&port=x").map(|query| query.port), Ok(0));
 }
 
 /// Encodes each byte as a literal, in upper or in lower hexadecimal, as different clients do.

@@ -49,7 +49,7 @@ pub struct Announce<'a> {
     pub key: u32,
     /// Number of peers requested; negative for the tracker's default.
     pub num_want: i32,
-    /// The port on which the peer accepts connections. Zero only if the peer has stopped.
+    /// The port on which the peer accepts connections. Zero if it accepts none.
     pub port: u16,
     /// Trailing options (BEP 41).
     pub options: Options<'a>,
@@ -71,8 +71,6 @@ pub enum Malformed {
     NoMagic,
     /// The action is not connect, announce or scrape.
     UnknownAction,
-    /// An announce other than `stopped` has port 0.
-    PortZero,
     /// A scrape has no complete info hash.
     NoInfoHash,
 }
@@ -84,7 +82,6 @@ impl Malformed {
             Self::TooShort => TrackerMessage::TooShort,
             Self::NoMagic => TrackerMessage::NoMagic,
             Self::UnknownAction => TrackerMessage::BadAction,
-            Self::PortZero => TrackerMessage::PortZero,
             Self::NoInfoHash => TrackerMessage::NoHash,
         }
     }
@@ -146,15 +143,10 @@ pub fn parse_request(datagram: &[u8]) -> Result<Request<'_>, ParseError> {
         }
     };
     match action {
-        action::ANNOUNCE => {
-            let announce = parse_announce(connection_id, transaction_id, fields);
-            let announce = announce.ok_or_else(|| reject(Malformed::TooShort))?;
-            // Some clients send `stopped` with port 0, which is harmless because it adds no peer.
-            if announce.port == 0 && announce.event != Event::Stopped {
-                return Err(reject(Malformed::PortZero));
-            }
-            Ok(Request::Announce(announce))
-        }
+        action::ANNOUNCE => match parse_announce(connection_id, transaction_id, fields) {
+            Some(announce) => Ok(Request::Announce(announce)),
+            None => Err(reject(Malformed::TooShort)),
+        },
         action::CONNECT if connection_id.0 == CONNECT_MAGIC => Ok(Request::Connect { transaction_id }),
         action::CONNECT => Err(ParseError::Unsendable(Malformed::NoMagic)),
         action::SCRAPE => match fields.0.as_chunks().0 {

@@ -130,13 +130,11 @@ fn trap_08_address_family_determines_stride() {
 }
 
 #[test]
-fn trap_13_port_zero_only_on_stopped() {
-    for event in [Event::None, Event::Started, Event::Completed] {
-        let request = encoded(&Announce { port: 0, event, ..ANNOUNCE });
-        assert_eq!(parse_request(&request), rejected(Malformed::PortZero));
+fn trap_13_port_zero_is_valid() {
+    for event in [Event::None, Event::Started, Event::Completed, Event::Stopped] {
+        let announce = Announce { port: 0, event, ..ANNOUNCE };
+        assert_eq!(parse_request(&encoded(&announce)), Ok(Request::Announce(announce)));
     }
-    let stopped = Announce { port: 0, event: Event::Stopped, ..ANNOUNCE };
-    assert_eq!(parse_request(&encoded(&stopped)), Ok(Request::Announce(stopped)));
 }
 
 #[test]

@@ -24,7 +24,6 @@ pub enum Refusal {
     /// Nothing shows that the sender is a tracker client.
     Malformed(TrackerMessage),
     BadParameter(TrackerMessage),
-    WrongPath(TrackerMessage),
     /// A trusted proxy has sent no usable client address.
     BadProxy(TrackerMessage),
     BadConnectionId,
@@ -44,6 +43,7 @@ pub enum Refusal {
     Unrecorded,
 
     // Private mode.
+    WrongPath,
     NoCredential,
     UnknownPasskey,
     ExpiredPasskey,
@@ -69,9 +69,7 @@ impl From<QueryError> for Refusal {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::NoInfoHash => Self::Malformed(error.message()),
-            QueryError::HexInfoHash | QueryError::InfoHashLength | QueryError::Port => {
-                Self::BadParameter(error.message())
-            }
+            QueryError::InfoHashLength => Self::BadParameter(error.message()),
         }
     }
 }
@@ -92,10 +90,7 @@ impl Refusal {
     /// Returns what the client is told.
     pub(crate) const fn message(self) -> TrackerMessage {
         match self {
-            Self::Malformed(message)
-            | Self::BadParameter(message)
-            | Self::WrongPath(message)
-            | Self::BadProxy(message) => message,
+            Self::Malformed(message) | Self::BadParameter(message) | Self::BadProxy(message) => message,
             Self::EmergencyRateLimit | Self::Unavailable => TrackerMessage::Overloaded,
             Self::BadConnectionId | Self::ForeignConnectionId => TrackerMessage::BadConnectionId,
             Self::Unrecorded => TrackerMessage::Unrecorded,
@@ -114,6 +109,7 @@ impl Refusal {
             Self::FullScrapeDisabled => TrackerMessage::FullScrapeDisabled,
             Self::FullScrapeBusy => TrackerMessage::FullScrapeBusy,
             Self::Late => TrackerMessage::Late,
+            Self::WrongPath => TrackerMessage::WrongPath,
             Self::NoCredential => TrackerMessage::NoCredential,
             Self::UnknownPasskey => TrackerMessage::UnknownPasskey,
             Self::ExpiredPasskey => TrackerMessage::ExpiredPasskey,
@@ -178,7 +174,7 @@ impl Refusal {
             Self::DeniedTorrent => Reason::DeniedTorrent,
             Self::Malformed(_) => Reason::Malformed,
             Self::BadParameter(_) => Reason::BadParameter,
-            Self::WrongPath(_) => Reason::WrongPath,
+            Self::WrongPath => Reason::WrongPath,
             Self::BadProxy(_) => Reason::BadProxy,
             Self::BadConnectionId => Reason::BadConnectionId,
             Self::ForeignConnectionId => Reason::ForeignConnectionId,

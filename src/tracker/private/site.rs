@@ -158,7 +158,8 @@ impl Private {
             return Err(Refusal::BannedClient);
         }
         let port = request.announce.peer.port();
-        if port < 1024 || BANNED_PORTS.contains(&port) { Err(Refusal::BannedPort) } else { Ok(()) }
+        // Port 0 is never given to other peers.
+        if (1..1024).contains(&port) || BANNED_PORTS.contains(&port) { Err(Refusal::BannedPort) } else { Ok(()) }
     }
 }
 

@@ -262,6 +262,7 @@ fn site_rules_restrict_groups_slots_and_clients() {
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (Request { agent: "", ..START_DOWNLOAD }, Err(Refusal::BannedClient)),
         (Request { port: 80, ..START_DOWNLOAD }, Err(Refusal::BannedPort)),
+        (Request { port: 0, ..START_DOWNLOAD }, Ok(SERVED)),
     ];
     check(&private, &cases);
 }

@@ -97,12 +97,14 @@ fn trap_07_hybrid_torrent_has_two_swarms() {
 }
 
 #[test]
-fn trap_13_rejects_port_zero_unless_stopped() {
+fn trap_13_port_zero_gets_peers_but_is_not_listed() {
     let node = Node::start(settings());
     let client = node.v4();
-    assert_eq!(client.error(&leecher(0).bytes(client.id, 5)), "port is 0");
+    client.announce(&leecher(1));
+    assert_eq!(client.announce(&leecher(0)).peers, [local(1)]);
+    assert_eq!(client.announce(&leecher(1)).peers, []);
     client.announce(&Announce { event: STOPPED, ..leecher(0) });
-    assert_eq!(client.scrape(&[HASH]), [[0, 0, 0]]);
+    assert_eq!(client.scrape(&[HASH]), [[0, 0, 1]]);
 }
 
 #[test]

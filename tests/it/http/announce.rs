@@ -157,13 +157,16 @@ fn trap_14_numwant_is_exact_and_capped() {
 }
 
 #[test]
-fn stopped_with_port_zero_adds_no_peer() {
+fn trap_13_client_without_port_gets_peers_but_is_not_listed() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881");
     let reply = announce(&mut client, "port=0&event=stopped&numwant=9");
     assert_eq!((reply.bytes("peers"), reply.int("incomplete")), (vec![], 1));
-    assert!(announce(&mut client, "port=0").failure().contains("port"));
+    for port in ["port=0", "port=65536", "key=1"] {
+        let reply = announce(&mut client, port);
+        assert_eq!((reply.bytes("peers").len(), reply.int("incomplete")), (6, 1), "{port}");
+    }
 }
 
 #[test]
@@ -187,12 +190,9 @@ fn trap_28_failures_have_status_200_and_a_reason() {
     for (target, reason) in [
         ("/announce", "info_hash"),
         ("/announce?info_hash=short&port=1", "info_hash"),
-        (&format!("/announce?info_hash={HASH}"), "port"),
         ("/scrape?info_hash=short", "info_hash"),
         ("/scrape", "single"),
-        ("/tracker.php?info_hash=x", "/announce"),
-        (&format!("/stats?info_hash={HASH}&port=1"), "/announce"),
-        (&format!("/?info_hash={HASH}&port=1"), "/announce"),
+        ("/tracker.php?info_hash=x", "info_hash"),
     ] {
         let failure = tracker.get(target).failure();
         assert!(failure.contains(reason), "{target}: {failure}");
@@ -202,8 +202,7 @@ fn trap_28_failures_have_status_200_and_a_reason() {
 #[test]
 fn urls_of_other_tracker_software_work() {
     let tracker = Tracker::new();
-    for url in ["/announce.php?", "/announce.php?passkey=KEY&", "/KEY/announce?", "/announce/KEY?", "/x/announce.php?"]
-    {
+    for url in ["/announce.php?", "/announce.php?passkey=KEY&", "/KEY/announce?", "/announce/KEY?", "/a?", "/stats?"] {
         assert!(tracker.get(&format!("{url}info_hash={HASH}&port=6881&left=1")).int("interval") > 0, "{url}");
         let scrape = tracker.get(&format!("{}info_hash={HASH}", url.replace("announce", "scrape")));
         let body = scrape.body.escape_ascii().to_string();

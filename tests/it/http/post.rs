@@ -85,11 +85,11 @@ fn body_is_never_taken_for_a_request() {
 }
 
 #[test]
-fn form_at_a_wrong_path_gets_a_failure_instead_of_status_404() {
+fn form_at_another_path_is_an_announce() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     client.send(format!("POST /tracker HTTP/1.1\r\n{FORM}Content-Length: {}\r\n\r\n{}", query(1).len(), query(1)));
-    assert!(client.reply().failure().contains("wrong announce URL"));
+    assert_eq!(client.reply().int("incomplete"), 1);
 }
 
 #[test]

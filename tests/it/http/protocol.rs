@@ -207,11 +207,11 @@ fn health_checks_of_load_balancers_get_200() {
 }
 
 #[test]
-fn trap_32_missing_path_gets_failure_reason() {
+fn trap_32_missing_path_is_an_announce() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     for target in [format!("?info_hash={HASH}&port=1"), format!(" ?info_hash={HASH}&port=1")] {
-        assert!(client.get(&target).failure().contains("its path is /announce"), "{target}");
+        assert_eq!(client.get(&target).int("incomplete"), 1, "{target}");
     }
 }
 

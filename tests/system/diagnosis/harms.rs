@@ -297,15 +297,10 @@ fn each_harm_is_counted_traced_and_looked_up() {
     assert!(websocket_client::Client::connect_with(node, &[]).is_err());
     expect("webtorrent_off");
     let query = "info_hash=short&peer_id=-qB5000-123456789012&port=6881";
-    for (path, reason, detail) in [
-        ("/announce", "bad_parameter", "percent-encoded\" to qbittorrent"),
-        ("/tracker/a", "wrong_path", "its path is /announce\" to qbittorrent"),
-    ] {
-        http::get(node, &format!("{path}?{query}"));
-        expect(reason);
-        assert_eq!(site.metric("eu-1", "tidings_requests_total", &["action=\"announce\"", reason]), 1.0);
-        wait_for_line(&site, "eu-1", "lookup 127.0.0.1", &[detail]);
-    }
+    http::get(node, &format!("/announce?{query}"));
+    expect("bad_parameter");
+    assert_eq!(site.metric("eu-1", "tidings_requests_total", &["action=\"announce\"", "bad_parameter"]), 1.0);
+    wait_for_line(&site, "eu-1", "lookup 127.0.0.1", &["percent-encoded\" to qbittorrent"]);
     let idle: Vec<_> = (0..80).map(|_| send(b"G")).collect();
     expect("evicted");
     drop(idle);

@@ -149,7 +149,7 @@ fn no_mistake_in_a_request_looks_like_a_removed_torrent() {
     for (credential, torrent) in [(&*passkey(99), 1), ("dead.dupe.nuked", 1), (&key, 3)] {
         requests.push(format!("GET {}", target(credential, torrent, "")));
     }
-    for name in ["info_hash", "peer_id", "port", "uploaded", "downloaded", "left"] {
+    for name in ["info_hash", "peer_id", "uploaded", "downloaded", "left"] {
         requests.push(format!("GET {}", target(&key, 1, &format!("&{name}=unregistered"))));
     }
     for path in ["/", "/stats", "/unknown", &format!("/announce/{key}/stats")] {
@@ -165,6 +165,7 @@ fn no_mistake_in_a_request_looks_like_a_removed_torrent() {
         }
     }
     assert!(mistaken.is_empty(), "{mistaken:#?}");
+    assert_eq!(site.metric("eu-1", "tidings_requests_total", &["action=\"announce\"", "wrong_path"]), 8.0);
 }
 
 #[test]

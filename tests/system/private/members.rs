@@ -121,6 +121,19 @@ fn trap_41_client_of_a_member_counts_once_on_every_node() {
 
 #[test]
 #[ignore = "slow"]
+fn trap_13_member_without_port_is_credited() {
+    let site = start(&NODES, 3, 1, &[]);
+    site.announce_as(2, SHARED, 1, "&port=5000&event=started");
+    let transfer = |rest: &str| site.announce_as(3, "192.0.2.3", 1, &format!("&port=0&left=1{rest}"));
+    assert_converges("the member gets the seeder", 1, || compact_peers(&transfer("&event=started")).len());
+    transfer("&uploaded=1000&downloaded=2000");
+    assert_eq!(site.ports(1), [5000]);
+    transfer("&uploaded=1500&downloaded=2500&event=stopped");
+    assert_converges("its totals", [1500, 2500], || ["uploaded", "downloaded"].map(|name| site.total(3, name)));
+}
+
+#[test]
+#[ignore = "slow"]
 fn trap_40_members_announce_by_post() {
     let site = start(&NODES[..1], 3, 1, &[]);
     let headers = format!("user-agent: Deluge\r\nx-forwarded-for: {SHARED}\r\n");

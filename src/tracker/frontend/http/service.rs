@@ -35,8 +35,6 @@ use crate::webtorrent::{self, WebTorrentSession};
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
 
-const WRONG_PATH: Refusal = Refusal::WrongPath(TrackerMessage::WrongPath);
-const WRONG_PRIVATE_PATH: Refusal = Refusal::WrongPath(TrackerMessage::WrongPrivatePath);
 const NOT_FOUND: Refusal = Refusal::Malformed(TrackerMessage::NoSuchPage);
 const BAD_UPGRADE: Refusal = Refusal::Malformed(TrackerMessage::BadHandshake);
 const WRONG_METHOD: Refusal = Refusal::Malformed(TrackerMessage::WrongMethod);
@@ -182,8 +180,12 @@ impl Session {
         request: &Request<impl RequestBody>,
         form: Result<(), UnreadableForm>,
     ) -> Result<Response<ReplyBody>, Refusal> {
-        let action = action_of(request.uri().path());
         let context = &*self.context;
+        let uri = request.uri();
+        let action = match action_of(uri.path()) {
+            Action::Other if names_torrent(uri) && context.private.is_none() => intended_action(uri.path()),
+            action => action,
+        };
         let headers = request.headers();
         let client = self.client(headers);
         // The streams of HTTP/2 belong to several clients at once.
@@ -201,12 +203,12 @@ impl Session {
         if request.method() == Method::GET && websocket::is_wanted(headers) {
             return Ok(self.upgrade(request, sender, client.err()).unwrap_or_else(refusal_page));
         }
-        let query = request.uri().query().unwrap_or_default();
+        let query = uri.query().unwrap_or_default();
         let refuse = |refusal| Err(context.gate().refuse(&sender, action, None, refusal));
         let result = match (request.method(), action, client) {
             (&Method::GET | &Method::POST, Action::Announce | Action::Scrape, Err(error)) => refuse(error.into()),
             // Without its parameters, a scrape would be one of all torrents.
-            (_, Action::Announce | Action::Scrape, _) if form.is_err() && !names_torrent(request.uri()) => {
+            (_, Action::Announce | Action::Scrape, _) if form.is_err() && !names_torrent(uri) => {
                 refuse(Refusal::BadParameter(TrackerMessage::UnreadableForm))
             }
             (&Method::GET | &Method::POST, Action::Announce, _) => self.announce(&sender, query, headers).await,
@@ -214,12 +216,11 @@ impl Session {
                 let body = scrape::serve(context, &self.connection, &sender, query.as_bytes()).await;
                 body.map(|body| with_content_type("text/plain", body))
             }
-            // Torrents often list the tracker's web page (trap 32) or the path of other tracker software.
-            (_, Action::Other, _) if names_torrent(request.uri()) => {
-                let meant = if request.uri().path().contains("scrape") { Action::Scrape } else { Action::Announce };
-                let refusal = if context.private.is_some() { WRONG_PRIVATE_PATH } else { WRONG_PATH };
+            // A private tracker cannot tell where the passkey is in an unknown path.
+            (_, Action::Other, _) if names_torrent(uri) => {
                 let raw = Some(RawAnnounce::Http { query: query.as_bytes(), user_agent: None });
-                Err(context.gate().refuse(&Sender { raw, ..sender }, meant, None, refusal))
+                let sender = Sender { raw, ..sender };
+                Err(context.gate().refuse(&sender, intended_action(uri.path()), None, Refusal::WrongPath))
             }
             _ => return Ok(self.page(action, request, &sender).await.unwrap_or_else(refusal_page)),
         };
@@ -398,6 +399,12 @@ pub(super) fn action_of(path: &str) -> Action {
             None => Action::Other,
         },
     }
+}
+
+/// Returns the type of a request that has an info hash, but an unknown path. Torrents often list the tracker's web page
+/// (trap 32), or the path of other tracker software.
+fn intended_action(path: &str) -> Action {
+    if path.contains("scrape") { Action::Scrape } else { Action::Announce }
 }
 
 /// Whether a request comes from a BitTorrent client, which must get status 200 at any path. It would show another status
