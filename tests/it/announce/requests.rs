@@ -17,13 +17,15 @@ fn local(port: u16) -> SocketAddr {
 }
 
 #[test]
-fn trap_01_invalid_id_gets_short_error() {
+fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
     let node = Node::start(settings());
     let client = node.v4();
     client.announce(&leecher(1));
-    node.clock.advance(Duration::from_secs(119));
-    client.announce(&leecher(1));
-    node.clock.advance(Duration::from_secs(600));
+    for minutes in [5, 54] {
+        node.clock.advance(Duration::from_mins(minutes));
+        client.announce(&leecher(1));
+    }
+    node.clock.advance(Duration::from_mins(2));
     for id in [client.id, 0, u64::MAX, CONNECT_MAGIC, client.id ^ 1] {
         let announce = leecher(1).bytes(id, 5);
         assert_eq!(client.error(&announce), "connection id expired, connect again");

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 use siphasher::sip::SipHasher24;
 use tidings_protocol::udp::ConnectionId;
 
-/// Lifetime of an id, in seconds: the two minutes of BEP 15, plus one for late requests and clock skew.
-const MAX_AGE: u32 = 180;
+/// Lifetime of an id, in seconds. BEP 15 specifies two minutes, but uTorrent 3.5 keeps an id for up to an hour, and
+/// libtorrent 2.1 keeps sending one that was refused (trap 1).
+const MAX_AGE: u32 = 3600;
 /// Maximum time by which the issuing node's clock may be ahead, in seconds.
 const MAX_CLOCK_SKEW: u32 = 60;
 /// An id whose time is off by more than this many seconds was probably not issued by any node. It exceeds all time zones.
@@ -19,7 +20,7 @@ const MAX_PLAUSIBLE_OFFSET: u32 = 86_400;
 /// IPv6 /64 (clients reuse one id for all their addresses in a /64). The port is excluded because NAT may change it
 /// between packets. Nodes that share the key accept each other's ids, so ids survive a failover.
 ///
-/// An off-path attacker has to guess 32 bits per announce. Valid ids reveal nothing about the key.
+/// An off-path attacker has to guess 32 bits for each address, and again every hour. Valid ids reveal nothing about the key.
 #[derive(Clone)]
 pub struct ConnectionIds {
     keys: Vec<SipHasher24>,
@@ -55,7 +56,7 @@ impl ConnectionIds {
         let age = now.wrapping_sub(issued);
         let ahead = issued.wrapping_sub(now);
         let is_current = age <= MAX_AGE || ahead <= MAX_CLOCK_SKEW;
-        // No constant-time comparison: a 32-bit compare cannot be timed remotely within the three-minute lifetime.
+        // No constant-time comparison: a 32-bit compare cannot be timed remotely within the lifetime of an id.
         is_current && self.keys.iter().any(|key| tag(key, ip, issued) == claimed)
     }
 }
@@ -102,11 +103,10 @@ mod tests {
         #![proptest_config(crate::proptest_config())]
 
         #[test]
-        fn trap_01_id_expires_after_max_age(ip: IpAddr, issued: u32, age in 0u32..2_000_000) {
+        fn trap_01_id_expires_after_max_age(ip: IpAddr, issued: u32, age in 0..2 * MAX_AGE) {
             let ids = ConnectionIds::new(&KEYS);
             let id = ids.issue(ip, issued);
             prop_assert_eq!(ids.check(id, ip, issued.wrapping_add(age)), age <= MAX_AGE);
-            prop_assert!(MAX_AGE >= 120);
         }
 
         #[test]
