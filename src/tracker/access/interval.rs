@@ -5,6 +5,8 @@ use tidings_telemetry::trace::names::key;
 
 use crate::outcomes::TraceSlot;
 
+/// Minimum interval that tracker lists such as newTrackon accept, in seconds.
+const MIN_INTERVAL: u32 = 300;
 /// Maximum interval that clients accept, in seconds.
 const MAX_INTERVAL: u32 = 10_800;
 /// Allowance for clients that announce after their jittered interval has passed, in seconds.
@@ -125,7 +127,7 @@ impl AnnounceIntervals {
     /// Returns the interval for one reply, in seconds. `random` must be uniform over all of `u32`.
     ///
     /// Jitter of ±10 % spreads out clients that started together (trap 27), and of ±25 % those that retry after an
-    /// outage. It never raises the interval beyond the maximum that clients accept.
+    /// outage. It never takes an interval out of the range that clients and tracker lists accept.
     #[inline]
     pub fn choose(self, freshness: Freshness, random: u32) -> u32 {
         let (interval, spread) = match freshness {
@@ -136,17 +138,25 @@ impl AnnounceIntervals {
                 (retry, retry / RETRY_JITTER_DIVISOR)
             }
         };
-        let spread = u64::from(spread);
-        let choices = 2 * spread + 1;
-        let offset = (u64::from(random) * choices) >> u32::BITS;
-        let jittered = (u64::from(interval) - spread + offset).try_into().unwrap_or(u32::MAX);
-        jittered.min(interval.max(MAX_INTERVAL))
+        let floor = if interval >= MIN_INTERVAL { MIN_INTERVAL } else { 0 };
+        let shortest = (interval - spread).max(floor);
+        let longest = interval.saturating_add(spread).min(interval.max(MAX_INTERVAL));
+        let choices = u64::from(longest - shortest) + 1;
+        shortest + ((u64::from(random) * choices) >> u32::BITS) as u32
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn trap_27_jitter_stays_in_the_accepted_range() {
+        for (normal, range) in [(300, [300, 330]), (320, [300, 352]), (100, [90, 110]), (10_800, [9_720, 10_800])] {
+            let intervals = AnnounceIntervals::new(normal, normal / 2, 14_400);
+            assert_eq!([0, u32::MAX].map(|random| intervals.choose(Freshness::Fresh, random)), range, "{normal}");
+        }
+    }
 
     #[test]
     fn empty_stale_reply_has_short_interval() {
