@@ -1,7 +1,7 @@
 //! A member whose client reuses its connection, as libtorrent 2.2 does (pull requests 8512 and 8538).
 //!
-//! It starts its torrents one after the other. At shutdown it pipelines every `stopped`, and exits after five seconds. Here
-//! it also reads none of those replies, so that its exit resets the connection.
+//! It starts its torrents one after the other. At shutdown it pipelines every `stopped`. It closes a connection as soon as
+//! it has written the 1,000th request, and waits five seconds only on the last one. Here it reads no reply on that one.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -125,24 +125,25 @@ impl<'a> Site<'a> {
         self.hosts[0].addr(6969)
     }
 
-    /// Opens a connection that is reset when it is dropped.
-    fn connect(&self, scheme: Scheme, origin: Origin) -> Box<dyn Stream> {
+    /// Opens a connection, and returns it with its socket.
+    fn connect(&self, scheme: Scheme, origin: Origin) -> (Box<dyn Stream>, TcpStream) {
         let create = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let socket = self.hosts[0].network.enter(origin.region, create);
         socket.bind(&SocketAddr::from((origin.ip, 0)).into()).unwrap();
         socket.connect(&self.addr().into()).unwrap();
         socket.set_tcp_nodelay(true).unwrap();
-        socket.set_linger(Some(Duration::ZERO)).unwrap();
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        let stream = TcpStream::from(socket);
-        match scheme {
+        let socket = TcpStream::from(socket);
+        let stream = socket.try_clone().unwrap();
+        let stream: Box<dyn Stream> = match scheme {
             Scheme::Http => Box::new(stream),
             Scheme::Https => {
                 let connection = ClientConnection::new(self.tls.clone(), "localhost".try_into().unwrap()).unwrap();
                 Box::new(StreamOwned::new(connection, stream))
             }
-        }
+        };
+        (stream, socket)
     }
 
     /// Announces for another user, who keeps uploading, until the sender of `stop` is dropped.
@@ -165,7 +166,7 @@ impl<'a> Site<'a> {
     fn start_torrents(&self, scheme: Scheme, origin: Origin, run: u64) -> f64 {
         let began = Instant::now();
         for first in (1..=TORRENTS).step_by(REQUESTS_PER_CONNECTION as usize) {
-            let mut stream = self.connect(scheme, origin);
+            let (mut stream, _) = self.connect(scheme, origin);
             for torrent in first..first + REQUESTS_PER_CONNECTION {
                 stream.write_all(self.mode.request(torrent, run, 0, "started").as_bytes()).unwrap();
                 let body = read_body(&mut stream);
@@ -175,14 +176,28 @@ impl<'a> Site<'a> {
         f64::from(TORRENTS) / began.elapsed().as_secs_f64()
     }
 
-    /// Returns the time until the client has exited. The quick form waits for as long as a busy machine needs.
-    fn stop_torrents(&self, scheme: Scheme, origin: Origin, run: u64) -> Duration {
-        let began = Instant::now();
-        let mut stream = self.connect(scheme, origin);
-        for torrent in 1..=TORRENTS {
+    /// Writes the stops of as many torrents as one connection carries, from `first` on.
+    fn pipeline_stops(&self, scheme: Scheme, origin: Origin, run: u64, first: u32) -> TcpStream {
+        let (mut stream, socket) = self.connect(scheme, origin);
+        for torrent in first..first + REQUESTS_PER_CONNECTION {
             stream.write_all(self.mode.request(torrent, run, FINAL_UPLOAD, "stopped").as_bytes()).unwrap();
         }
         stream.flush().unwrap();
+        socket
+    }
+
+    /// Returns the time from the last connection until the client has exited. The quick form waits for as long as a busy
+    /// machine needs.
+    fn stop_torrents(&self, scheme: Scheme, origin: Origin, run: u64) -> Duration {
+        let last = TORRENTS + 1 - REQUESTS_PER_CONNECTION;
+        for first in (1..last).step_by(REQUESTS_PER_CONNECTION as usize) {
+            let mut socket = self.pipeline_stops(scheme, origin, run, first);
+            // The client has read the replies so far. With unread ones, closing would reset the connection.
+            socket.set_nonblocking(true).unwrap();
+            let _ = socket.read_to_end(&mut Vec::new());
+        }
+        let began = Instant::now();
+        let _socket = self.pipeline_stops(scheme, origin, run, last);
         let is_time_up = || is_full_scale() && began.elapsed() >= EXIT_AFTER;
         wait_until("the client exits", || is_time_up() || self.missing_stops(&self.hosts[0], run) == Ok(0));
         began.elapsed()
@@ -297,6 +312,6 @@ fn default_budgets_and_distant_commits_lose_no_stop() {
 #[test]
 #[ignore = "needs root, ip"]
 fn distant_member_is_credited_every_final_upload() {
-    let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(80))]);
+    let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(100))]);
     Site::start(&network, &["eu-1"], Mode::Private).replay(LOCAL, Origin { region: "us", ..LOCAL });
 }

@@ -28,7 +28,7 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Request, Response};
 use tidings_telemetry::outcome::Action;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Sleep, sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::io::poll_read_buf;
 
 pub use self::wire::{Parsed, TrackerRequest};
@@ -47,9 +47,9 @@ const READ_BYTES: usize = 4 << 10;
 const REQUEST_BYTES: usize = 6 << 10;
 /// Requests in progress from which they count as a burst.
 const MIN_BURST: usize = 16;
-/// Longest time for which a burst holds its responses back.
-const MAX_HOLD: Duration = Duration::from_secs(2);
-/// Time for which a node that is stopping waits for more from a client that pipelines. It covers a long round trip.
+/// Longest time for which a burst holds its responses back. libtorrent waits this long for its last ones.
+const MAX_HOLD: Duration = Duration::from_secs(5);
+/// Time without a request after which a client that pipelines has sent everything. It covers a long round trip.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Why a [`Pipeline`] has ended.
@@ -90,11 +90,11 @@ pub(super) struct Pipeline<'a, S, H, F: Future> {
     charges: VecDeque<(Charge, Memory)>,
     output: VecDeque<u8>,
     output_memory: Memory,
-    /// The end of the hold of the present burst, which lasts until all that has arrived is served.
-    burst: Option<Pin<Box<Sleep>>>,
+    /// The latest end of the hold of the present burst, which lasts until all its responses are written.
+    burst: Option<Instant>,
     has_pipelined: bool,
     is_stopping: bool,
-    linger: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<'a, S, H, F> Pipeline<'a, S, H, F>
@@ -118,7 +118,7 @@ where
             burst: None,
             has_pipelined: false,
             is_stopping: false,
-            linger: None,
+            timer: None,
         }
     }
 
@@ -187,7 +187,7 @@ where
             self.next = Next::Close;
         }
         if self.in_flight.len() >= MIN_BURST && self.burst.is_none() {
-            self.burst = Some(Box::pin(sleep(MAX_HOLD)));
+            self.burst = Some(Instant::now() + MAX_HOLD);
         }
     }
 
@@ -219,11 +219,18 @@ where
         }
     }
 
+    fn poll_until(&mut self, cx: &mut Context<'_>, deadline: Instant) -> Poll<()> {
+        self.timer.insert(Box::pin(sleep_until(deadline))).as_mut().poll(cx)
+    }
+
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // If the client has closed its socket, a response resets the connection, and its kernel drops the requests that
-        // it has not yet sent.
-        if let Some(hold) = &mut self.burst {
-            ready!(hold.as_mut().poll(cx));
+        // it has not yet sent. libtorrent 2.2 closes it as soon as it has written its 1,000th request.
+        if let Some(latest) = self.burst
+            && matches!(self.next, Next::Unread | Next::Waiting(_))
+        {
+            let quiet = self.connection.activity.last() + LINGER;
+            ready!(self.poll_until(cx, if self.in_flight.is_empty() { quiet.min(latest) } else { latest }));
         }
         while !self.output.is_empty() {
             let (bytes, _) = self.output.as_slices();
@@ -244,8 +251,7 @@ where
             Next::Close | Next::End | Next::Abort => {}
             Next::Unread if self.is_stopping && self.input.is_empty() => {
                 if self.has_pipelined {
-                    let quiet = sleep_until(self.connection.activity.last() + LINGER);
-                    ready!(self.linger.insert(Box::pin(quiet)).as_mut().poll(cx));
+                    ready!(self.poll_until(cx, self.connection.activity.last() + LINGER));
                 }
                 self.next = Next::End;
             }
@@ -267,17 +273,17 @@ where
     /// Makes one pass, so that a turn stays short.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<End> {
         let this = &mut *self;
-        this.receive(cx);
-        if this.in_flight.is_empty() {
+        if this.in_flight.is_empty() && this.output.is_empty() {
             this.burst = None;
         }
+        this.receive(cx);
         let before = (this.in_flight.len(), this.output.len());
         this.respond(cx);
         let sent = this.poll_send(cx);
         this.output_memory.set(this.output.capacity().saturating_sub(PREPAID_WRITE_BYTES));
 
         let has_advanced = before != (this.in_flight.len(), this.output.len());
-        if has_advanced && (this.burst.is_some() || matches!(this.next, Next::Waiting(_))) {
+        if has_advanced && matches!(this.next, Next::Waiting(_)) {
             cx.waker().wake_by_ref();
         }
         match ready!(sent) {

@@ -149,6 +149,22 @@ async fn burst_is_read_before_its_first_response() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn burst_is_held_between_round_trips() {
+    const ROUND_TRIP: Duration = Duration::from_millis(300);
+    let tracker = Tracker::new(|_| COMMIT);
+    let (mut client, server) = duplex(SOCKET_BYTES);
+    let bursting = async {
+        for first in (0..1000).step_by(100) {
+            client.write_all(announces(first..first + 100).as_bytes()).await.unwrap();
+            assert!(timeout(ROUND_TRIP, client.read_u8()).await.is_err(), "a response came after {first} requests");
+        }
+        timeout(LINGER, client.read_u8()).await.expect("the responses stay held").unwrap();
+        drop(client);
+    };
+    join(tracker.serve(server), bursting).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn hold_ends_although_no_request_does() {
     let tracker = Tracker::new(|number| if number == 0 { COMMIT } else { MINUTE / 2 });
     let (mut client, server) = duplex(SOCKET_BYTES);
