@@ -66,22 +66,23 @@ pub(super) fn check(private: &Private, is_clustered: bool, raised: &mut Raised<'
 fn raise_credit_fault(fault: CreditFault, unwritten_age: Duration, raised: &mut Raised<'_>) {
     let me = raised.me;
     let backlog = match unwritten_age.as_secs() {
-        0 => "no credit is waiting".into(),
+        // Credit may still be missing from a restored database, which only a reconcile can tell.
+        0 => String::new(),
         seconds => {
             let age = humantime::format_duration(Duration::from_secs(seconds));
-            format!("the oldest unwritten credit is up to {age} old")
+            format!("; the oldest unwritten credit is up to {age} old")
         }
     };
     match fault {
         CreditFault::Held { cause } => {
-            let cause = format!("nothing is written to the UNIT3D database, because {cause}; {backlog}");
+            let cause = format!("nothing is written to the UNIT3D database, because {cause}{backlog}");
             raised.about(Kind::CreditHeld, "cluster", cause);
         }
         CreditFault::Delayed { cause: Some(cause) } => {
-            raised.own(Kind::CreditDelayed, format!("{me} cannot write to the UNIT3D database: {cause}; {backlog}"));
+            raised.own(Kind::CreditDelayed, format!("{me} cannot write to the UNIT3D database: {cause}{backlog}"));
         }
         CreditFault::Delayed { cause: None } => {
-            let cause = format!("no node is keeping the UNIT3D database up to date; {backlog}");
+            let cause = format!("no node is keeping the UNIT3D database up to date{backlog}");
             raised.about(Kind::CreditDelayed, "cluster", cause);
         }
         CreditFault::NoStandby { cause } => {
