@@ -13,10 +13,12 @@
 //! # Ok::<(), QueryError>(())
 //! ```
 
+use std::borrow::Cow;
 use std::fmt;
 use std::hint::select_unpredictable;
 
 use memchr::{memchr, memchr2};
+use percent_encoding::percent_decode;
 
 use crate::{Event, InfoHash, TrackerMessage};
 
@@ -85,7 +87,7 @@ impl AnnounceQuery {
         let mut num_want = None;
         let mut compact = None;
         for (key, value) in pairs(query) {
-            let slot = match key {
+            let slot = match &*decoded(key) {
                 b"info_hash" => &mut info_hash,
                 b"port" => &mut port,
                 b"event" => &mut event,
@@ -102,7 +104,7 @@ impl AnnounceQuery {
             event: event.map_or(Event::None, parse_event),
             seeder: left.and_then(number) == Some(0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
-            compact: compact != Some(b"0"),
+            compact: compact.and_then(number) != Some(0),
         })
     }
 }
@@ -222,7 +224,7 @@ const HEX_DIGITS: [u8; 256] = {
 /// Percent-decodes the first 20 bytes of `text` and returns them with their encoded length; `None` if it is too short.
 /// A `%` without two hex digits is literal, and `+` is a space, as in forms (trap 30).
 ///
-/// Branchless, unlike [`percent_encoding::percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
+/// Branchless, unlike [`percent_decode`], whose branches are mispredicted on the random bytes of an info hash.
 fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
     let digit = |at: usize| text.get(at).map_or(u8::MAX, |byte| HEX_DIGITS[usize::from(*byte)]);
     let mut decoded = [0; 20];
@@ -247,8 +249,13 @@ pub(crate) fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
     }
 }
 
+/// Percent-decodes a key or a value. It allocates only for the rare client that escapes letters or digits.
+fn decoded(text: &[u8]) -> Cow<'_, [u8]> {
+    percent_decode(text).into()
+}
+
 fn parse_event(value: &[u8]) -> Event {
-    match value {
+    match &*decoded(value) {
         b"started" => Event::Started,
         b"completed" => Event::Completed,
         b"stopped" => Event::Stopped,
@@ -257,13 +264,13 @@ fn parse_event(value: &[u8]) -> Event {
     }
 }
 
-/// Parses an unsigned decimal number, saturating at `u64::MAX`.
+/// Parses a percent-encoded, unsigned decimal number, saturating at `u64::MAX`.
 pub(crate) fn number(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() {
         return None;
     }
     let mut value: u64 = 0;
-    for byte in digits {
+    for byte in percent_decode(digits) {
         if !byte.is_ascii_digit() {
             return None;
         }

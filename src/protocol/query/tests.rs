@@ -155,6 +155,11 @@ fn trap_30_raw_values_may_contain_separators() {
 }
 
 #[test]
+fn any_key_or_value_may_be_escaped() {
+    assert_eq!(announce("&%70ort=%37&left=%30&event=%73topped"), announce("&port=7&left=0&event=stopped"));
+}
+
+#[test]
 fn last_duplicate_key_wins() {
     assert_eq!(announce("&port=x&port=7").map(|query| query.port), Ok(7));
     assert_eq!(announce("&port=7&port=x").map(|query| query.port), Ok(0));
