@@ -15,6 +15,7 @@ mod files;
 mod host;
 mod hosts;
 mod lifecycle;
+mod opentracker;
 mod private;
 mod real_clients;
 mod scale;
