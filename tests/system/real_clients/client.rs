@@ -1,13 +1,14 @@
 //! The clients, configured to find peers only through the tracker.
 
+use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::torrent_clients::{aria2_options, rpc_port, transmission_settings};
 
-use super::process::Process;
+use super::process::{Process, wait_until};
 
 /// Debian's Python, which finds Debian's libtorrent.
 pub const PYTHON: &str = "/usr/bin/python3";
@@ -39,12 +40,46 @@ impl Client {
 
     /// Starts the client on `address` with the torrent in `directory`. It seeds from or downloads to `content`.
     pub fn start(self, host: &Namespace, directory: &Path, content: &Path, address: (IpAddr, u16)) -> Process {
-        let (ip, port) = address;
         let torrent = directory.join("it.torrent");
+        if matches!(self, Self::Transmission | Self::Transmission4) {
+            let watched = transmission_config(directory, address.1).join("watched");
+            std::fs::create_dir_all(&watched).unwrap();
+            std::fs::copy(&torrent, watched.join("it.torrent")).unwrap();
+        }
+        self.launch(host, directory, content, address, torrent.as_os_str())
+    }
+
+    /// Like [`Client::start`], with a magnet link instead of the torrent. Not for rtorrent.
+    pub fn open_magnet(
+        self,
+        host: &Namespace,
+        directory: &Path,
+        content: &Path,
+        address: (IpAddr, u16),
+        link: &str,
+    ) -> Process {
+        let process = self.launch(host, directory, content, address, link.as_ref());
+        if matches!(self, Self::Transmission | Self::Transmission4) {
+            let mut remote = host.command(Path::new("transmission-remote"));
+            remote.arg(rpc_port(address.1).to_string()).args(["--add", link]);
+            wait_until("Transmission has the link", || remote.output().unwrap().status.success(), &[&process]);
+        }
+        process
+    }
+
+    /// Starts the process. Only aria2 and libtorrent take `torrent` as an argument.
+    fn launch(
+        self,
+        host: &Namespace,
+        directory: &Path,
+        content: &Path,
+        (ip, port): (IpAddr, u16),
+        torrent: &OsStr,
+    ) -> Process {
         let (name, command) = match self {
             Self::Transmission | Self::Transmission4 => {
-                let config = directory.join(format!("transmission-{port}"));
-                configure_transmission(&config, &torrent, content, port);
+                let config = transmission_config(directory, port);
+                configure_transmission(&config, content, port);
                 let program = if self == Self::Transmission { "transmission-daemon" } else { "transmission4-daemon" };
                 let mut command = host.command(Path::new(program));
                 command.args(["--foreground", "--log-debug", "--config-dir"]).arg(config);
@@ -76,10 +111,13 @@ impl Client {
     }
 }
 
-fn configure_transmission(config: &Path, torrent: &Path, content: &Path, port: u16) {
+fn transmission_config(directory: &Path, port: u16) -> PathBuf {
+    directory.join(format!("transmission-{port}"))
+}
+
+fn configure_transmission(config: &Path, content: &Path, port: u16) {
     let watched = config.join("watched");
     std::fs::create_dir_all(&watched).unwrap();
-    std::fs::copy(torrent, watched.join("it.torrent")).unwrap();
     let settings = transmission_settings(content, &watched, port);
     std::fs::write(config.join("settings.json"), settings.to_string()).unwrap();
 }

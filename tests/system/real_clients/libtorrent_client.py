@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Seeds or downloads one torrent until SIGTERM: libtorrent_client.py TORRENT DIRECTORY LISTEN"""
+"""Seeds or downloads one torrent until SIGTERM: libtorrent_client.py TORRENT_OR_MAGNET DIRECTORY LISTEN"""
 
 import signal
 import sys
@@ -19,7 +19,12 @@ session = lt.session({
     "listen_interfaces": listen,
     "min_announce_interval": 2,
 })
-handle = session.add_torrent({"ti": lt.torrent_info(torrent), "save_path": directory})
+if torrent.startswith("magnet:"):
+    params = lt.parse_magnet_uri(torrent)
+    params.save_path = directory
+else:
+    params = {"ti": lt.torrent_info(torrent), "save_path": directory}
+handle = session.add_torrent(params)
 
 
 def alerts():

@@ -6,6 +6,7 @@
 mod client;
 mod counts;
 mod floating;
+mod magnet;
 mod namespace;
 mod paths;
 mod private;
