@@ -39,7 +39,8 @@ fn trap_13_peer_without_port_gets_peers_and_leaves_no_record() {
         let mut reply = Vec::new();
         tracker.store.select(&outcome, 50, tracker.now(), 0, &mut reply);
         assert_eq!(keys::<V4>(&reply).len(), usize::from(event != Event::Stopped));
-        assert_eq!((outcome.change, outcome.stamp, tracker.store.totals()), (None, None, before));
+        assert!(outcome.change.is_none() && outcome.stamp.is_none());
+        assert_eq!(tracker.store.totals(), before);
     }
 }
 
