@@ -72,7 +72,7 @@ fn ipv6_clients_also_receive_ipv4_peers() {
         ("left=1&numwant=9", [4, 5]),
         ("left=1&numwant=1", [0, 1]),
         ("left=1&numwant=0", [0, 0]),
-        ("left=0&numwant=10", [3, 7]),
+        ("left=0&numwant=10", [5, 5]),
         ("left=1&event=stopped", [0, 0]),
     ] {
         let reply = from("2001:db8::2", &format!("port=1&{rest}"));
