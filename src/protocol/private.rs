@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use percent_encoding::percent_decode;
 
 use crate::TrackerMessage;
-use crate::query::{number, pairs, parse_info_hash};
+use crate::query::{number, pairs, parse_20_bytes};
 
 /// Minimum length of a passkey, in bytes.
 pub const MIN_PASSKEY_LEN: usize = 16;
@@ -59,7 +59,7 @@ pub fn credential<'a>(path: &'a [u8], query: &'a [u8]) -> Option<&'a [u8]> {
     if in_path.is_some_and(|key| key.len() >= MIN_PASSKEY_LEN) {
         return in_path;
     }
-    let parameter = pairs(query).find(|(name, value)| PASSKEY_PARAMETERS.contains(name) && !value.is_empty());
+    let parameter = pairs(query).find(|(name, value)| PASSKEY_PARAMETERS.contains(&&**name) && !value.is_empty());
     parameter.map(|(_, value)| value).or(in_path)
 }
 
@@ -106,7 +106,7 @@ impl<'a> Transfer<'a> {
         let mut left: &[u8] = &[];
         let mut tracker_id: &[u8] = &[];
         for (name, value) in pairs(query) {
-            *match name {
+            *match &*name {
                 b"peer_id" => &mut peer_id,
                 b"key" => &mut key,
                 b"uploaded" => &mut uploaded,
@@ -122,7 +122,7 @@ impl<'a> Transfer<'a> {
             None => number(value).ok_or(MissingParameter(message)),
         };
         Ok(Self {
-            peer_id: parse_info_hash(peer_id).map_err(|_| MissingParameter(TrackerMessage::BadPeerId))?.0,
+            peer_id: parse_20_bytes(peer_id).ok_or(MissingParameter(TrackerMessage::BadPeerId))?,
             key: percent_decode(key).into(),
             uploaded: counter(uploaded, TrackerMessage::BadUploaded)?,
             downloaded: counter(downloaded, TrackerMessage::BadDownloaded)?,

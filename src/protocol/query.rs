@@ -87,7 +87,7 @@ impl AnnounceQuery {
         let mut num_want = None;
         let mut compact = None;
         for (key, value) in pairs(query) {
-            let slot = match &*decoded(key) {
+            let slot = match &*key {
                 b"info_hash" => &mut info_hash,
                 b"port" => &mut port,
                 b"event" => &mut event,
@@ -111,8 +111,8 @@ impl AnnounceQuery {
 
 /// Extracts `peer_id` from an announce query; `None` if it is missing or not 20 bytes long.
 pub fn peer_id(query: &[u8]) -> Option<[u8; 20]> {
-    let (_, value) = pairs(query).filter(|&(key, _)| key == b"peer_id").last()?;
-    parse_info_hash(value).ok().map(|InfoHash(bytes)| bytes)
+    let (_, value) = pairs(query).filter(|(key, _)| **key == *b"peer_id").last()?;
+    parse_20_bytes(value)
 }
 
 impl ScrapeQuery {
@@ -121,7 +121,7 @@ impl ScrapeQuery {
     /// # Errors
     /// Fails if an info hash is invalid.
     pub fn parse(query: &[u8], max: usize) -> Result<Self, QueryError> {
-        let info_hashes = pairs(query).filter(|&(key, _)| key == b"info_hash").take(max);
+        let info_hashes = pairs(query).filter(|(key, _)| **key == *b"info_hash").take(max);
         let info_hashes = info_hashes.map(|(_, value)| parse_info_hash(value)).collect::<Result<_, _>>()?;
         Ok(Self { info_hashes })
     }
@@ -157,8 +157,8 @@ const KEYS: [&[u8]; 25] = [
     b"authkey",
 ];
 
-/// The keys and values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
-pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+/// The decoded keys, and their values, still encoded. A key without `=` has an empty value; further `=` belong to the value.
+pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (Cow<'_, [u8]>, &[u8])> {
     // Fast path: nearly all queries use only `&`.
     let plain = memchr2(b';', b'?', query).is_none();
     // The unparsed part of the current `&`-separated segment, and the segments after it.
@@ -172,9 +172,9 @@ pub(crate) fn pairs(query: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
                 None => (rest, &[][..]),
             };
         }
-        let (pair, tail) = if plain { (key_and_value(text, text.len()), &[][..]) } else { split_pair(text) };
+        let ((key, value), tail) = if plain { (key_and_value(text, text.len()), &[][..]) } else { split_pair(text) };
         text = tail;
-        Some(pair)
+        Some((decoded(key), value))
     })
 }
 
@@ -242,11 +242,15 @@ fn decode_20(text: &[u8]) -> Option<([u8; 20], usize)> {
 }
 
 /// Parses 20 percent-encoded bytes (BEP 3), or the 40 hexadecimal digits that people copy from a magnet link.
-pub(crate) fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
-    match decode_20(value) {
-        Some((hash, len)) if len == value.len() => Ok(InfoHash(hash)),
-        _ => str::from_utf8(value).ok().and_then(|hex| hex.parse().ok()).ok_or(QueryError::InfoHashLength),
-    }
+fn parse_info_hash(value: &[u8]) -> Result<InfoHash, QueryError> {
+    let in_hex = || str::from_utf8(value).ok()?.parse().ok();
+    parse_20_bytes(value).map(InfoHash).or_else(in_hex).ok_or(QueryError::InfoHashLength)
+}
+
+/// Parses a value of exactly 20 percent-encoded bytes.
+pub(crate) fn parse_20_bytes(value: &[u8]) -> Option<[u8; 20]> {
+    let (bytes, len) = decode_20(value)?;
+    (len == value.len()).then_some(bytes)
 }
 
 /// Percent-decodes a key or a value. It allocates only for the rare client that escapes letters or digits.
