@@ -202,11 +202,15 @@ fn trap_28_failures_have_status_200_and_a_reason() {
 #[test]
 fn urls_of_other_tracker_software_work() {
     let tracker = Tracker::new();
-    for url in ["/announce.php?", "/announce.php?passkey=KEY&", "/KEY/announce?", "/announce/KEY?", "/a?", "/stats?"] {
+    for url in ["/announce.php?", "/announce.php?passkey=KEY&", "/KEY/announce?", "/announce/KEY?", "/myannounce.cgi?"]
+    {
         assert!(tracker.get(&format!("{url}info_hash={HASH}&port=6881&left=1")).int("interval") > 0, "{url}");
         let scrape = tracker.get(&format!("{}info_hash={HASH}", url.replace("announce", "scrape")));
         let body = scrape.body.escape_ascii().to_string();
-        assert!(body.contains("10:incompletei1e"), "{url}: {body}");
+        assert!(body.contains("5:files") && body.contains("10:incompletei1e"), "{url}: {body}");
+    }
+    for url in ["/a?", "/stats?"] {
+        assert!(tracker.get(&format!("{url}info_hash={HASH}&port=6881&left=1")).int("interval") > 0, "{url}");
     }
 }
 
