@@ -20,9 +20,9 @@ use self::update::Update;
 use crate::Adapter;
 use crate::database::{Connection, Error, Result};
 
-/// Selects the rows of `peers` that count as seeders or leechers.
-pub(crate) const IS_LISTED: &str =
-    "peers.active AND peers.visible AND peers.updated_at > UTC_TIMESTAMP() - INTERVAL 7200 SECOND";
+/// Selects the rows of `peers` that count as seeders or leechers. Nobody can connect to port 0.
+pub(crate) const IS_LISTED: &str = "peers.active AND peers.visible AND peers.port <> 0 \
+                                    AND peers.updated_at > UTC_TIMESTAMP() - INTERVAL 7200 SECOND";
 /// A peer that is silent for this long is inactive, as in [`IS_LISTED`].
 const ACTIVE_SECONDS: u64 = 7200;
 

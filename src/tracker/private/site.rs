@@ -20,7 +20,7 @@ use crate::tables::directory::{PasskeyDigest, Progress, passkey_digest};
 
 /// Time for the writer to publish its progress, or for another node to take over from it.
 const WRITE_GRACE: Duration = Duration::from_secs(30);
-/// Ports of other services and file-sharing networks, which UNIT3D rejects along with all below 1024.
+/// Ports of other services and file-sharing networks, which UNIT3D rejects along with 1 to 1023.
 const BANNED_PORTS: [u16; 8] = [1214, 3389, 4662, 6346, 6347, 6699, 8080, 8081];
 /// Parts of a `User-Agent` that UNIT3D rejects.
 const BANNED_AGENTS: [&str; 10] =
