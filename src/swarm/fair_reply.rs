@@ -40,8 +40,8 @@ impl<F: AddressFamily> Peers<F> {
     /// Appends the peers of a reply. Returns whether expired records may have hidden live ones.
     ///
     /// An uploader gets leechers first, and a few uploaders if places are left: aria2 1.37 and rqbit announce `left=0`
-    /// until they have the metadata of a magnet link (trap 25). A user gets none, because an account that may only seed
-    /// could download from them.
+    /// until they have the metadata of a magnet link (trap 25). In private mode it gets none, because a member who may only
+    /// seed could download from them.
     pub(crate) fn select_reply(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
         let begin = out.len();
         let mut may_hide_live_peers = self.select_fairly(selection, local, out);

@@ -174,7 +174,7 @@ reasons! {
     PingTimeout, "ping_timeout", Invalid, Noise, "the client of a WebSocket stopped answering pings, and did not return within two minutes or before its connection broke";
     RecipientGone, "recipient_gone", Invalid, Noise, "a WebRTC offer or answer was dropped: its recipient had closed its socket or left the swarm";
     ConnectUnsent, "connect_unsent", Invalid, Noise, "the kernel did not send the reply to a UDP connect: a route is missing, a firewall rule or a full conntrack table is in the way, or its source is forged";
-    BadParameter, "bad_parameter", Invalid, Policy, "a tracker client sent an invalid parameter, such as its info_hash or port; traces show which, and the client software";
+    BadParameter, "bad_parameter", Invalid, Policy, "a tracker client sent an invalid parameter, such as its info_hash; traces show which, and the client software";
     WrongPath, "wrong_path", Invalid, Policy, "a request to a private tracker has an info_hash, but not the path of an announce or scrape: torrents have a wrong URL, or a proxy rewrites the path";
     Malformed, "malformed", Invalid, Noise, "it is not a tracker request";
     Discarded, "discarded", Invalid, Noise, "the datagram is oversized, has source port 0, or came straight to a port in announce.udp_proxy_listen";

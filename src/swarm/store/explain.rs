@@ -84,7 +84,7 @@ impl Withheld {
         match self {
             Self::Itself => "a client is never given its own address and port",
             Self::Blocked => "the peer's network is blocked, or its user is banned",
-            Self::Uploader => "a seeder or partial seed gets at most ten others, and none in private mode",
+            Self::Uploader => "a seeder or partial seed gets only a few others, and none in private mode",
             Self::PrivateAddress => {
                 "a client on the internet cannot reach a private address; if the port is forwarded, set \
                  announce.external_ipv4 or announce.external_ipv6, and if the client can reach it, add the client to \
@@ -224,7 +224,7 @@ impl<F: AddressFamily> Store<F> {
                     // The requester and a returned peer represent only themselves.
                     Some(Withheld::Itself) => explanation.withhold(Withheld::Itself, count(1)),
                     Some(reason) => explanation.withhold(reason, count(peers)),
-                    None => explanation.withhold(judge.why_not_chosen(record), count(peers - 1)),
+                    None => explanation.withhold(judge.reason_for_candidate(record), count(peers - 1)),
                 }
                 for holder in Holder::all::<F>(&record.key, local) {
                     // A single sample of a holder is no sign that it has more peers.
@@ -280,22 +280,23 @@ impl<F: AddressFamily> Judge<'_, F> {
         if record.stamp.is_hidden() {
             return Some(Withheld::Blocked);
         }
+        // In private mode, an uploader gets no other uploader.
         if F::LAYOUT.has_user() && !self.selection.candidates.include(record.role()) {
             return Some(Withheld::Uploader);
         }
         if !self.selection.is_unreachable(record) {
-            return (!self.claim(&record.key)).then_some(self.why_not_chosen(record));
+            return (!self.claim(&record.key)).then_some(self.reason_for_candidate(record));
         }
         let translate = |ip| F::key_of(PeerAddr::new(ip, F::peer(record.key).port()), F::client(&record.key));
         let Some(translated) = self.external.and_then(translate) else { return Some(Withheld::PrivateAddress) };
         if self.claimed.contains(F::compact(&translated)) {
             return Some(Withheld::ExternalPort);
         }
-        (!self.claim(&translated)).then_some(self.why_not_chosen(record))
+        (!self.claim(&translated)).then_some(self.reason_for_candidate(record))
     }
 
     /// Returns the reason for a peer that could have been chosen.
-    fn why_not_chosen(&self, record: &Record<F>) -> Withheld {
+    fn reason_for_candidate(&self, record: &Record<F>) -> Withheld {
         if self.selection.candidates.include(record.role()) { self.otherwise } else { Withheld::Uploader }
     }
 

@@ -109,7 +109,7 @@ Rotation takes three steps. After each one, copy the changed files to all nodes 
   add    accept the new key without using it yet
   use    use the new key and keep accepting the old one
   drop   stop accepting the old key
-To avoid downtime, finish each step on every node before starting the next. Wait three minutes between `use` and
+To avoid downtime, finish each step on every node before starting the next. Wait an hour between `use` and
 `drop`, because clients may still hold connection IDs signed with the old key.
 
 The placement key is replaced in a single step and requires a full cluster restart.")]
@@ -226,7 +226,7 @@ impl Rotate {
         let rotation = pki::rotate_shared_key(&self.dir, key, self.step)?;
         let (effect, wait) = match rotation.step {
             Step::Add => ("the new key is accepted but not used yet", ""),
-            Step::Use => ("the new key is in use and the old key is still accepted", "wait three minutes and "),
+            Step::Use => ("the new key is in use and the old key is still accepted", "wait an hour and "),
             Step::Drop => ("the old key is no longer accepted", ""),
         };
         Ok(self.message(name, &rotation, effect, key.file(), wait))

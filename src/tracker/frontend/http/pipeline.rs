@@ -90,8 +90,8 @@ pub(super) struct Pipeline<'a, S, H, F: Future> {
     charges: VecDeque<(Charge, Memory)>,
     output: VecDeque<u8>,
     output_memory: Memory,
-    /// The latest end of the hold of the present burst, which lasts until all its responses are written.
-    burst: Option<Instant>,
+    /// During a burst, the time at which its responses are sent even if requests keep arriving.
+    hold_deadline: Option<Instant>,
     has_pipelined: bool,
     is_stopping: bool,
     timer: Option<Pin<Box<Sleep>>>,
@@ -115,7 +115,7 @@ where
             charges: VecDeque::new(),
             output: VecDeque::new(),
             output_memory: connection.charge(0),
-            burst: None,
+            hold_deadline: None,
             has_pipelined: false,
             is_stopping: false,
             timer: None,
@@ -186,8 +186,8 @@ where
         if is_last {
             self.next = Next::Close;
         }
-        if self.in_flight.len() >= MIN_BURST && self.burst.is_none() {
-            self.burst = Some(Instant::now() + MAX_HOLD);
+        if self.in_flight.len() >= MIN_BURST && self.hold_deadline.is_none() {
+            self.hold_deadline = Some(Instant::now() + MAX_HOLD);
         }
     }
 
@@ -226,11 +226,13 @@ where
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // If the client has closed its socket, a response resets the connection, and its kernel drops the requests that
         // it has not yet sent. libtorrent 2.2 closes it as soon as it has written its 1,000th request.
-        if let Some(latest) = self.burst
+        if let Some(latest) = self.hold_deadline
             && matches!(self.next, Next::Unread | Next::Waiting(_))
         {
             let quiet = self.connection.activity.last() + LINGER;
-            ready!(self.poll_until(cx, if self.in_flight.is_empty() { quiet.min(latest) } else { latest }));
+            // While requests are in progress, more may be waiting for room, however quiet the connection seems.
+            let deadline = if self.in_flight.is_empty() { quiet.min(latest) } else { latest };
+            ready!(self.poll_until(cx, deadline));
         }
         while !self.output.is_empty() {
             let (bytes, _) = self.output.as_slices();
@@ -274,7 +276,7 @@ where
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<End> {
         let this = &mut *self;
         if this.in_flight.is_empty() && this.output.is_empty() {
-            this.burst = None;
+            this.hold_deadline = None;
         }
         this.receive(cx);
         let before = (this.in_flight.len(), this.output.len());
