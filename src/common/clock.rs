@@ -1,15 +1,8 @@
-//! An injectable clock, so that tests and the simulation control time, and pause detection.
+//! An injectable clock, so that tests and the simulation control time.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use rustix::time::{ClockId, clock_gettime};
-
-/// A thread that has not run for this long was paused. Longer than scheduling delays, shorter than client retries.
-const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// Time after a pause during which a thread may still be reading its backlog.
-const BACKLOG_WINDOW: Duration = Duration::from_secs(1);
 
 /// A reading of the monotonic and wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,62 +78,9 @@ impl Clock for SystemClock {
     }
 }
 
-/// Detects that a thread was paused, by SIGSTOP, system suspend or CPU starvation.
-///
-/// Requests that queued up during a pause are stale: their clients may since have sent newer announces to another node.
-///
-/// All times are uptimes, as read by the thread itself.
-#[derive(Debug)]
-pub struct Pauses {
-    /// Last observation in nanoseconds; [`u64::MAX`] before the first.
-    last: AtomicU64,
-    /// When the last pause ended, in nanoseconds; zero if there was none.
-    ended: AtomicU64,
-}
-
-impl Default for Pauses {
-    fn default() -> Self {
-        Self { last: AtomicU64::new(u64::MAX), ended: AtomicU64::new(0) }
-    }
-}
-
-impl Pauses {
-    /// Records that the thread is running. Must be called on that thread several times per second.
-    #[inline]
-    pub fn observe(&self, now: Duration) {
-        let now = nanos(now);
-        // Only one thread writes.
-        if now.saturating_sub(self.last.load(Relaxed)) > nanos(PAUSE_THRESHOLD) {
-            self.ended.store(now, Relaxed);
-        }
-        self.last.store(now, Relaxed);
-    }
-
-    /// Returns whether a request that arrived after `then` may have been queued during a pause.
-    #[inline]
-    pub fn since(&self, then: Duration, now: Duration) -> bool {
-        let ended = self.ended.load(Relaxed);
-        ended > nanos(then) && nanos(now).saturating_sub(ended) < nanos(BACKLOG_WINDOW)
-    }
-
-    /// Like [`Self::since`], for a request whose time of arrival is unknown.
-    #[inline]
-    pub fn has_just_ended(&self, now: Duration) -> bool {
-        self.since(Duration::ZERO, now)
-    }
-}
-
-fn nanos(time: Duration) -> u64 {
-    time.as_secs().wrapping_mul(1_000_000_000).wrapping_add(time.subsec_nanos().into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const fn millis(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
 
     #[test]
     fn uptime_matches_the_kernel() {
@@ -167,19 +107,5 @@ mod tests {
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("1 passed"), "{text}");
-    }
-
-    #[test]
-    fn detects_requests_queued_during_a_pause() {
-        let pauses = Pauses::default();
-        pauses.observe(millis(10_000));
-        assert!(!pauses.since(Duration::ZERO, millis(10_000)), "the first reading is not a pause");
-        pauses.observe(millis(11_000));
-        assert!(!pauses.since(Duration::ZERO, millis(11_000)));
-        pauses.observe(millis(12_001));
-        assert!(pauses.since(millis(11_000), millis(12_001)));
-        assert!(!pauses.since(millis(12_001), millis(12_002)), "arrived after the pause");
-        assert!(pauses.since(millis(11_000), millis(13_000)));
-        assert!(!pauses.since(millis(11_000), millis(13_001)), "the backlog window has passed");
     }
 }

@@ -19,7 +19,7 @@ pub static DIGEST_UNSTABLE: Fault = Fault::new();
 pub static CORRUPT_DIGEST: Fault = Fault::new();
 /// Link timeouts ignore the measured round trip.
 pub static FIXED_TIMEOUTS: Fault = Fault::new();
-/// Announces queued during a pause are applied as if they were fresh.
+/// Announces queued during a pause are not backdated.
 pub static APPLY_LATE: Fault = Fault::new();
 /// Holders stamp forwarded announces on arrival, so that a late duplicate overrides later announces.
 pub static RESTAMP_DUPLICATES: Fault = Fault::new();

@@ -39,7 +39,6 @@ messages! {
     DeniedTorrent => "this tracker does not serve this torrent",
     FullScrapeDisabled => "full scrape is disabled; scrape single torrents instead",
     FullScrapeBusy => "too many concurrent full scrapes, try again later",
-    Late => "the announce has waited too long",
     Overloaded => "the tracker is overloaded, try again later",
 
     // HTTP.

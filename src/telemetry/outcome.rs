@@ -190,7 +190,7 @@ reasons! {
     SendUnroutable, "send_unroutable", Failed, Fault, "the kernel had no route or source address for a UDP reply";
     SendFailed, "send_failed", Failed, Fault, "the kernel could not send a UDP reply: the send buffer was full, or the reply was too large";
     EmergencyRateLimit, "emergency_rate_limit", Failed, Policy, "the node is over emergency.max_requests_per_second";
-    Late, "late", Failed, Fault, "it waited too long on a node that was paused or starved, and the client may since have announced elsewhere";
+    Late, "late", Failed, Fault, "it waited for more than a minute on a node that was paused, so its client has long given up";
     Timeout, "timeout", Failed, Fault, "the owner did not reply in time";
     Loading, "loading", Failed, Fault, "the node was still loading the users and torrents";
     Unrecorded, "unrecorded", Failed, Fault, "no node could store the announce for accounting";

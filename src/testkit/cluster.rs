@@ -253,11 +253,19 @@ impl Cluster {
         self.nodes.get_mut(node).is_some_and(|node| node.child.try_wait().unwrap().is_none())
     }
 
-    /// Resumes a paused node and waits out the second in which it drops announces that may predate the pause.
+    /// Pauses a node, and waits until the signal has taken effect.
+    pub fn pause(&mut self, node: &str) {
+        self.signal(node, Signal::STOP);
+        wait_until(&format!("all threads of {node} are stopped"), || {
+            let mut threads = self.process(node).tasks().unwrap().flatten();
+            threads.all(|thread| thread.stat().is_ok_and(|stat| stat.state == 'T'))
+        });
+    }
+
+    /// Resumes a paused node and waits until it responds.
     pub fn resume(&mut self, node: &str) {
         self.signal(node, Signal::CONT);
         wait_for(&format!("{node} resumes"), || self.try_status(node));
-        std::thread::sleep(std::time::Duration::from_millis(1500));
     }
 
     /// Runs `tidings cluster leave` and waits for the node to exit successfully.

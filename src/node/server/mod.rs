@@ -403,6 +403,9 @@ async fn bind_sockets(
     }
     let bound = retry.attempt(async || {
         let mut sockets = Sockets::bind(announce, threads, inherited.try_clone()?)?;
+        if identity.is_some() {
+            sockets.enable_timestamps()?;
+        }
         if let Some(path) = &announce.http_socket {
             sockets.bind_unix(path)?;
         }

@@ -195,6 +195,15 @@ impl Sockets {
         }
     }
 
+    /// Has the kernel note when datagrams arrive. That costs a clock reading for every packet on the host, and matters
+    /// only in a cluster, where a client may announce to another node while its earlier announce waits here.
+    pub(crate) fn enable_timestamps(&self) -> io::Result<()> {
+        for socket in self.per_thread.iter().flat_map(|thread| &thread.udp) {
+            tidings_tracker::net::enable_timestamps(socket.as_fd())?;
+        }
+        Ok(())
+    }
+
     /// Returns the sockets that the next process can inherit.
     pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
         self.per_thread.iter().flat_map(ThreadSockets::descriptors).collect()

@@ -9,12 +9,10 @@ use std::thread::JoinHandle;
 use ipnet::IpNet;
 use ractor::ActorRef;
 use socket2::SockRef;
-use tidings_common::clock::Pauses;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{self, HttpListener};
-use tidings_tracker::frontend::udp::{Arrivals, ProxiedFrontend, UdpContext, UdpFrontend};
+use tidings_tracker::frontend::udp::{ProxiedFrontend, UdpContext, UdpFrontend};
 use tidings_tracker::net::outbox::Outbox;
-use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
 use tidings_tracker::workers::{WorkerRegistry, Workers};
 use tokio::runtime::{Builder, Handle};
@@ -41,7 +39,6 @@ struct Thread {
     handle: JoinHandle<()>,
     runtime: Handle,
     event_loop: Arc<EventLoop>,
-    pauses: Arc<Pauses>,
     outbox: Arc<Outbox>,
     udp: Arc<[UdpSocket]>,
     proxied: Vec<UdpSocket>,
@@ -70,7 +67,6 @@ impl Threads {
                 handle: thread,
                 runtime: handle,
                 event_loop,
-                pauses: Arc::default(),
                 outbox,
                 udp,
                 proxied: sockets.proxied,
@@ -123,19 +119,12 @@ impl Threads {
         let sockets = self.threads[0].udp.clone();
         let scaler = Arc::new(Scaler::new(self.threads.len(), sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());
-        // Requests have queued since the sockets were bound, by this process or its predecessor. In a cluster, their
-        // clients have retried elsewhere, and may have sent newer announces since.
-        let is_clustered = udp.router.cluster().is_some();
-        if is_clustered {
-            self.discard_pending(&udp.outcomes)?;
-        }
         for (number, thread) in self.threads.iter_mut().enumerate() {
             let _runtime = thread.runtime.enter();
             for (index, listener) in thread.http.drain(..).enumerate() {
                 let context = http.clone();
-                let pauses = thread.pauses.clone();
                 self.http_frontends.spawn_graceful(&format!("serve-{number}/http-{index}"), |stop| async move {
-                    if let Err(error) = http::serve(listener, context, pauses, stop).await {
+                    if let Err(error) = http::serve(listener, context, stop).await {
                         tracing::error!(%error, "cannot poll HTTP listener");
                     }
                 });
@@ -143,17 +132,12 @@ impl Threads {
             for index in 0..thread.udp.len() {
                 let sockets = thread.udp.clone();
                 let outbox = thread.outbox.clone();
-                let pauses = thread.pauses.clone();
-                let arrivals = match is_clustered {
-                    true => Arrivals::with_backlog(pauses, udp.clock.uptime()),
-                    false => Arrivals::new(pauses),
-                };
                 let on_backlog = {
                     let scaler = scaler.clone();
                     let clock = udp.clock.clone();
                     move || scaler.relieve_backlog(clock.uptime())
                 };
-                let frontend = UdpFrontend::new(udp.clone(), sockets, index, outbox, arrivals, on_backlog)?;
+                let frontend = UdpFrontend::new(udp.clone(), sockets, index, outbox, on_backlog)?;
                 // The lock is taken once per run. It only carries the frontend across a restart.
                 let frontend = Arc::new(Mutex::new(frontend));
                 self.udp_frontends.spawn(&format!("serve-{number}/udp-{index}"), frontend, |frontend| async move {
@@ -162,8 +146,7 @@ impl Threads {
             }
             for (index, socket) in thread.proxied.drain(..).enumerate() {
                 let context = udp.clone();
-                let pauses = thread.pauses.clone();
-                let frontend = Arc::new(ProxiedFrontend { context, proxies: proxies.to_vec(), pauses });
+                let frontend = Arc::new(ProxiedFrontend { context, proxies: proxies.to_vec() });
                 let socket = Arc::new(tokio::net::UdpSocket::from_std(socket)?);
                 let name = format!("serve-{number}/udp-proxy-{index}");
                 self.udp_frontends.spawn(&name, (frontend, socket), |(frontend, socket)| frontend.run(socket));
@@ -178,23 +161,9 @@ impl Threads {
                 thread: number,
                 udp: udp.clone(),
                 event_loop: thread.event_loop.clone(),
-                pauses: thread.pauses.clone(),
                 scaler: scaler.clone(),
             };
             self.drivers.spawn(&format!("serve-{number}/tick"), ticker, Ticker::run);
-        }
-        Ok(())
-    }
-
-    /// Empties the queues of the HTTP listeners and of the sockets for proxies. [`Arrivals`] covers the other sockets.
-    fn discard_pending(&self, outcomes: &Outcomes) -> io::Result<()> {
-        for thread in &self.threads {
-            for listener in &thread.http {
-                listener.close_pending(outcomes)?;
-            }
-            for socket in &thread.proxied {
-                ProxiedFrontend::discard_pending(socket, outcomes)?;
-            }
         }
         Ok(())
     }
@@ -227,7 +196,6 @@ struct Ticker {
     thread: usize,
     udp: Arc<UdpContext>,
     event_loop: Arc<EventLoop>,
-    pauses: Arc<Pauses>,
     scaler: Arc<Scaler>,
 }
 
@@ -239,7 +207,6 @@ impl Ticker {
         loop {
             ticks.next().await;
             let now = self.udp.clock.uptime();
-            self.pauses.observe(now);
             self.scaler.tick(self.thread, runtime.worker_total_busy_duration(0), now);
             for owner in owners.load().iter() {
                 if owner.status().thread.load(Relaxed) == self.thread {

@@ -9,15 +9,13 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
-use tidings_common::clock::{Clock, Pauses};
-use tidings_common::faults;
+use tidings_common::clock::Clock;
 use tidings_common::site::Label;
 use tidings_config::{Ack, Settings};
 use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
 use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
-use tidings_tracker::frontend::udp::Arrivals;
 use tidings_tracker::partition::{ManagerMessage, OwnerIndex, OwnerThread, Owners};
 use tidings_tracker::router::Router;
 use tokio::sync::{mpsc, oneshot};
@@ -146,7 +144,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let routes = core.routes.clone().expect("a node of a cluster has routes");
     let owners = router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
-    tokio::spawn(frontend.clone().tick(owners.clone()));
+    tokio::spawn(tick(owners.clone()));
 
     let gossip_addr = SocketAddr::new(ip, gossip::PORT);
     let members = if world.plan.chitchat {
@@ -181,7 +179,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     cluster.wait_until_joined().await?;
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
-    let websockets = webtorrent::serve(&world, node, &core, &settings, frontend.pauses.clone());
+    let websockets = webtorrent::serve(&world, node, &core, &settings);
     let (stop, stopped) = oneshot::channel();
     let serving = tokio::spawn(frontend.serve(stopped));
 
@@ -211,6 +209,16 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let _ = serving.await;
     end(&world, node, cluster).await;
     Ok(())
+}
+
+async fn tick(owners: Arc<Owners>) {
+    let mut ticks = interval(TICK_INTERVAL);
+    loop {
+        ticks.tick().await;
+        for owner in owners.load().iter() {
+            owner.tick();
+        }
+    }
 }
 
 /// Makes an owner actor panic, without a message on standard error.
@@ -245,7 +253,6 @@ struct Frontend {
     world: Arc<World>,
     node: usize,
     clock: Arc<dyn Clock>,
-    pauses: Arc<Pauses>,
     router: Router,
 }
 
@@ -253,25 +260,11 @@ impl Frontend {
     fn new(world: &Arc<World>, node: usize, core: &Core) -> Self {
         let clock = core.common.clock.clone();
         let router = core.router.clone();
-        Self { world: world.clone(), node, clock, pauses: Arc::default(), router }
-    }
-
-    async fn tick(self, owners: Arc<Owners>) {
-        let mut ticks = interval(TICK_INTERVAL);
-        loop {
-            ticks.tick().await;
-            if self.world.runs(self.node) {
-                self.pauses.observe(self.clock.uptime());
-            }
-            for owner in owners.load().iter() {
-                owner.tick();
-            }
-        }
+        Self { world: world.clone(), node, clock, router }
     }
 
     /// Serves client requests, each in its own task.
     async fn serve(self, mut stopped: oneshot::Receiver<()>) {
-        let mut arrivals = Arrivals::new(self.pauses.clone());
         let Ok(socket) = tickets::bind(PORT).await else { return };
         let world = &self.world;
         let socket = Arc::new(socket);
@@ -285,22 +278,16 @@ impl Frontend {
             while !world.runs(self.node) {
                 sleep(TICK_INTERVAL).await;
             }
-            let late = arrivals.batch(self.clock.uptime(), true) && !faults::APPLY_LATE.is_on();
             let mut next = got.ok();
             while let Some((payload, from)) = next {
-                match payload {
-                    Payload::ClientRequest(ClientRequest { operation: Operation::Announce(announce), .. }) if late => {
-                        world.trace(format!("{} drops late announce of {:?}", plan::name(self.node), announce.peer));
-                    }
-                    // On a real host, requests sent before startup would have found no socket.
-                    Payload::ClientRequest(request) if request.sent >= started => {
-                        tokio::spawn(self.clone().respond(request, from, socket.clone()));
-                    }
-                    _ => {}
+                // On a real host, requests sent before startup would have found no socket.
+                if let Payload::ClientRequest(request) = payload
+                    && request.sent >= started
+                {
+                    tokio::spawn(self.clone().respond(request, from, socket.clone()));
                 }
                 next = world.tickets.try_recv(&socket);
             }
-            arrivals.mark_drained();
         }
         // Drain in-flight requests.
         sleep(Duration::from_millis(700)).await;
@@ -322,7 +309,10 @@ impl Frontend {
             Operation::Announce(announce) => {
                 world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);
                 let was_bypassed = self.is_bypassed(&announce.info_hash);
-                let replied = router.announce(*announce).await;
+                // The kernel of a paused node would have noted when the datagram arrived.
+                let waited = start_time.saturating_sub(request.sent + world.plan.local_round_trip());
+                let received = self.clock.uptime().saturating_sub(waited);
+                let replied = router.announce_received_at(*announce, received).await;
                 if was_bypassed || self.is_bypassed(&announce.info_hash) {
                     route = Route::Detour;
                 }

@@ -36,8 +36,6 @@ pub enum Refusal {
     TlsOff,
     FullScrapeDisabled,
     FullScrapeBusy,
-    /// The announce was queued while this node was paused, and could overwrite a newer one sent to another node.
-    Late,
     /// No owner has replied in time.
     Unavailable,
     Unrecorded,
@@ -108,7 +106,6 @@ impl Refusal {
             Self::TlsOff => TrackerMessage::TlsOff,
             Self::FullScrapeDisabled => TrackerMessage::FullScrapeDisabled,
             Self::FullScrapeBusy => TrackerMessage::FullScrapeBusy,
-            Self::Late => TrackerMessage::Late,
             Self::WrongPath => TrackerMessage::WrongPath,
             Self::NoCredential => TrackerMessage::NoCredential,
             Self::UnknownPasskey => TrackerMessage::UnknownPasskey,
@@ -185,7 +182,6 @@ impl Refusal {
             Self::TlsOff => Reason::TlsOff,
             // Clients can cause the second at will, so it must not count against availability.
             Self::FullScrapeDisabled | Self::FullScrapeBusy => Reason::FullScrape,
-            Self::Late => Reason::Late,
             Self::Unavailable => Reason::Overloaded,
             Self::Unrecorded => Reason::Unrecorded,
             Self::NoCredential => Reason::NoCredential,

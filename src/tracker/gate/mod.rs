@@ -91,11 +91,6 @@ impl<'a> Gate<'a> {
         Self { access, admission: Admission::new(access, received), outcomes, private, received }
     }
 
-    /// Returns the uptime at which the requests were received.
-    pub(crate) fn received(&self) -> Duration {
-        self.received
-    }
-
     #[inline]
     pub(crate) fn admission(&self) -> &Admission<'a> {
         &self.admission

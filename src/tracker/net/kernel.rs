@@ -10,17 +10,19 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use std::{io, ptr};
 
 use libc::{c_int, iovec, mmsghdr, sockaddr_in6};
+use rustix::time::{ClockId, clock_gettime};
 use socket2::{SockAddr, Socket};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Size of the largest supported socket address.
 const NAME_LEN: usize = size_of::<sockaddr_in6>();
-/// Control buffer size per datagram, in 64-bit words; enough for `in6_pktinfo`.
-const CONTROL_WORDS: usize = 5;
+/// Control buffer size per datagram, in 64-bit words; enough for a `timeval` and an `in6_pktinfo`.
+const CONTROL_WORDS: usize = 9;
 const CONTROL_LEN: usize = CONTROL_WORDS * 8;
 
 /// The remote and local address of a received datagram, as needed to reply. The remote address stays in the kernel's
@@ -81,6 +83,14 @@ pub(crate) fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Resu
     let (level, option) =
         if ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO) } else { (libc::IPPROTO_IP, libc::IP_PKTINFO) };
     set_int(socket, level, option, 1)
+}
+
+/// Makes the kernel report when each datagram has arrived (`SO_TIMESTAMP`, socket(7)).
+///
+/// # Errors
+/// Returns the OS error.
+pub fn enable_timestamps(socket: BorrowedFd<'_>) -> io::Result<()> {
+    set_int(socket, libc::SOL_SOCKET, libc::SO_TIMESTAMP, 1)
 }
 
 /// Sets the receive buffer size. It is capped at `net.core.rmem_max` unless the process has `CAP_NET_ADMIN`.
@@ -238,7 +248,8 @@ pub struct BatchReceiver {
     iovecs: Box<[iovec]>,
     headers: Box<[mmsghdr]>,
     datagram_len: usize,
-    with_packet_info: bool,
+    /// The Unix time at the end of the last call, by the clock that the kernel stamps datagrams with.
+    read_at: Duration,
 }
 
 // SAFETY: the raw pointers in `iovecs` and `headers` point into boxes that the same struct owns and moves along with.
@@ -246,7 +257,7 @@ unsafe impl Send for BatchReceiver {}
 
 impl BatchReceiver {
     /// Allocates buffers for `count` datagrams of up to `datagram_len` bytes.
-    pub fn new(count: usize, datagram_len: usize, with_packet_info: bool) -> Self {
+    pub fn new(count: usize, datagram_len: usize) -> Self {
         // SAFETY: all-zero bytes are valid for both structs of integers and raw pointers.
         let (iovec, header) = unsafe { (zeroed::<iovec>(), zeroed::<mmsghdr>()) };
         Self {
@@ -256,7 +267,7 @@ impl BatchReceiver {
             iovecs: vec![iovec; count].into(),
             headers: vec![header; count].into(),
             datagram_len,
-            with_packet_info,
+            read_at: Duration::ZERO,
         }
     }
 
@@ -280,10 +291,8 @@ impl BatchReceiver {
             header.msg_iovlen = 1;
             header.msg_name = name.as_mut_ptr().cast();
             header.msg_namelen = NAME_LEN as libc::socklen_t;
-            if self.with_packet_info {
-                header.msg_control = control.as_mut_ptr().cast();
-                header.msg_controllen = CONTROL_LEN as _;
-            }
+            header.msg_control = control.as_mut_ptr().cast();
+            header.msg_controllen = CONTROL_LEN as _;
         }
         let count = self.headers.len() as libc::c_uint;
         // SAFETY: `headers` holds `count` headers, whose pointers and lengths were just set to buffers that live in
@@ -297,7 +306,9 @@ impl BatchReceiver {
                 ptr::null_mut(),
             )
         };
-        usize::try_from(received).map_err(|_| io::Error::last_os_error())
+        let received = usize::try_from(received).map_err(|_| io::Error::last_os_error())?;
+        self.read_at = clock_gettime(ClockId::Realtime).try_into().unwrap_or_default();
+        Ok(received)
     }
 
     /// Returns a datagram from the last [`BatchReceiver::receive`], truncated to the size of its buffer.
@@ -309,8 +320,7 @@ impl BatchReceiver {
         let start = at * self.datagram_len;
         let len = (header.msg_len as usize).min(self.datagram_len);
         let name_len = (header.msg_hdr.msg_namelen as usize).min(NAME_LEN) as u8;
-        let local = if self.with_packet_info { self.local(at) } else { None };
-        (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local })
+        (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local: self.local(at) })
     }
 
     /// Whether a datagram from the last [`BatchReceiver::receive`] was longer than its buffer.
@@ -318,34 +328,44 @@ impl BatchReceiver {
         self.headers.get(at).is_some_and(|header| header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0)
     }
 
-    /// Reads the destination address from the first control message; no other message type is enabled.
+    /// Returns how long a datagram from the last [`BatchReceiver::receive`] has waited in the socket. That is zero
+    /// without [`enable_timestamps`].
+    pub(crate) fn waited(&self, at: usize) -> Duration {
+        // SAFETY: a `timeval` consists of integers.
+        let arrived = unsafe { self.control::<libc::timeval>(at, libc::SOL_SOCKET, libc::SCM_TIMESTAMP) };
+        let Some(libc::timeval { tv_sec, tv_usec }) = arrived else { return Duration::ZERO };
+        self.read_at.saturating_sub(Duration::from_secs(tv_sec as u64) + Duration::from_micros(tv_usec as u64))
+    }
+
+    /// Returns the destination address, which only wildcard sockets report.
     fn local(&self, at: usize) -> Option<Local> {
-        let header = &self.headers[at].msg_hdr;
-        if header.msg_flags & libc::MSG_CTRUNC != 0 {
-            return None;
+        // SAFETY: an `in_pktinfo` consists of integers.
+        if let Some(info) = unsafe { self.control::<libc::in_pktinfo>(at, libc::IPPROTO_IP, libc::IP_PKTINFO) } {
+            return Some(Local::V4(info.ipi_spec_dst.s_addr.to_ne_bytes()));
         }
+        // SAFETY: so does an `in6_pktinfo`.
+        let info = unsafe { self.control::<libc::in6_pktinfo>(at, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) }?;
+        Some(Local::V6(info.ipi6_addr.s6_addr, info.ipi6_ifindex))
+    }
+
+    /// Returns the data of a datagram's control message with this level and type (cmsg(3)).
+    ///
+    /// # Safety
+    /// Every bit pattern must be a valid `T`.
+    unsafe fn control<T>(&self, at: usize, level: c_int, kind: c_int) -> Option<T> {
+        let header = &self.headers[at].msg_hdr;
         // SAFETY: the kernel wrote `msg_controllen` bytes of well-formed control messages into `controls[at]`;
-        // CMSG_FIRSTHDR returns null or a header within them. The data is read unaligned, and only after checking the
-        // message's type and length.
+        // CMSG_FIRSTHDR and CMSG_NXTHDR return null or a header within them. The data is read unaligned, and only after
+        // checking the message's length, which the kernel reduces if it truncates the message.
         unsafe {
-            let message = libc::CMSG_FIRSTHDR(header).as_ref()?;
-            let len = message.cmsg_len as usize;
-            let data = libc::CMSG_DATA(message);
-            match (message.cmsg_level, message.cmsg_type) {
-                (libc::IPPROTO_IP, libc::IP_PKTINFO)
-                    if len >= libc::CMSG_LEN(size_of::<libc::in_pktinfo>() as u32) as usize =>
-                {
-                    let info = data.cast::<libc::in_pktinfo>().read_unaligned();
-                    Some(Local::V4(info.ipi_spec_dst.s_addr.to_ne_bytes()))
-                }
-                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO)
-                    if len >= libc::CMSG_LEN(size_of::<libc::in6_pktinfo>() as u32) as usize =>
-                {
-                    let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
-                    Some(Local::V6(info.ipi6_addr.s6_addr, info.ipi6_ifindex as u32))
-                }
-                _ => None,
+            let mut message = libc::CMSG_FIRSTHDR(header);
+            while (message.as_ref()?.cmsg_level, (*message).cmsg_type) != (level, kind) {
+                message = libc::CMSG_NXTHDR(header, message);
             }
+            if ((*message).cmsg_len as usize) < libc::CMSG_LEN(size_of::<T>() as u32) as usize {
+                return None;
+            }
+            Some(libc::CMSG_DATA(message).cast::<T>().read_unaligned())
         }
     }
 }

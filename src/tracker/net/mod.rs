@@ -10,6 +10,6 @@ mod sampling;
 mod yield_once;
 
 pub(crate) use kernel::{Acceptor, Endpoint, Retransmissions, defer_accept, retransmissions};
-pub use kernel::{BatchReceiver, advise_huge_pages, is_clock_synchronised, trim_heap};
+pub use kernel::{BatchReceiver, advise_huge_pages, enable_timestamps, is_clock_synchronised, trim_heap};
 pub(crate) use sampling::Sampling;
 pub(crate) use yield_once::yield_once;

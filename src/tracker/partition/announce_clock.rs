@@ -1,9 +1,24 @@
-//! The clock that gives forwarded announces their time.
+//! The times that order the announces of a peer.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use tidings_common::faults;
 use tidings_swarm::{HlcTime, MAX_SKEW};
+
+/// The part of its wait by which an announce is not backdated. It absorbs the usual differences between clocks, which
+/// could otherwise put an announce before the peer's previous one.
+pub(crate) const TOLERATED_WAIT: Duration = Duration::from_millis(100);
+
+/// Moves the current `time` back for an announce that has `waited` on this node, as during a pause. The announce then
+/// loses to any that its client has sent to another node meanwhile.
+pub(crate) fn backdate(time: HlcTime, waited: Duration) -> HlcTime {
+    if faults::APPLY_LATE.is_on() {
+        return time;
+    }
+    time.minus(waited.saturating_sub(TOLERATED_WAIT).as_millis() as u64)
+}
 
 /// A hybrid logical clock that all threads of a node share.
 ///
@@ -25,7 +40,7 @@ impl AnnounceClock {
         }
     }
 
-    /// Returns increasing times for announces that were received at the Unix time `wall_millis`.
+    /// Returns `count` increasing times, which are not before the Unix time `wall_millis`.
     pub(crate) fn issue(&self, count: usize, wall_millis: u64) -> impl Iterator<Item = HlcTime> + use<> {
         // After the wall clock was set back, holders would replace the times of before.
         let plausible = |bits: u64| if bits <= limit(wall_millis) { bits } else { 0 };

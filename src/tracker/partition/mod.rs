@@ -16,6 +16,7 @@ pub mod snapshot;
 mod testing;
 
 pub use announce_clock::AnnounceClock;
+pub(crate) use announce_clock::backdate;
 pub use layouts::{AnyRecord, StoredFamily};
 pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};

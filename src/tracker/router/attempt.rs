@@ -112,12 +112,11 @@ impl Attempt {
             let mut announces = Vec::with_capacity(tickets.len());
             let was_bypassed = false;
             let spans = self.enter(tickets, cluster.id.clone(), was_bypassed, |forwarded| announces.push(forwarded));
-            let until = router.deadline(*times, &self.budget);
-            router.apply_forwarded(announces, &spans, until, move |part, last| self.reply(part, last));
+            router.apply_forwarded(announces, &spans, move |part, last| self.reply(part, last));
             return;
         };
         let (Some(base), Some(remote)) = (self.budget.remaining(self.sent), routes.remote(node)) else {
-            return forwarding.give_up(&tickets, &self.budget);
+            return forwarding.give_up(&tickets);
         };
         let link = &remote.link;
         let timeout = self.budget.attempt(base, allowance(link));
@@ -285,7 +284,7 @@ impl Attempt {
         let holder = if self.is_here() { Some(Holder::Here) } else { node.map(Holder::Node) };
         match holder {
             Some(holder) => self.next(Kind::Rewrite).send(tickets, &routes, holder),
-            None => self.forwarding.give_up(&tickets, &self.budget),
+            None => self.forwarding.give_up(&tickets),
         }
     }
 
@@ -314,7 +313,7 @@ impl Attempt {
         for (holder, tickets) in hops {
             self.next(Kind::Retry).send(tickets, &routes, holder);
         }
-        self.forwarding.give_up(&returned, &self.budget);
+        self.forwarding.give_up(&returned);
     }
 }
 

@@ -24,9 +24,9 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Starts the budget of a request that was received at the given uptime.
-    pub(super) fn new(request_timeout: Duration, received: Duration) -> Self {
-        Self { request_timeout, deadline: received + request_timeout * MAX_TIMEOUTS, allowance: Duration::ZERO }
+    /// Starts the budget of a request at the uptime `now`.
+    pub(super) fn new(request_timeout: Duration, now: Duration) -> Self {
+        Self { request_timeout, deadline: now + request_timeout * MAX_TIMEOUTS, allowance: Duration::ZERO }
     }
 
     /// Returns the base timeout of the next attempt, or `None` if the budget is spent.
@@ -40,11 +40,6 @@ impl Budget {
         self.allowance = self.allowance.max(allowance);
         base + allowance
     }
-
-    /// Returns how much longer the attempts so far may have taken than on short links.
-    pub(super) fn extension(&self) -> Duration {
-        self.allowance * MAX_TIMEOUTS
-    }
 }
 
 /// Returns the time that a link adds to a timeout for its round trip and for retransmissions.
@@ -52,7 +47,7 @@ pub(super) fn allowance(link: &Link) -> Duration {
     link.timeout(Duration::ZERO)
 }
 
-/// Returns the greatest [`Budget::extension`] that a request for a partition can reach.
+/// Returns how much longer the attempts of a request for a partition can take than on short links.
 pub(super) fn max_extension(routes: &Routes, partition: Partition) -> Duration {
     let holders = routes.table.candidates(partition).iter().filter_map(|node| routes.remote(*node));
     holders.map(|holder| allowance(&holder.link)).max().unwrap_or_default() * MAX_TIMEOUTS
@@ -70,7 +65,7 @@ mod tests {
             let base = budget.remaining(now)?;
             let timeout = budget.attempt(base, Duration::from_millis(allowance));
             now += timeout;
-            assert!(now <= budget.deadline + budget.extension());
+            assert!(now <= budget.deadline + budget.allowance * MAX_TIMEOUTS);
             Some(timeout.as_millis())
         };
         allowances.into_iter().map_while(attempt).collect()

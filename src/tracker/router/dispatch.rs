@@ -96,7 +96,7 @@ impl RoutedBatch {
         if !self.no_holder.is_empty() {
             let requests = std::mem::take(&mut self.no_holder);
             if let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times) {
-                forwarding.answer_stale(requests, &forwarding.budget());
+                forwarding.answer_stale(requests);
             }
         }
     }
@@ -125,8 +125,20 @@ impl Router {
     /// # Errors
     /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
     pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
+        self.announce_received_at(announce, self.clock.uptime()).await
+    }
+
+    /// Like [`Router::announce`], for an announce that has reached this node at the uptime `received`.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn announce_received_at(
+        &self,
+        announce: Announce,
+        received: Duration,
+    ) -> Result<AnnounceReply, Unavailable> {
         let caller = Caller::udp(announce.peer.ip());
-        let times = BatchTimes::at(self.clock.uptime());
+        let times = BatchTimes::at(received);
         let routed = self.announce_traced(announce, caller, None, TraceSlot::Missed, times).await;
         routed.reply.map_err(|_| Unavailable)
     }
@@ -191,30 +203,24 @@ impl Router {
         let request_timeout = forwarding.cluster.request_timeout;
         match destination {
             Destination::Node(node) => forwarding.send(vec![request], routes, node),
-            _ => forwarding.answer_stale(vec![request], &forwarding.budget()),
+            _ => forwarding.answer_stale(vec![request]),
         }
         // The last attempt may fall back to a local owner.
         request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT
     }
 
     /// Sends announces that could not be forwarded to local owners.
-    pub(super) fn send_to_owners(
-        &self,
-        requests: Vec<(AnnounceRequest, Option<CachedReply>)>,
-        times: BatchTimes,
-        until: Duration,
-    ) {
+    pub(super) fn send_to_owners(&self, requests: Vec<(AnnounceRequest, Option<CachedReply>)>, times: BatchTimes) {
         for (owner, group) in self.owners.group_by_owner(requests, |(request, _)| request.hash) {
             let (requests, cached) = group.into_iter().unzip();
             let outcomes = self.outcomes.clone();
-            self.send_batch(Some(&owner), AnnounceBatch { requests, cached, times, until, forwarded: None, outcomes });
+            self.send_batch(Some(&owner), AnnounceBatch { requests, cached, times, forwarded: None, outcomes });
         }
     }
 
     fn send_to_owner(&self, owner: Option<&OwnerHandle>, requests: Vec<AnnounceRequest>, times: BatchTimes) {
-        let until = times.received + self.max_age();
         let outcomes = self.outcomes.clone();
-        self.send_batch(owner, AnnounceBatch { requests, cached: Vec::new(), times, until, forwarded: None, outcomes });
+        self.send_batch(owner, AnnounceBatch { requests, cached: Vec::new(), times, forwarded: None, outcomes });
     }
 
     fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
 use tidings_protocol::{Announce, Audience, Source};
 use tidings_swarm::HlcTime;
-use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, Tail};
 
 use super::attempt::{Attempt, Holder};
@@ -60,7 +59,7 @@ impl Forwarding {
 
     /// Returns the time budget of the first attempt.
     pub(super) fn budget(&self) -> Budget {
-        Budget::new(self.cluster.request_timeout, self.times.received)
+        Budget::new(self.cluster.request_timeout, self.cluster.clock.uptime())
     }
 
     /// Sends announces to the remote node that was chosen for them.
@@ -75,7 +74,7 @@ impl Forwarding {
     }
 
     /// Takes back tickets for which no holder is left to ask.
-    pub(super) fn give_up(&self, tickets: &[Ticket], budget: &Budget) {
+    pub(super) fn give_up(&self, tickets: &[Ticket]) {
         let mut unanswered = Vec::new();
         let mut slots = self.slots.lock();
         for ticket in tickets {
@@ -88,22 +87,14 @@ impl Forwarding {
         }
         drop(slots);
         if !unanswered.is_empty() {
-            self.answer_stale(unanswered, budget);
+            self.answer_stale(unanswered);
         }
     }
 
     /// Fallback when no holder is reachable in time: a local owner stores the announces until the holders return, and
     /// then replies from the stale cache or its store.
-    pub(super) fn answer_stale(&self, requests: Vec<AnnounceRequest>, budget: &Budget) {
+    pub(super) fn answer_stale(&self, requests: Vec<AnnounceRequest>) {
         let now = self.cluster.clock.uptime();
-        let until = self.router.deadline(self.times, budget);
-        // This node was paused, and the client has retried elsewhere.
-        if now > until {
-            for request in requests {
-                request.shed(Reason::Late, self.times, &self.router.outcomes);
-            }
-            return;
-        }
         let mut here = Vec::with_capacity(requests.len());
         for mut request in requests {
             self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
@@ -114,7 +105,7 @@ impl Forwarding {
             let cached = self.cached_reply(&request, now);
             here.push((request, cached));
         }
-        self.router.send_to_owners(here, self.times, until);
+        self.router.send_to_owners(here, self.times);
     }
 
     fn cached_reply(&self, request: &AnnounceRequest, now: Duration) -> Option<CachedReply> {

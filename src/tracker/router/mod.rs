@@ -32,27 +32,21 @@ use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Clock;
 use tidings_protocol::{InfoHash, LocalNetworks};
 use tidings_swarm::HlcTime;
-use tidings_telemetry::trace::{BatchTimes, Traces};
+use tidings_telemetry::trace::Traces;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::timeout;
 
-use self::budget::Budget;
 use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
     AnnounceClock, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
-    WebRtcRequest,
+    WebRtcRequest, backdate,
 };
 
 /// Timeout for requests to a local owner.
 pub const OWNER_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Older announces are dropped: this node was paused, and the client has retried elsewhere.
-const MAX_AGE: Duration = Duration::from_secs(1);
-/// Raises [`MAX_AGE`] to this multiple of the RPC timeout, if that is longer.
-const MAX_AGE_FACTOR: u32 = 4;
 
 /// Error for a request that no owner served in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -201,19 +195,6 @@ impl Router {
         }
     }
 
-    /// Maximum time between receiving and applying an announce, not counting attempts on long links.
-    fn max_age(&self) -> Duration {
-        match &self.cluster {
-            Some(cluster) => MAX_AGE.max(cluster.request_timeout * MAX_AGE_FACTOR),
-            None => MAX_AGE,
-        }
-    }
-
-    /// Returns the uptime by which a local owner must have applied announces that were forwarded first.
-    fn deadline(&self, times: BatchTimes, budget: &Budget) -> Duration {
-        times.received + self.max_age() + budget.extension()
-    }
-
     fn send(&self, owner: &OwnerHandle, message: OwnerMessage) -> Result<(), Unavailable> {
         let weight = message.weight() as u64;
         if let Err(Overloaded) = owner.send(message) {
@@ -228,9 +209,8 @@ impl ClusterRouting {
     /// Returns increasing times for announces that were received at the given uptime.
     fn issue_times(&self, count: usize, received: Duration) -> impl Iterator<Item = HlcTime> + use<> {
         let now = self.clock.now();
-        // This node may have been paused since.
-        let waited = now.uptime.saturating_sub(received).as_millis() as u64;
-        self.announce_clock.issue(count, now.wall_millis.saturating_sub(waited))
+        let waited = now.uptime.saturating_sub(received);
+        self.announce_clock.issue(count, now.wall_millis).map(move |time| backdate(time, waited))
     }
 
     fn count_forwarded(&self, routes: &Routes, node: NodeIndex, announces: usize, is_retry: bool) {

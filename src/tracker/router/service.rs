@@ -80,10 +80,8 @@ impl TrackerService {
 
     fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
         let Ok(announces) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
-        let until = cluster.clock.uptime() + cluster.request_timeout;
         let parts = reply.clone();
-        let served =
-            self.router.apply_forwarded(announces, reply.traces(), until, move |part, last| parts.send(&part, last));
+        let served = self.router.apply_forwarded(announces, reply.traces(), move |part, last| parts.send(&part, last));
         cluster.metrics.served.fetch_add(served as u64, Relaxed);
         if served == 0 {
             // Does nothing if overloaded owners have replied already.
@@ -120,14 +118,13 @@ impl TrackerService {
 }
 
 impl Router {
-    /// Passes forwarded announces to the local owners, which apply them by uptime `until`. Returns how many they took.
+    /// Passes forwarded announces to the local owners. Returns how many they took.
     ///
     /// Each owner calls `send` with its part of the reply. The forwarding router retries the announces that are left out.
     pub(super) fn apply_forwarded(
         &self,
         announces: Vec<Forwarded>,
         spans: &[(u16, TraceContext)],
-        until: Duration,
         send: impl FnMut(TrackerReply, bool) + Send + 'static,
     ) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
@@ -168,14 +165,8 @@ impl Router {
         for (owner, requests) in groups {
             let count = requests.len();
             let outcomes = self.outcomes.clone();
-            let batch = AnnounceBatch {
-                requests,
-                cached: Vec::new(),
-                times,
-                until,
-                forwarded: Some(replies.clone()),
-                outcomes,
-            };
+            let batch =
+                AnnounceBatch { requests, cached: Vec::new(), times, forwarded: Some(replies.clone()), outcomes };
             // An overloaded owner sends an empty part.
             if self.send(&owner, OwnerMessage::Announces(batch)).is_ok() {
                 taken += count;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
-use tidings_common::clock::{Pauses, SystemClock};
+use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_node::server::Core;
 use tidings_node::server::frontends::http_context;
@@ -93,9 +93,7 @@ impl Tracker {
                     start_owner(shared.router.clone()).await;
                 }
                 ready.send(()).unwrap();
-                let pauses = Arc::new(Pauses::default());
-                tokio::spawn(tick(pauses.clone(), shared.clone()));
-                serve(HttpListener::Tcp(listener), shared, pauses, stop).await.unwrap();
+                serve(HttpListener::Tcp(listener), shared, stop).await.unwrap();
             });
         });
         is_ready.recv().expect("the frontend failed to start");
@@ -200,14 +198,6 @@ impl Client {
             assert_ne!(length, 0, "the connection ended after {:?}", self.unread.escape_ascii().to_string());
             self.unread.extend_from_slice(&chunk[..length]);
         }
-    }
-}
-
-/// Feeds the pause detector, as a node's serving threads do on every tick.
-async fn tick(pauses: Arc<Pauses>, context: Arc<HttpContext>) {
-    loop {
-        pauses.observe(context.outcomes.now());
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

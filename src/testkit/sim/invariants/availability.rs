@@ -13,8 +13,6 @@ use crate::sim::plan::{Profile, name};
 pub const NAME: &str = "availability";
 /// Twice `cluster.request_timeout`, plus local processing and two simulation steps.
 const MAX_LATENCY: Duration = Duration::from_millis(600 + 40);
-/// Time after a pause during which a node may drop announces as possibly outdated, plus rounding to simulation steps.
-const RESUME_WINDOW: Duration = Duration::from_millis(1_000 + 60);
 /// Time for an owner actor to restart, plus rounding to simulation steps.
 const RESTART_WINDOW: Duration = Duration::from_millis(20 + 40);
 
@@ -79,7 +77,7 @@ pub fn check_response(world: &World, node: usize, start_time: Duration, ok: bool
 pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Duration)]) {
     for &(node, sent) in timeouts {
         let serving = world.nodes.lock()[&node].serving.is_some_and(|since| since <= sent);
-        let stalled = world.faults.lock().stalled(node, sent.saturating_sub(RESUME_WINDOW), sent + CLIENT_TIMEOUT);
+        let stalled = world.faults.lock().stalled(node, sent, sent + CLIENT_TIMEOUT);
         if serving && !stalled && max_latency(world, node, sent, sent + CLIENT_TIMEOUT) < CLIENT_TIMEOUT {
             world.violated(NAME, format!("no node of region {region} responded, although {} is up", name(node)));
         }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tidings_cluster::NodeId;
-use tidings_common::clock::Pauses;
 use tidings_config::Settings;
 use tidings_node::server::Core;
 use tidings_node::server::frontends::http_context;
@@ -52,7 +51,7 @@ pub(super) fn enable(core: &mut Core, settings: &Settings, me: NodeId) {
 }
 
 /// Serves WebSockets until the returned workers stop, unless WebTorrent is off.
-pub(super) fn serve(world: &World, node: usize, core: &Core, settings: &Settings, pauses: Arc<Pauses>) -> Workers {
+pub(super) fn serve(world: &World, node: usize, core: &Core, settings: &Settings) -> Workers {
     let workers = core.workers.group();
     let Some(webtorrent) = core.webtorrent.clone() else { return workers };
     workers.spawn("webtorrent-leases", webtorrent, WebTorrent::run);
@@ -61,7 +60,7 @@ pub(super) fn serve(world: &World, node: usize, core: &Core, settings: &Settings
     let options = HttpOptions::new(settings).expect("the default header is valid");
     let context = Arc::new(http_context(options, core, access, None, None, false));
     let (listener, connections) = mpsc::channel(BACKLOG);
-    workers.spawn_graceful("http", |stop| serve_in_memory(connections, context, pauses, stop));
+    workers.spawn_graceful("http", |stop| serve_in_memory(connections, context, stop));
     world.nodes.lock().get_mut(&node).expect("registered").listener = Some(listener);
     workers
 }

@@ -101,7 +101,7 @@ pub(super) async fn run<L: Listener>(mut listener: L, protocols: Protocols, shut
 impl<S: Accepted> Server<S> {
     /// `remote` is `None` on a Unix socket.
     fn start(&mut self, mut stream: S, remote: Option<IpAddr>) {
-        let Protocols { context, pauses, is_mutual, .. } = &*self.protocols;
+        let Protocols { context, is_mutual, .. } = &*self.protocols;
         let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
         self.accepted += 1;
         let mut loss = None;
@@ -121,7 +121,7 @@ impl<S: Accepted> Server<S> {
             if let Some(head) = Head::parse(bytes)
                 && let Some(slot) = context.connections.open_briefly()
             {
-                self.batch.push(ShortConnection::admit(context, pauses, stream, ip.to_canonical(), &head, slot));
+                self.batch.push(ShortConnection::admit(context, stream, ip.to_canonical(), &head, slot));
                 return;
             }
             stream.unread(bytes);

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use futures_util::future::join;
-use tidings_common::clock::Pauses;
 use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::query::AnnounceQuery;
 use tidings_protocol::{Announce, AnnounceReply, Event, Family, health_check};
@@ -34,10 +33,9 @@ pub(super) struct Reply {
 }
 
 impl HttpAnnounce {
-    /// Parses and admits an announce. `pauses` must monitor the current thread.
+    /// Parses and admits an announce.
     pub(super) fn admit(
         context: &HttpContext,
-        pauses: &Pauses,
         sender: &Sender<'_>,
         query: &[u8],
         user_agent: Option<&[u8]>,
@@ -45,10 +43,6 @@ impl HttpAnnounce {
         let gate = context.gate();
         let raw = RawAnnounce::Http { query, user_agent };
         let refuse = |refusal| gate.refuse(&Sender { raw: Some(raw), ..*sender }, Action::Announce, None, refusal);
-        pauses.observe(gate.received());
-        if pauses.has_just_ended(gate.received()) {
-            return Err(refuse(Refusal::Late));
-        }
         let parsed = match AnnounceQuery::parse(query) {
             Ok(parsed) => parsed,
             Err(error) => return Err(refuse(error.into())),

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use rustls::ServerConfig;
-use tidings_common::clock::Pauses;
 use tidings_protocol::TrackerMessage;
 use tidings_protocol::proxy_protocol::{read_client, starts_header};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -71,7 +71,6 @@ const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
     pub(super) context: Arc<HttpContext>,
-    pub(super) pauses: Arc<Pauses>,
     http1: http1::Builder,
     tls: Option<(Arc<Tls>, Arc<ServerConfig>)>,
     pub(super) turns: Arc<Turns>,
@@ -139,7 +138,7 @@ async fn read_first<'a>(
 }
 
 impl Protocols {
-    pub(super) fn new(context: Arc<HttpContext>, pauses: Arc<Pauses>, is_mutual: bool) -> Self {
+    pub(super) fn new(context: Arc<HttpContext>, is_mutual: bool) -> Self {
         let mut http1 = http1::Builder::new();
         // The deadline in `drive` replaces hyper's timer, which would be reset for every request.
         http1
@@ -158,7 +157,7 @@ impl Protocols {
         };
         let tls = context.tls.clone().zip(config);
         let turns = Arc::new(Turns::new(context.outcomes.shared_clock()));
-        Self { context, pauses, http1, tls, turns, is_mutual }
+        Self { context, http1, tls, turns, is_mutual }
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket. `loss` is
@@ -184,8 +183,7 @@ impl Protocols {
             yield_once().await;
             waited += assigned.elapsed();
         }
-        let session =
-            Session::new(self.context.clone(), remote, proxied_client.ok().flatten(), connection, self.pauses.clone());
+        let session = Session::new(self.context.clone(), remote, proxied_client.ok().flatten(), connection);
         let session = Arc::new(session);
         let deadline = self.deadline(&session);
         let first = match proxied_client {
@@ -338,7 +336,7 @@ impl Protocols {
         }
 
         let handler = session.clone();
-        let service = service_fn(move |request| handler.clone().handle(request));
+        let service = service_fn(move |request| handler.clone().handle(request).never_error());
         let mut connection = self.http1.serve_connection(TokioIo::new(stream), service);
         let result =
             self.drive(Pin::new(&mut connection), GracefulConnection::graceful_shutdown, session, &shutdown).await;
@@ -363,7 +361,7 @@ impl Protocols {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let handler = session.clone();
-        let service = service_fn(move |request| handler.clone().handle(request));
+        let service = service_fn(move |request| handler.clone().handle(request).never_error());
         let _memory = session.connection.charge(HTTP_2_BYTES);
         let streams = Streams { turns: self.turns.clone(), connection: session.connection.clone() };
         let mut auto_detect = auto::Builder::new(streams);

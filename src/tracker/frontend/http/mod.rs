@@ -45,17 +45,11 @@ pub use pipeline::{Parsed, TrackerRequest};
 pub use scrape::FullScrapeSlots;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 pub use short_path::Head;
-use tidings_common::clock::Pauses;
 use tidings_common::coalescing::{Coalescing, Queue};
-use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::Transport;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-use crate::net::bind::TCP_BACKLOG;
-use crate::outcomes::Outcomes;
 
 /// A bound listening socket.
 pub enum HttpListener {
@@ -66,43 +60,12 @@ pub enum HttpListener {
     Mutual(TcpListener),
 }
 
-impl HttpListener {
-    /// Closes the connections in the accept queue, and records them as late.
-    ///
-    /// # Errors
-    /// Fails if the listener cannot be made non-blocking.
-    pub fn close_pending(&self, outcomes: &Outcomes) -> io::Result<()> {
-        // Linux queues one more than the backlog.
-        let queue = 0..=TCP_BACKLOG;
-        match self {
-            Self::Tcp(listener) | Self::Mutual(listener) => {
-                listener.set_nonblocking(true)?;
-                for (_, remote) in queue.map_while(|_| listener.accept().ok()) {
-                    outcomes.refuse_client(connections::caller(remote.ip()), Action::Other, Reason::Late, 1);
-                }
-            }
-            Self::Unix(listener) => {
-                listener.set_nonblocking(true)?;
-                let closed = queue.map_while(|_| listener.accept().ok()).count();
-                outcomes.refuse_unknown(Transport::Http, None, Action::Other, Reason::Late, closed as u64);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Serves `listener` on the current runtime until shutdown, then drains the open connections. `pauses` must monitor the
-/// current thread.
+/// Serves `listener` on the current runtime until shutdown, then drains the open connections.
 ///
 /// # Errors
 /// Fails if the listener cannot be registered with the runtime.
-pub async fn serve(
-    listener: HttpListener,
-    context: Arc<HttpContext>,
-    pauses: Arc<Pauses>,
-    shutdown: CancellationToken,
-) -> io::Result<()> {
-    let protocols = Protocols::new(context.clone(), pauses, matches!(listener, HttpListener::Mutual(_)));
+pub async fn serve(listener: HttpListener, context: Arc<HttpContext>, shutdown: CancellationToken) -> io::Result<()> {
+    let protocols = Protocols::new(context.clone(), matches!(listener, HttpListener::Mutual(_)));
     match listener {
         HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
             let coalescing = Coalescing::new(Queue::Http, context.options.batch_delay);
@@ -120,8 +83,7 @@ pub async fn serve(
 pub async fn serve_in_memory(
     connections: mpsc::Receiver<(DuplexStream, IpAddr)>,
     context: Arc<HttpContext>,
-    pauses: Arc<Pauses>,
     shutdown: CancellationToken,
 ) {
-    accept::run(connections, Protocols::new(context, pauses, false), shutdown).await;
+    accept::run(connections, Protocols::new(context, false), shutdown).await;
 }

@@ -35,7 +35,7 @@ pub use self::wire::{Parsed, TrackerRequest};
 use super::body::ReplyBody;
 use super::connections::{Connection, Memory};
 use super::metered::PREPAID_WRITE_BYTES;
-use crate::access::{Charge, Refusal};
+use crate::access::Charge;
 
 /// Maximum requests in progress. 3,000 stops then take twelve commits.
 const MAX_IN_FLIGHT: usize = 256;
@@ -76,7 +76,7 @@ enum Next {
     HandOver,
 }
 
-/// A future that serves a connection. `handle` returns the future of a request, which fails to close the connection.
+/// A future that serves a connection. `handle` returns the future of a request's response.
 pub(super) struct Pipeline<'a, S, H, F: Future> {
     stream: &'a mut S,
     connection: &'a Arc<Connection>,
@@ -101,7 +101,7 @@ impl<'a, S, H, F> Pipeline<'a, S, H, F>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     H: FnMut(Request<String>) -> F + Unpin,
-    F: Future<Output = Result<Response<ReplyBody>, Refusal>>,
+    F: Future<Output = Response<ReplyBody>>,
 {
     pub(super) fn new(stream: &'a mut S, connection: &'a Arc<Connection>, handle: H) -> Self {
         Self {
@@ -193,12 +193,10 @@ where
 
     /// Advances the requests in progress, and queues the responses that are due.
     fn respond(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(result)) = self.in_flight.poll_next_unpin(cx) {
+        while let Poll::Ready(Some(response)) = self.in_flight.poll_next_unpin(cx) {
             self.charges.pop_front();
-            match result {
-                _ if matches!(self.next, Next::Abort) => {}
-                Ok(response) => self.queue(response),
-                Err(_) => self.next = Next::Abort,
+            if !matches!(self.next, Next::Abort) {
+                self.queue(response);
             }
         }
     }
@@ -268,7 +266,7 @@ impl<S, H, F> Future for Pipeline<'_, S, H, F>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     H: FnMut(Request<String>) -> F + Unpin,
-    F: Future<Output = Result<Response<ReplyBody>, Refusal>>,
+    F: Future<Output = Response<ReplyBody>>,
 {
     type Output = End;
 

@@ -12,7 +12,6 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use parking_lot::Mutex;
-use tidings_common::clock::Pauses;
 use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::private::{Endpoint, split_path};
 use tidings_protocol::{TrackerMessage, is_private};
@@ -65,7 +64,6 @@ pub(super) struct Session {
     pub(super) certificate: OnceLock<ClientCertificate>,
     /// Set by the response that turns the connection into a WebSocket.
     pub(super) upgraded: Mutex<Option<Box<WebTorrentSession>>>,
-    pauses: Arc<Pauses>,
 }
 
 /// Marks the response to a client that is blocked or over its rate limit.
@@ -79,7 +77,6 @@ impl Session {
         remote: Option<IpAddr>,
         proxied_client: Option<IpAddr>,
         connection: Arc<Connection>,
-        pauses: Arc<Pauses>,
     ) -> Self {
         let is_proxy = remote.is_none_or(|remote| context.options.proxies.is_proxy(remote));
         let behind_proxy = proxied_client.is_none() && is_proxy;
@@ -93,7 +90,6 @@ impl Session {
             has_proxy_header: proxied_client.is_some(),
             certificate: OnceLock::new(),
             upgraded: Mutex::new(None),
-            pauses,
         }
     }
 
@@ -128,11 +124,8 @@ impl Session {
         sender
     }
 
-    /// Handles one request. An error closes the connection without a response, which makes a client retry.
-    pub(super) async fn handle(
-        self: Arc<Self>,
-        mut request: Request<impl RequestBody>,
-    ) -> Result<Response<ReplyBody>, Refusal> {
+    /// Handles one request.
+    pub(super) async fn handle(self: Arc<Self>, mut request: Request<impl RequestBody>) -> Response<ReplyBody> {
         // `RepairedStream` does not parse bodies, so it loses track of request boundaries after one.
         let has_body = !request.body().is_end_stream();
         // Until its form has arrived, a request is incomplete and its connection idle.
@@ -146,7 +139,7 @@ impl Session {
         let is_probe = request.headers().get(&PROBE).is_some_and(|value| value == "1");
         let mut response = match &self.context.private {
             Some(private) if self.is_for_site(request.uri()) => Box::pin(self.site_request(private, request)).await,
-            _ => self.respond(&request, form).await?,
+            _ => self.respond(&request, form).await,
         };
         if is_probe {
             let options = &self.context.options;
@@ -165,7 +158,7 @@ impl Session {
         if is_http_1 && (has_body || shut_out.is_some()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response)
+        response
     }
 
     fn is_for_site(&self, uri: &Uri) -> bool {
@@ -179,7 +172,7 @@ impl Session {
         &self,
         request: &Request<impl RequestBody>,
         form: Result<(), UnreadableForm>,
-    ) -> Result<Response<ReplyBody>, Refusal> {
+    ) -> Response<ReplyBody> {
         let context = &*self.context;
         let uri = request.uri();
         let action = match action_of(uri.path()) {
@@ -201,7 +194,7 @@ impl Session {
         let sender = self.sender_of(request, client.ok());
         // At any path: PeerTube uses `/tracker/socket`.
         if request.method() == Method::GET && websocket::is_wanted(headers) {
-            return Ok(self.upgrade(request, sender, client.err()).unwrap_or_else(refusal_page));
+            return self.upgrade(request, sender, client.err()).unwrap_or_else(refusal_page);
         }
         let query = uri.query().unwrap_or_default();
         let refuse = |refusal| Err(context.gate().refuse(&sender, action, None, refusal));
@@ -222,13 +215,9 @@ impl Session {
                 let sender = Sender { raw, ..sender };
                 Err(context.gate().refuse(&sender, intended_action(uri.path()), None, Refusal::WrongPath))
             }
-            _ => return Ok(self.page(action, request, &sender).await.unwrap_or_else(refusal_page)),
+            _ => return self.page(action, request, &sender).await.unwrap_or_else(refusal_page),
         };
-        match result {
-            Ok(response) => Ok(response),
-            Err(Refusal::Late) => Err(Refusal::Late),
-            Err(refusal) => Ok(refusal_with(refusal, announce::failure(context, refusal))),
-        }
+        result.unwrap_or_else(|refusal| refusal_with(refusal, announce::failure(context, refusal)))
     }
 
     async fn announce(
@@ -238,7 +227,7 @@ impl Session {
         headers: &HeaderMap,
     ) -> Result<Response<ReplyBody>, Refusal> {
         let user_agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
-        let announce = HttpAnnounce::admit(&self.context, &self.pauses, sender, query.as_bytes(), user_agent)?;
+        let announce = HttpAnnounce::admit(&self.context, sender, query.as_bytes(), user_agent)?;
         let reply = announce.serve(&self.context).await?;
         // It has no content type: clients do not look at it, and announce replies make up nearly all traffic.
         let mut response = Response::new(ReplyBody::Full(reply.body.into()));

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidings_common::clock::Pauses;
 use tidings_protocol::answered_by::PROBE_HEADER;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::TRACEPARENT;
@@ -94,15 +93,8 @@ impl<'a> Head<'a> {
 }
 
 impl<S: AsyncWrite + Unpin> ShortConnection<S> {
-    /// Admits the announce of a client at the canonical address `ip`. `pauses` must monitor the current thread.
-    pub(super) fn admit(
-        context: &HttpContext,
-        pauses: &Pauses,
-        stream: S,
-        ip: IpAddr,
-        head: &Head<'_>,
-        slot: BriefSlot,
-    ) -> Self {
+    /// Admits the announce of a client at the canonical address `ip`.
+    pub(super) fn admit(context: &HttpContext, stream: S, ip: IpAddr, head: &Head<'_>, slot: BriefSlot) -> Self {
         let path = head.path.as_bytes();
         let query = head.query.as_bytes();
         let mut sender = Sender::new(caller(ip));
@@ -110,7 +102,7 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
             sender.url = AnnounceUrl { host: head.host.unwrap_or_default(), path };
             sender.credential = Credential::in_url(path, query, Channel::Cleartext);
         }
-        let announce = HttpAnnounce::admit(context, pauses, &sender, query, head.user_agent);
+        let announce = HttpAnnounce::admit(context, &sender, query, head.user_agent);
         Self { stream, ip, announce, is_http_11: head.is_http_11, _slot: slot }
     }
 
@@ -127,8 +119,6 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
         let response = match result {
             Ok(Reply { body, is_stale: false }) => response(self.is_http_11, None, &body),
             Ok(Reply { body, is_stale: true }) => response(self.is_http_11, Some([STALE_HEADER, "true"]), &body),
-            // Closing makes a client that is still waiting retry.
-            Err(Refusal::Late) => return,
             Err(refusal) => {
                 response(self.is_http_11, Some(["content-type", "text/plain"]), &announce::failure(context, refusal))
             }

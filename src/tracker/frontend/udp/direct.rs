@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, UdpSocket};
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,6 @@ use tidings_telemetry::trace::{BatchTimes, Countdown};
 use tokio::io::Interest;
 use tokio::time::sleep;
 
-use super::arrivals::Arrivals;
 use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
@@ -33,6 +33,9 @@ const MAX_BATCH: usize = 64;
 const BUSY_THRESHOLD: u32 = 8;
 /// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
 const BACKLOG_BATCHES: u32 = 8;
+/// Datagrams that have waited less than this count as received just now, and those that have arrived within this time
+/// of each other as received together.
+const ARRIVAL_RESOLUTION: Duration = Duration::from_millis(50);
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
 /// Delay before retrying a socket that cannot be polled or keeps failing.
@@ -51,7 +54,6 @@ pub struct UdpFrontend {
     family: Family,
     outbox: Arc<Outbox>,
     receiver: BatchReceiver,
-    arrivals: Arrivals,
     coalescing: Coalescing,
     on_backlog: Box<dyn Fn() + Send + Sync>,
     polled: Polled,
@@ -78,16 +80,13 @@ impl UdpFrontend {
         sockets: Arc<[UdpSocket]>,
         index: usize,
         outbox: Arc<Outbox>,
-        arrivals: Arrivals,
         on_backlog: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let local = sockets[index].local_addr()?;
-        let family = Family::of(local.ip());
-        let receiver = BatchReceiver::new(MAX_BATCH, MAX_REQUEST_BYTES, local.ip().is_unspecified());
+        let family = Family::of(sockets[index].local_addr()?.ip());
+        let receiver = BatchReceiver::new(MAX_BATCH, MAX_REQUEST_BYTES);
         let queue = if context.router.cluster().is_some() { Queue::ClusterUdp } else { Queue::Udp };
         Ok(Self {
             polled: Polled::new(&sockets[index])?,
-            arrivals,
             coalescing: Coalescing::new(queue, context.batch_delay),
             on_backlog: Box::new(on_backlog),
             countdown: context.traces.countdown(),
@@ -155,7 +154,6 @@ impl UdpFrontend {
                     full_rounds = 0;
                     backlog.end();
                     failures = 0;
-                    self.arrivals.mark_drained();
                     let ready = match self.polled.register(socket) {
                         Some(polled) => polled.readable().await.is_ok(),
                         None => false,
@@ -189,16 +187,37 @@ impl UdpFrontend {
     /// Handles the `count` datagrams just received, and dispatches their announces to the owners.
     fn handle_batch(&mut self, count: usize, now: Now) {
         let is_drained = count < self.receiver.capacity();
-        let late = self.arrivals.batch(now.uptime, is_drained);
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
+        let mut start = 0;
+        while start < count {
+            let (end, waited) = self.arrived_together(start..count);
+            self.handle_datagrams(start..end, Now { uptime: now.uptime.saturating_sub(waited), ..now });
+            start = end;
+        }
+    }
+
+    /// Returns the end of the leading `datagrams` that have arrived together, and how long they have waited in the
+    /// kernel. The wait is long only after a pause of this node or under overload.
+    fn arrived_together(&self, datagrams: Range<usize>) -> (usize, Duration) {
+        let first = self.receiver.waited(datagrams.start);
+        if first < ARRIVAL_RESOLUTION {
+            return (datagrams.end, Duration::ZERO);
+        }
+        let is_later = |at: &usize| self.receiver.waited(*at) < first - ARRIVAL_RESOLUTION;
+        let end = datagrams.clone().find(is_later).unwrap_or(datagrams.end);
+        (end, self.receiver.waited(end - 1))
+    }
+
+    /// Handles datagrams that were `received` together.
+    fn handle_datagrams(&mut self, datagrams: Range<usize>, received: Now) {
         let mut connects = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
-        let handler = Handler::new(&context, now, late, context.reply_bytes);
+        let handler = Handler::new(&context, received, context.reply_bytes);
         if handler.lists().filters_torrents() {
             self.info_hashes.clear();
-            for at in 0..count {
+            for at in datagrams.clone() {
                 let (data, _) = self.receiver.datagram(at);
                 if let Some(info_hash) = udp::announced_hash(data) {
                     self.info_hashes.push(info_hash);
@@ -208,10 +227,10 @@ impl UdpFrontend {
         }
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
-        let mut sample = self.sampler.sample(count).peekable();
-        for at in 0..count {
+        let mut sample = self.sampler.sample(datagrams.len()).peekable();
+        for (position, at) in datagrams.enumerate() {
             let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
-            let is_sampled = sample.next_if_eq(&at).is_some();
+            let is_sampled = sample.next_if_eq(&position).is_some();
             if is_sampled {
                 let (data, from) = self.receiver.datagram(at);
                 if let Some(remote) = from.remote() {
@@ -226,7 +245,7 @@ impl UdpFrontend {
         writer.promise_flush();
         drop(writer);
 
-        let times = BatchTimes { dispatched: context.traces.now(), ..BatchTimes::at(now.uptime) };
+        let times = BatchTimes { dispatched: context.traces.now(), ..BatchTimes::at(received.uptime) };
         self.announces.dispatch(&snapshot, &outbox, times);
     }
 

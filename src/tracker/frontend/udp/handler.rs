@@ -30,8 +30,6 @@ pub(super) struct Handler<'a> {
     connection_ids: Guard<Arc<ConnectionIds>>,
     gate: Gate<'a>,
     now: Now,
-    /// The datagrams may have been queued while this thread was paused.
-    late: bool,
     /// Excludes any proxy header.
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
@@ -86,13 +84,12 @@ enum Work {
 }
 
 impl<'a> Handler<'a> {
-    pub(super) fn new(context: &'a UdpContext, now: Now, late: bool, max_reply_bytes: usize) -> Self {
+    pub(super) fn new(context: &'a UdpContext, now: Now, max_reply_bytes: usize) -> Self {
         Self {
             context,
             connection_ids: context.connection_ids.load(),
             gate: Gate::new(&context.access, &context.outcomes, context.private.as_ref(), now.uptime),
             now,
-            late,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
             has_watches: context.outcomes.watches.any(now.uptime),
@@ -119,11 +116,6 @@ impl<'a> Handler<'a> {
             Ok(Request::Scrape { connection_id, transaction_id, .. }) if !is_valid(connection_id) => {
                 let refusal = self.refuse_connection_id(Action::Scrape, connection_id, ip);
                 error(Action::Other, refusal, transaction_id, datagram.len())
-            }
-            // The client may have sent a newer announce to another node, which this one must not overwrite.
-            Ok(Request::Announce(request)) if self.late => {
-                self.gate.record(&self.describe(&request, ip), &self.sender(&request, ip), Refusal::Late);
-                Disposition::Drop(Action::Announce)
             }
             Ok(Request::Announce(request)) => match countdown {
                 Some(countdown) if self.context.private.is_none() => self.batch(&request, datagram, ip, countdown),

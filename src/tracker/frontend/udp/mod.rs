@@ -1,6 +1,5 @@
 //! UDP frontends (BEP 15). Direct and proxied sockets share one protocol handler and differ only in their I/O.
 
-mod arrivals;
 mod backlog;
 mod connection_id;
 mod context;
@@ -9,7 +8,6 @@ mod handler;
 mod proxied;
 mod repeats;
 
-pub use arrivals::Arrivals;
 pub use connection_id::ConnectionIds;
 pub use context::UdpContext;
 pub use direct::UdpFrontend;

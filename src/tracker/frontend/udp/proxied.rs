@@ -9,13 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use socket2::SockRef;
-use tidings_common::clock::Pauses;
 use tidings_protocol::spp::{self, HEADER_LEN};
 use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::{Caller, Transport};
+use tidings_telemetry::trace::Caller;
 use tokio::net::UdpSocket;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
@@ -26,7 +24,6 @@ use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, is_proxied};
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::outbox::send_failure;
-use crate::outcomes::Outcomes;
 
 /// Maximum concurrent requests per socket.
 const MAX_IN_FLIGHT: usize = 4096;
@@ -38,24 +35,9 @@ pub struct ProxiedFrontend {
     pub context: Arc<UdpContext>,
     /// Trusted proxy networks. Datagrams from other sources are dropped.
     pub proxies: Vec<IpNet>,
-    /// Pause detector of the serving thread.
-    pub pauses: Arc<Pauses>,
 }
 
 impl ProxiedFrontend {
-    /// Drops the datagrams in the receive queue of `socket`, and records them as late.
-    ///
-    /// # Errors
-    /// Fails if the socket cannot be inspected or made non-blocking.
-    pub fn discard_pending(socket: &std::net::UdpSocket, outcomes: &Outcomes) -> io::Result<()> {
-        socket.set_nonblocking(true)?;
-        // A flood must not hold up the start.
-        let capacity = SockRef::from(socket).recv_buffer_size()? / HEADER_LEN;
-        let dropped = (0..capacity).map_while(|_| socket.recv_from(&mut [0]).ok()).count();
-        outcomes.refuse_unknown(Transport::Udp, None, Action::Other, Reason::Late, dropped as u64);
-        Ok(())
-    }
-
     /// Serves `socket` until the task is aborted.
     pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let in_flight = Pool::new(MAX_IN_FLIGHT);
@@ -87,10 +69,8 @@ impl ProxiedFrontend {
             };
             repeats.count(1, now.uptime);
             backlog.report(&self.context.access, now.uptime);
-            self.pauses.observe(now.uptime);
-            let late = self.pauses.has_just_ended(now.uptime);
             let disposition = {
-                let handler = Handler::new(&self.context, now, late, self.context.reply_bytes - HEADER_LEN);
+                let handler = Handler::new(&self.context, now, self.context.reply_bytes - HEADER_LEN);
                 let disposition = handler.handle(datagram, client.ip(), None);
                 handler.check_repeat(&mut repeats, &disposition, datagram, client);
                 if sampler.sample(1).next().is_some() {

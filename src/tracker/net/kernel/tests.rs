@@ -20,7 +20,7 @@ fn echo(listen: &str, destination: &str) {
         assert_eq!(client.send(data).unwrap(), data.len());
     }
 
-    let mut receiver = BatchReceiver::new(16, 80, true);
+    let mut receiver = BatchReceiver::new(16, 80);
     let mut sender = BatchSender::new(16);
     assert_eq!(receiver.receive(server.as_fd()).unwrap(), 9);
     assert_eq!(receiver.datagram(8).0, [9; 80], "the last one is longer than the buffer");
@@ -39,6 +39,29 @@ fn echo(listen: &str, destination: &str) {
         assert_eq!(buffer[..len], **sent);
     }
     assert_eq!(receiver.receive(server.as_fd()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+}
+
+#[test]
+fn reports_how_long_a_datagram_has_waited() {
+    use tidings_common::clock::{Clock, SystemClock};
+
+    const WAIT: Duration = Duration::from_millis(100);
+    let server = crate::net::bind::udp("0.0.0.0:0".parse().unwrap(), false).unwrap();
+    enable_timestamps(server.as_fd()).unwrap();
+    // The kernel turns timestamps on asynchronously.
+    std::thread::sleep(WAIT);
+    let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let start = SystemClock::start();
+    for _ in 0..2 {
+        client.send_to(b"x", ("127.0.0.1", server.local_addr().unwrap().port())).unwrap();
+        std::thread::sleep(WAIT);
+    }
+
+    let mut receiver = BatchReceiver::new(16, 80);
+    assert_eq!(receiver.receive(server.as_fd()).unwrap(), 2);
+    let [first, second] = [0, 1].map(|at| receiver.waited(at));
+    assert!(second >= WAIT && first >= second + WAIT && first <= start.uptime(), "{first:?}, {second:?}");
+    assert!(receiver.local(0).is_some(), "the timestamp hides the destination address");
 }
 
 #[test]

@@ -36,6 +36,7 @@ use super::webrtc::{SETTLE_TIME, WebRtcRequest, WebRtcSwarms};
 use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
+use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::{AnnounceClock, StoredFamily, map_stores, with_layout};
 
@@ -254,6 +255,8 @@ impl OwnerState {
     }
 }
 
+/// Older announces are dropped. Their clients have given up, and their peers would get a new lease of life.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 /// Minimum queue wait that gets a span. Shorter waits are normal and show as a gap in the trace.
 const MIN_QUEUE_SPAN: Duration = Duration::from_millis(1);
 /// The fault [`faults::LOSE_PEERS`] loses one in this many peers.
@@ -274,8 +277,14 @@ struct Applied {
 impl OwnerState {
     /// Applies the announces of a batch and replies to them.
     fn handle_announces(&mut self, mut batch: AnnounceBatch, outbox: &Arc<Outbox>, now: Now) {
-        if now.uptime > batch.until {
+        let waited = now.uptime.saturating_sub(batch.times.received);
+        if waited > MAX_WAIT {
             return batch.shed(Reason::Late);
+        }
+        if waited > TOLERATED_WAIT {
+            for request in batch.requests.iter_mut().filter(|request| request.time.is_none()) {
+                request.time = Some(backdate(self.partitions.tick(now), waited));
+            }
         }
         let AnnounceBatch { ref mut requests, ref cached, times, ref forwarded, ref outcomes, .. } = batch;
         self.prefetch(requests);

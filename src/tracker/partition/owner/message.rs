@@ -99,8 +99,6 @@ pub struct AnnounceBatch {
     pub cached: Vec<Option<CachedReply>>,
     /// Receive and dispatch times.
     pub times: BatchTimes,
-    /// Deadline for applying the batch, as an uptime. After it, the client or forwarding node has retried elsewhere.
-    pub until: Duration,
     /// Set if the batch was forwarded. The router that did so answers the clients and writes the events.
     pub forwarded: Option<Arc<PartialReplies>>,
     pub outcomes: Arc<Outcomes>,

@@ -105,8 +105,7 @@ impl TestOwner {
         let batch = AnnounceBatch {
             cached: Vec::new(),
             requests: vec![request],
-            times: BatchTimes::default(),
-            until: Duration::MAX,
+            times: BatchTimes::at(self.outcomes.now()),
             forwarded: None,
             outcomes: self.outcomes.clone(),
         };

@@ -19,8 +19,6 @@ const SOCKET_BYTES: usize = 64 << 10;
 /// Serves request number `n` in `delay(n)`, and responds with that number in 200 digits.
 struct Tracker {
     delay: fn(usize) -> Duration,
-    /// The request that fails.
-    late: Option<usize>,
     begun: RefCell<Vec<usize>>,
     in_flight: Cell<usize>,
     most_in_flight: Cell<usize>,
@@ -28,10 +26,10 @@ struct Tracker {
 
 impl Tracker {
     fn new(delay: fn(usize) -> Duration) -> Self {
-        Self { delay, late: None, begun: RefCell::default(), in_flight: Cell::new(0), most_in_flight: Cell::new(0) }
+        Self { delay, begun: RefCell::default(), in_flight: Cell::new(0), most_in_flight: Cell::new(0) }
     }
 
-    async fn handle(&self, request: Request<String>, connection: &Connection) -> Result<Response<ReplyBody>, Refusal> {
+    async fn handle(&self, request: Request<String>, connection: &Connection) -> Response<ReplyBody> {
         connection.activity.count_message();
         let number = request.headers()["number"].to_str().unwrap().parse().unwrap();
         self.begun.borrow_mut().push(number);
@@ -39,10 +37,7 @@ impl Tracker {
         self.most_in_flight.update(|most| most.max(self.in_flight.get()));
         sleep((self.delay)(number)).await;
         self.in_flight.update(|count| count - 1);
-        if self.late == Some(number) {
-            return Err(Refusal::Late);
-        }
-        Ok(Response::new(ReplyBody::Full(format!("{number:0200}").into())))
+        Response::new(ReplyBody::Full(format!("{number:0200}").into()))
     }
 
     /// Serves a connection, and shuts down after `uptime`.
@@ -235,14 +230,11 @@ async fn scrape_waits_for_earlier_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_answered_after_a_close_or_a_failure() {
+async fn nothing_is_answered_after_a_close() {
     let tracker = Tracker::new(|_| COMMIT);
     let input = [announces(0..2), request("/announce", 2, "Connection: Close\r\n"), announces(3..5)].concat();
     assert_eq!(tracker.exchange(&input).await, (End::Closed, up_to(3)));
     assert_eq!(tracker.begun.take(), up_to(3));
-
-    let tracker = Tracker { late: Some(2), ..tracker };
-    assert_eq!(tracker.exchange(&announces(0..5)).await, (End::Closed, up_to(2)));
 }
 
 #[tokio::test(start_paused = true)]
