@@ -263,10 +263,11 @@ impl Role for ClientSide<'_> {
         let expired = pending.expire(now);
         self.channel.timeouts.fetch_add(expired as u64, Relaxed);
         let ping_timeout = path.timeout(limits.ping_timeout);
-        let may_be_loss = path.is_distant() && silent < ping_timeout / 2;
+        // A node that is heard from is overloaded, or behind a lossy path. Failing its other requests would add to the load.
+        let has_timed_out_silently = expired > 0 && silent >= ping_timeout / 2;
         // A NAT or one of several equal-cost routes can drop this connection alone.
         let is_black_holed = stalled >= ping_timeout && expired + pending.len() > 0;
-        if is_black_holed || (expired > 0 && !may_be_loss) || (silent >= ping_timeout && self.is_awaited()) {
+        if is_black_holed || has_timed_out_silently || (silent >= ping_timeout && self.is_awaited()) {
             self.open_breaker(now);
         }
 

@@ -28,6 +28,13 @@ async fn unresponsive(mut config: LinkConfig) -> (Node, Arc<Link>, Raw, [Raw; 2]
     (node, link, request, others)
 }
 
+/// Returns a configuration in which a timeout opens the breaker after a second of silence.
+fn silent_after_a_second() -> LinkConfig {
+    let mut config = config("a");
+    config.limits.ping_timeout = 2 * SECOND;
+    config
+}
+
 async fn first_request(raw: &mut Raw) -> u64 {
     loop {
         let id = raw.frame(|frame| if let Frame::Request { id, .. } = frame { Some(id) } else { None }).await;
@@ -60,20 +67,20 @@ async fn close_breaker(raw: &mut Raw, link: &Link) {
 }
 
 #[tokio::test]
-async fn first_timeout_fails_all_pending_requests() {
-    let (node, link, mut request, _bulk) = unresponsive(config("a")).await;
+async fn timeout_of_a_silent_node_fails_all_pending_requests() {
+    let (node, link, mut request, _bulk) = unresponsive(silent_after_a_second()).await;
     let bulk = Recorder::default();
     link.send(Class::Bulk, &announces(b"x"), TEST_TIMEOUT, Box::new(bulk.clone()));
     let start = Instant::now();
     let recorder: Vec<Recorder> = (0..100).map(|_| Recorder::default()).collect();
     for (at, recorder) in recorder.iter().enumerate() {
-        let deadline = if at == 0 { SECOND / 5 } else { TEST_TIMEOUT };
+        let deadline = if at == 0 { SECOND * 3 / 2 } else { TEST_TIMEOUT };
         link.send(Class::Request, &announces(b"x"), deadline, Box::new(recorder.clone()));
     }
     assert_eq!(node.links.status()[0].request.in_flight, 100);
     // Only the first request can reach its own timeout within this wait.
     until("all have failed", || recorder.iter().all(|recorder| recorder.count() == 1)).await;
-    assert!(start.elapsed() >= SECOND / 5, "{:?}", start.elapsed());
+    assert!(start.elapsed() >= SECOND * 3 / 2, "{:?}", start.elapsed());
     assert!(recorder.iter().all(|recorder| *recorder.0.lock() == [Err(LinkError::Timeout)]));
     assert!(!link.is_routable() && link.is_connected(Class::Request));
     let status = &node.links.status()[0];
@@ -94,9 +101,19 @@ async fn first_timeout_fails_all_pending_requests() {
 }
 
 #[tokio::test]
+async fn timeout_leaves_breaker_closed_while_pings_are_answered() {
+    let a = Node::start(silent_after_a_second()).await;
+    let b = Node::start(config("b")).await;
+    let link = up(&a.links, b.target("b")).await;
+    assert_eq!(link.call(Class::Request, &announces(b"keep"), SECOND * 3 / 2).await, Err(LinkError::Timeout));
+    assert!(link.is_routable());
+    assert_eq!(a.links.status()[0].breaker_opened, 0);
+}
+
+#[tokio::test]
 async fn stale_pong_leaves_breaker_open() {
-    let (_node, link, mut request, _bulk) = unresponsive(config("a")).await;
-    link.send(Class::Request, &announces(b"x"), SECOND / 100, Box::new(Recorder::default()));
+    let (_node, link, mut request, _bulk) = unresponsive(silent_after_a_second()).await;
+    link.send(Class::Request, &announces(b"x"), SECOND * 3 / 2, Box::new(Recorder::default()));
     until("the breaker opens", || !link.is_routable()).await;
     pong(&mut request, 0).await;
     pong(&mut request, u64::MAX).await;

@@ -73,8 +73,8 @@ impl DeltaQueue {
         stand_in.send(Class::Request, &request, timeout, Box::new(hint));
     }
 
-    /// Returns how long clients still wait for a batch; `None` after half of their wait, because an attempt with a
-    /// short timeout could open the breaker of a healthy node.
+    /// Returns how long clients still wait for a batch; `None` after half of their wait, because an attempt with
+    /// such a short timeout would probably fail.
     fn attempt_timeout(&self, created: Duration) -> Option<Duration> {
         let left = (created + self.ack_timeout).saturating_sub(self.clock.uptime());
         (left >= self.ack_timeout / 2).then_some(left)
