@@ -34,8 +34,9 @@ pub(super) struct Inbound {
     shared: Arc<Shared>,
     service: Arc<dyn Dispatch>,
     handshakes: Arc<HandshakeLimiter>,
-    /// Established connections, at most one per node, class and index.
-    established: Mutex<HashMap<(NodeId, Class, u8), InboundConnection>>,
+    /// The tasks of the established connections. For each node, class and index, there is at most one connection of the
+    /// current incarnation and one of another.
+    established: Mutex<HashMap<ConnectionKey, AbortHandle>>,
     /// Nodes that this node maintains links to, with their current incarnations.
     members: ArcSwap<HashMap<NodeId, u64>>,
     connections: AtomicUsize,
@@ -46,9 +47,12 @@ pub(super) struct Inbound {
     traffic: Traffic,
 }
 
-struct InboundConnection {
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct ConnectionKey {
+    node: NodeId,
+    class: Class,
+    index: u8,
     incarnation: u64,
-    task: AbortHandle,
 }
 
 impl Inbound {
@@ -79,7 +83,7 @@ impl Inbound {
     }
 
     pub(super) fn nodes(&self) -> HashSet<NodeId> {
-        self.established.lock().keys().map(|key| key.0.clone()).collect()
+        self.established.lock().keys().map(|key| key.node.clone()).collect()
     }
 
     pub(super) fn status(&self) -> InboundStatus {
@@ -132,7 +136,7 @@ impl Inbound {
             Err(error) => return self.record_rejection(&error, address),
         };
         drop(handshake);
-        let (from, class, _) = &established.key;
+        let ConnectionKey { node: from, class, .. } = &established.key;
         tracing::debug!(event = "inbound_link_accepted", node = %from, ?class, "inbound connection accepted");
         let end = self.run_connection(opened, from, *class).await;
         if matches!(end, CloseReason::Frame(_)) {
@@ -165,36 +169,38 @@ impl Inbound {
         }
     }
 
-    /// Registers a connection, replacing the node's previous one (which may be half-open) unless that has a newer
-    /// incarnation. At the connection limit, a member evicts a non-member.
+    /// Registers a connection in place of the node's previous one, which may be half-open. One of the current incarnation
+    /// is not replaced by another incarnation, which may be a copy. At the connection limit, a member evicts a non-member.
     fn register(&self, opening: &Opening, task: AbortHandle) -> Result<Registration<'_>, Mismatch> {
-        let Hello { node, incarnation, .. } = &opening.hello;
-        let key = (NodeId::from(node.as_str()), opening.class, opening.index);
+        let Opening { hello: Hello { node, incarnation, .. }, class, index, .. } = opening;
+        let key = ConnectionKey { node: node.as_str().into(), class: *class, index: *index, incarnation: *incarnation };
+        let members = self.members.load();
+        let is_current = |key: &ConnectionKey| members.get(&key.node) == Some(&key.incarnation);
+        let is_rival = |other: &ConnectionKey| (&other.node, other.class, other.index) == (&key.node, *class, *index);
         let mut established = self.established.lock();
-        if let Some(before) = established.get(&key) {
-            // A node that restarts after its clock was set back has a lower incarnation than its half-open connections.
-            let is_current = self.members.load().get(&key.0) == Some(incarnation);
-            if before.incarnation > *incarnation && !is_current {
-                return Err(Mismatch::Superseded(node.clone()));
-            }
-            before.task.abort();
-        } else if opening.index >= Pool::size(opening.class)
-            || opening.index > 0 && established.len() >= self.shared.limits.max_inbound / 2
-        {
+        // A node that restarts after its clock was set back has a lower incarnation than its half-open connections.
+        if !is_current(&key) && established.keys().any(|other| is_rival(other) && other.incarnation > *incarnation) {
+            return Err(Mismatch::Superseded(node.clone()));
+        }
+        for (_, replaced) in established.extract_if(|other, _| *other == key || is_rival(other) && !is_current(other)) {
+            replaced.abort();
+        }
+
+        if *index >= Pool::size(*class) || *index > 0 && established.len() >= self.shared.limits.max_inbound / 2 {
             self.over_limit.fetch_add(1, Relaxed);
             return Err(Mismatch::TooManyExtra);
-        } else if established.len() >= self.shared.limits.max_inbound {
-            let members = self.members.load();
-            let non_member = || established.keys().find(|(id, ..)| !members.contains_key(id)).cloned();
-            let Some(non_member) = members.contains_key(&key.0).then(non_member).flatten() else {
+        }
+        if established.len() >= self.shared.limits.max_inbound {
+            let non_member = || established.keys().find(|other| !members.contains_key(&other.node)).cloned();
+            let Some(non_member) = members.contains_key(&key.node).then(non_member).flatten() else {
                 self.over_limit.fetch_add(1, Relaxed);
                 return Err(Mismatch::TooMany);
             };
             if let Some(non_member) = established.remove(&non_member) {
-                non_member.task.abort();
+                non_member.abort();
             }
         }
-        established.insert(key.clone(), InboundConnection { incarnation: *incarnation, task: task.clone() });
+        established.insert(key.clone(), task.clone());
         Ok(Registration { inbound: self, key, task })
     }
 
@@ -254,7 +260,7 @@ impl Drop for CountedConnection {
 /// Unregisters a connection when dropped.
 struct Registration<'a> {
     inbound: &'a Inbound,
-    key: (NodeId, Class, u8),
+    key: ConnectionKey,
     task: AbortHandle,
 }
 
@@ -262,7 +268,7 @@ impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut established = self.inbound.established.lock();
         // Another connection may have replaced this one.
-        if established.get(&self.key).is_some_and(|established| established.task.id() == self.task.id()) {
+        if established.get(&self.key).is_some_and(|task| task.id() == self.task.id()) {
             established.remove(&self.key);
         }
     }

@@ -61,7 +61,8 @@ struct Workers {
 struct NodeLinks {
     /// The incarnation that gossip reports.
     latest: RunningLink,
-    /// The last authenticated incarnation, kept until `latest` authenticates: gossip can fake a restart.
+    /// The last authenticated incarnation. It is kept until `latest` authenticates, because gossip can fake a restart,
+    /// and while it is connected, because `latest` is then a copy of a running node.
     proven: Option<RunningLink>,
 }
 
@@ -149,8 +150,7 @@ impl Links {
     /// Opens and closes links to match `nodes`, skipping the local node.
     ///
     /// Pending requests on a closed link fail with [`Broken`](super::LinkError::Broken). A changed incarnation or
-    /// address gets a new link, but a connected link to the last authenticated incarnation stays in use until the new
-    /// one has authenticated and this method is called again.
+    /// address gets a new link, but the link to the last authenticated incarnation stays in use while it is connected.
     pub fn set_remote_nodes(&self, nodes: &[RemoteNode]) {
         let mut workers = self.workers.lock();
         if workers.stopped {
@@ -164,9 +164,9 @@ impl Links {
         let links = workers.links.iter().map(|(id, node_links)| (id.clone(), node_links.best().clone()));
         self.links.store(Arc::new(links.collect()));
 
-        let running =
-            workers.links.values().flat_map(|node_links| node_links.proven.iter().chain([&node_links.latest]));
-        let targets: Vec<_> = running.map(|running| running.link.target().clone()).collect();
+        // The incarnation in use comes last, which makes it the current one.
+        let running = workers.links.values().flat_map(|node_links| [&node_links.latest.link, node_links.best()]);
+        let targets: Vec<_> = running.map(|link| link.target().clone()).collect();
         if targets != workers.targets {
             self.inbound.set_members(&targets);
             workers.targets = targets;
@@ -184,10 +184,10 @@ impl Links {
             None => (self.open(remote), None),
             Some(NodeLinks { latest, proven }) if matches_target(&latest) => (latest, proven),
             Some(NodeLinks { proven: Some(proven), .. }) if matches_target(&proven) => (proven, None),
-            Some(NodeLinks { latest, .. }) if latest.link.is_proven() => (self.open(remote), Some(latest)),
+            Some(NodeLinks { latest, proven: None }) if latest.link.is_proven() => (self.open(remote), Some(latest)),
             Some(NodeLinks { proven, .. }) => (self.open(remote), proven),
         };
-        let proven = proven.filter(|_| !latest.link.is_proven());
+        let proven = proven.filter(|proven| !latest.link.is_proven() || proven.link.is_connected(Class::Request));
         NodeLinks { latest, proven }
     }
 

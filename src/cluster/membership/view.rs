@@ -176,11 +176,11 @@ impl View {
     }
 
     /// Returns a conflict if this node must yield to a live node with the same id. The node that joined first wins,
-    /// regardless of clocks. Stale gossip about this node's previous run is not a conflict.
+    /// regardless of clocks. Stale gossip about this node's previous run is not a conflict. A copy of its disk may
+    /// advertise the same address, so only heartbeats tell the two apart.
     fn duplicate_of_self(&mut self, observation: &ObservedNode, now: Duration) -> Option<Conflict> {
         let known = self.known.get(&observation.start)?;
-        if observation.start.gossip == self.gossip || !observation.alive || known.late_heartbeats < DUPLICATE_HEARTBEATS
-        {
+        if !observation.alive || known.late_heartbeats < DUPLICATE_HEARTBEATS {
             return None;
         }
         let other = observation.start.gossip;

@@ -109,6 +109,28 @@ async fn forged_restart_keeps_authenticated_link() {
     again.hello.incarnation = 2;
     let again = Node::start(again).await;
     let restarted = RemoteNode { incarnation: 2, ..again.target("b") };
+    b.links.stop().await;
     until("the link targets the new incarnation", || *follow(&restarted).target() == restarted).await;
-    until("the old one is closed", || !link.is_connected(Class::Request)).await;
+}
+
+#[tokio::test]
+async fn copy_does_not_displace_a_running_node() {
+    let a = Node::start(config("a")).await;
+    let original = Node::start(config("b")).await;
+    let to_original = up(&a.links, original.target("b")).await;
+    let from_original = up(&original.links, a.target("a")).await;
+
+    let mut copy = config("b");
+    copy.hello.incarnation = 2;
+    let copy = Node::start(copy).await;
+    let gossiped = [RemoteNode { incarnation: 2, ..copy.target("b") }];
+    a.links.set_remote_nodes(&gossiped);
+    let from_copy = up(&copy.links, a.target("a")).await;
+    until("the copy has authenticated", || copy.links.inbound().connections == 3).await;
+    from_copy.call(Class::Request, &announces(b"x"), TEST_TIMEOUT).await.unwrap();
+    a.links.set_remote_nodes(&gossiped);
+
+    assert!(Arc::ptr_eq(&a.links.link(&"b".into()).unwrap(), &to_original));
+    from_original.call(Class::Request, &announces(b"x"), TEST_TIMEOUT).await.unwrap();
+    assert_eq!(original.links.status()[0].request.reconnects, 0);
 }

@@ -156,16 +156,24 @@ fn lasting_duplicate_excludes_younger_node() {
 fn ignores_own_previous_generation() {
     let mut observer = Observer::start();
     for at in 0..200 {
-        // The previous run's last heartbeats arrive indirectly, one of them late. A generation at the local address is
-        // never a duplicate.
+        // The previous run's last heartbeats arrive indirectly, one of them late.
         let heartbeat = 50 + at.min(10) + u64::from(at > 15);
         observer.observe(
             at * 250,
             false,
-            &[observation("me", 1, 9, at < 30, heartbeat), observation("me", 2, 1, true, at)],
+            &[observation("me", 1, 9, at < 30, heartbeat), observation("me", 2, 1, at < 30, heartbeat)],
         );
         assert_eq!(observer.conflict, None, "{at}");
     }
+}
+
+#[test]
+fn copy_yields_although_it_advertises_the_same_address() {
+    let mut observer = Observer::start();
+    for at in 0..20 {
+        observer.observe(at * 250, false, &[observation("me", OURS - 1, 1, true, at)]);
+    }
+    assert!(observer.conflict.is_some_and(|conflict| conflict.must_stop()));
 }
 
 type SettingsChange = fn(&mut NodeDescriptor);

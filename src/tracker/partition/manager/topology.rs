@@ -4,7 +4,7 @@
 //! * Each remote member has one link and one queue per incarnation, except between gateway nodes. Queued deltas move
 //!   to the next incarnation's queue.
 //! * While a node's link leads to an earlier incarnation than gossip reports, its member state is frozen. Anyone with
-//!   the gossip key can forge a restart, whereas a real restart soon authenticates over its own link.
+//!   the gossip key can forge a restart, and so does a copy of a node. A real restart ends the earlier link.
 //! * Routes are built from [`Topology::members`]: the gossip view, except that this node is listed with its actual
 //!   holdings and suspicions, and that a node with a working link is alive even if gossip has removed it. A gossip
 //!   failure alone must not stop announces. Placement includes a node only after it has authenticated over its link.
@@ -428,17 +428,17 @@ mod tests {
         assert!(view.refresh(secs(3)).routes.is_none(), "an unauthenticated restart changed the routes");
         assert_eq!(view.topology.members().get(&before.id), Some(&before));
 
-        // The old connection is still open, as after a host failure.
+        view.others[0].stop().await;
         let again = links("eu-2", 2).await;
         let after = Member { incarnation: 2, link: again.local_addr(), ..newcomer("eu-2") };
         view.members.0[1] = after.clone();
         let restarted = tokio::time::timeout(secs(60), async {
-            while view.refresh(secs(4)).routes.is_none() {
+            while view.topology.members().get(&after.id) != Some(&after) {
+                view.refresh(secs(4));
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
         restarted.await.unwrap();
-        assert_eq!(view.topology.members().get(&after.id), Some(&after));
     }
 
     #[tokio::test]
