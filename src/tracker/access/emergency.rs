@@ -49,10 +49,10 @@ impl Emergency {
         Self {
             end: AtomicI64::new(i64::MIN),
             intervals: [
-                AnnounceIntervals::new(announce.interval_secs(), announce.min_interval_secs(), peer_ttls[0]),
-                AnnounceIntervals::new(longer, announce.min_interval_secs(), peer_ttls[1]).in_emergency(),
+                AnnounceIntervals::new(announce.interval_secs()),
+                AnnounceIntervals::new(longer).in_emergency(),
             ],
-            webtorrent_intervals: [webtorrent, webtorrent_longer].map(AnnounceIntervals::fixed),
+            webtorrent_intervals: [webtorrent, webtorrent_longer].map(AnnounceIntervals::new),
             peer_ttls,
             cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
             used: AtomicU64::new(0),
@@ -171,15 +171,10 @@ mod tests {
         end(&emergency, 100, 0);
         // In emergency mode, and long after it.
         for uptime in [at(0), at(10_000)] {
-            let [normal, stale] = [emergency.intervals(uptime).normal, emergency.intervals(uptime).stale];
+            let normal = emergency.intervals(uptime).normal;
             let ttl = u32::from(emergency.peer_ttl(uptime));
-            assert!(normal < stale && stale + stale / 10 < ttl, "{stale} s, and a lifetime of {ttl} s");
-            let min_interval = Settings::default().announce.min_interval_secs();
-            assert!(stale + stale / 10 + min_interval + 59 <= ttl, "a client may wait this long after one failure");
             assert!(normal + normal / 10 <= ttl * 3 / 4, "replicas may lag by a quarter of the TTL");
         }
-        // Right after expiry the TTL is still extended, but it may shrink before the next announce.
-        assert_eq!(emergency.intervals(at(100)).stale, emergency.intervals(at(10_000)).stale);
     }
 
     #[test]

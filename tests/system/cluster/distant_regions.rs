@@ -199,7 +199,7 @@ fn large_acl_crosses_slow_link() {
 
 #[test]
 #[ignore = "slow"]
-fn stale_reply_without_peers_has_short_interval() {
+fn stale_reply_has_short_interval() {
     let mut cluster = start(Network::loopback());
     let gateway = cluster.announce(GATEWAY);
     let client = Client::new(gateway);
@@ -220,7 +220,6 @@ fn stale_reply_without_peers_has_short_interval() {
     for intervals in [by_udp, by_http.collect()] {
         assert!(intervals.len() > 5 && intervals.iter().all(|it| (90..=150).contains(it)), "{intervals:?}");
     }
-    for satisfied in [cached, Announce { event: STOPPED, ..unknown() }] {
-        assert!(client.announce(&satisfied).interval > 1980, "a client that needs no peers must stay away longer");
-    }
+    let from_cache = client.announce(&cached);
+    assert!(has_seeder(&from_cache.peers) && (90..=150).contains(&from_cache.interval), "{}", from_cache.interval);
 }

@@ -86,8 +86,7 @@ impl HttpAnnounce {
         reply.counts.completed = reply.counts.completed.max(served.completed);
 
         // A warning means that the client has been kept out of the swarm, so it should ask again soon.
-        let is_provisional = reply.stale || served.warning.is_some();
-        let freshness = Freshness::of(is_provisional, &announce, &reply.peers.compact);
+        let freshness = Freshness::of(reply.stale || served.warning.is_some());
         let intervals = access.emergency().intervals(exchange.received());
         let interval = intervals.choose_traced(freshness, random(), &mut exchange.trace);
         let fields = bencode::AnnounceReply {

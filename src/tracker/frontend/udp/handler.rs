@@ -367,8 +367,7 @@ impl Pending {
             Work::Announce(announce) => {
                 let served = exchange.serve(&context.router, announce).await.ok()?;
                 let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-                let is_provisional = reply.stale || served.warning.is_some();
-                let freshness = Freshness::of(is_provisional, &announce, &reply.peers.compact);
+                let freshness = Freshness::of(reply.stale || served.warning.is_some());
                 let intervals = context.access.emergency().intervals(exchange.received());
                 let interval = intervals.choose_traced(freshness, rand::random(), &mut exchange.trace);
                 udp::write_announce(out, transaction_id, interval, &reply.counts);

@@ -339,8 +339,7 @@ impl OwnerState {
                 }
                 _ => (counts, &peers, ReplySource::Local),
             };
-            let freshness = Freshness::of(is_stale, &request.announce, peers);
-            let interval = request.choose_interval(intervals, freshness, jitter);
+            let interval = request.choose_interval(intervals, Freshness::of(is_stale), jitter);
             let answer = ReplyData { counts, peers, interval, write, from };
             let replica = if changed { self.replica_to_wait_for(&request) } else { None };
             match replica {

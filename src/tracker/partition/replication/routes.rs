@@ -89,7 +89,8 @@ impl Routes {
     /// if none of them is reachable, in the other regions.
     pub fn next(&self, partition: Partition, tried: &[NodeId]) -> Route<'_> {
         if self.table.is_alone() {
-            return Route::Here(Source::Owner);
+            // Until it holds the partition, it may yet find a node that does.
+            return Route::Here(if self.table.is_held_here(partition) { Source::Owner } else { Source::Stale });
         }
         let in_region = self.table.in_region(partition).len();
         let mut best = Route::NoHolder;

@@ -189,7 +189,7 @@ fn answer(
             answer.interval = Some(interval(context, Freshness::Fresh));
         }
         // The announce succeeds with a warning.
-        Some(Outcome::Ok) => answer.interval = Some(interval(context, Freshness::StaleEmpty)),
+        Some(Outcome::Ok) => answer.interval = Some(interval(context, Freshness::Stale)),
         Some(_) => {}
     }
     Some(answer)
