@@ -96,6 +96,7 @@ fn table(nodes: usize, partitions: u16) -> (Duration, usize) {
         weight: member.weight,
         replicate: Default::default(),
         leaving: false,
+        stopping: false,
         held: (0..partitions)
             .filter(|at| placement.list(&member.region, Partition(*at)).any(|id| *id == member.id))
             .map(Partition)

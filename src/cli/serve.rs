@@ -9,12 +9,13 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use tidings_common::clock::SystemClock;
 use tidings_common::site::SiteId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::descriptors::{fit_connections, raise_limit};
-use tidings_node::server::{Addrs, ClusterError, Launch, Node, StartError};
+use tidings_node::server::{Addrs, ClusterError, Departure, Launch, Node, StartError};
 use tidings_node::setup::{SettingsFile, Warnings};
 use tidings_telemetry::logs::Logs;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
@@ -118,9 +119,11 @@ fn serve(
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");
-        notify_ready(SERVING);
+        // `systemctl restart` returns then, and the operator goes on to the next node.
+        let notification = tokio::spawn(node.loaded().map(|()| notify_ready(SERVING)));
         tokio::spawn(feed_watchdog(node.context().event_loops.clone()));
         let reason = run_until_stopped(&node, &mut signals).await?;
+        notification.abort();
         if !matches!(reason, StopReason::OtherSite(_)) {
             notify_stopping();
         }
@@ -132,10 +135,12 @@ fn serve(
             std::process::exit(1);
         });
         workers.stop().await;
-        match reason {
-            StopReason::Signal | StopReason::Leave => node.stop().await,
-            StopReason::NetworkLost | StopReason::OtherSite(_) => node.stop_without_handoff().await,
-        }
+        let departure = match reason {
+            StopReason::Signal => Departure::Stop,
+            StopReason::Leave => Departure::Leave,
+            StopReason::NetworkLost | StopReason::OtherSite(_) => Departure::Isolated,
+        };
+        node.depart(departure).await;
         tracing::debug!(event = "node_stopped", "node stopped");
         if let Some(traces) = traces {
             traces.stop();

@@ -14,11 +14,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-In public mode, this equals SIGTERM or Ctrl-C. It returns immediately; the node stops once its partitions are handed off,
-or after cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
+The other nodes take over its partitions and stop expecting it. After SIGTERM or Ctrl-C, it is expected back instead.
+
+The command returns immediately; the node stops once other nodes have its peers, or after cluster.leave_timeout. Run
+`tidings status` against another node to follow the progress.
 
 In private mode, the command first waits until another node has all users and totals, and fails if none is reachable.
-Keep the disk until `tidings status` on another node lists this one as left. After SIGTERM, it is expected back instead.
+Keep the disk until `tidings status` on another node lists this one as left.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
 admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the

@@ -42,6 +42,8 @@ pub struct Advertised {
     pub me: NodeDescriptor,
     /// The node is handing off its partitions before it leaves.
     pub leaving: bool,
+    /// The process is stopping.
+    pub stopping: bool,
     pub held: PartitionSet,
     pub suspicions: Suspicions,
 }
@@ -59,6 +61,8 @@ pub enum AdvertisedError {
 const HELD: &str = "held";
 const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
+/// Present only once the node is stopping. Version 0.1.0 ignores it.
+const STOPPING: &str = "stopping";
 const SUSPICIONS: &str = "suspicions";
 /// Maximum length of a node id or region name, as enforced by the configuration.
 const MAX_NAME: usize = 64;
@@ -66,7 +70,7 @@ const MAX_NAME: usize = 64;
 impl Advertised {
     /// Returns the state of a node that has just started.
     pub fn new(me: NodeDescriptor) -> Self {
-        Self { me, leaving: false, held: PartitionSet::default(), suspicions: Suspicions::new() }
+        Self { me, leaving: false, stopping: false, held: PartitionSet::default(), suspicions: Suspicions::new() }
     }
 
     /// Encodes the state as gossip keys and values.
@@ -88,8 +92,10 @@ impl Advertised {
             (HELD, held_text(&self.held, me.partitions)),
             (SUSPICIONS, suspicions_text(&self.suspicions)),
         ]
+        .into_iter()
+        .chain(self.stopping.then(|| (STOPPING, "1".into())))
         .map(|(key, value)| (key.to_owned(), value))
-        .into()
+        .collect()
     }
 
     /// Decodes the state of node `id`, looking up values with `get`.
@@ -126,7 +132,7 @@ impl Advertised {
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
         let suspicions = read_suspicions(get(SUSPICIONS)?).ok_or(AdvertisedError::Malformed(SUSPICIONS))?;
-        Ok(Self { me, leaving, held, suspicions })
+        Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held, suspicions })
     }
 
     /// Converts the state into a member list entry.
@@ -139,6 +145,7 @@ impl Advertised {
             weight: self.me.weight,
             replicate: self.me.replicate,
             leaving: self.leaving,
+            stopping: self.stopping,
             held: self.held.clone(),
             suspicions: self.suspicions.clone(),
             alive,

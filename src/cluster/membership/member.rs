@@ -64,12 +64,22 @@ pub struct Member {
     pub replicate: Replicate,
     /// The member is handing off its partitions before it leaves.
     pub leaving: bool,
+    /// The member's process is stopping or has stopped, and takes no more records. Unless it is also `leaving`, it is
+    /// expected back.
+    pub stopping: bool,
     /// Partitions that the member has in sync and serves.
     pub held: PartitionSet,
     /// The nodes that the member finds persistently late.
     pub suspicions: Suspicions,
     /// Heartbeats are arriving. For the local node: no conflict excludes it from the cluster.
     pub alive: bool,
+}
+
+impl Member {
+    /// Whether the member is down because it was told to stop or to leave.
+    pub fn has_stopped(&self) -> bool {
+        !self.alive && (self.stopping || self.leaving)
+    }
 }
 
 #[cfg(any(test, feature = "test-util"))]
@@ -84,6 +94,7 @@ impl Member {
             weight: 1,
             replicate: Replicate::default(),
             leaving: false,
+            stopping: false,
             held: PartitionSet::default(),
             suspicions: Suspicions::new(),
             alive: true,

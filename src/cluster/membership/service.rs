@@ -115,6 +115,11 @@ impl Membership {
         self.advertise(|own| own.advertised.leaving = true);
     }
 
+    /// Advertises that this process is about to stop.
+    pub fn set_stopping(&self) {
+        self.advertise(|own| own.advertised.stopping = true);
+    }
+
     /// Advertises DER-encoded certificate revocation lists.
     pub fn set_revoked(&self, lists: &[Vec<u8>]) {
         let lists = revocations::to_text(lists);

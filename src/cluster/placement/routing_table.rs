@@ -34,6 +34,8 @@ pub struct TableNode {
     /// Advertised RPC address.
     pub link: SocketAddr,
     pub alive: bool,
+    /// The node's process is stopping or has stopped, as in [`Member::stopping`].
+    pub is_stopping: bool,
     /// The node has weight 0 and holds no partitions.
     pub is_gateway: bool,
     /// Data that the node's region shares with other regions.
@@ -143,6 +145,11 @@ impl RoutingTable {
     /// Returns the data that this region shares with other regions.
     pub fn replicate(&self) -> Replicate {
         self.nodes.get(self.me.index()).map_or(Replicate::Full, |me| me.replicate)
+    }
+
+    /// Whether this node is stopping.
+    pub fn is_stopping(&self) -> bool {
+        self.nodes.get(self.me.index()).is_some_and(|me| me.is_stopping)
     }
 
     /// This node's index in [`Self::nodes`].
@@ -306,6 +313,7 @@ impl From<&Member> for TableNode {
             incarnation: member.incarnation,
             link: member.link,
             alive: member.alive,
+            is_stopping: member.stopping,
             is_gateway: member.weight == 0,
             replicate: member.replicate,
         }

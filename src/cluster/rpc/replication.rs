@@ -25,7 +25,7 @@ pub enum ReplicationRequest {
     },
     /// One step of anti-entropy or handoff. Yields [`ReplicationReply::Pull`].
     Pull(Partition, PullRequest),
-    /// Records from the event stream, which the receiver merges and replicates like its own changes. Yields
+    /// Records from a handover or the event stream, which the receiver merges and replicates like its own changes. Yields
     /// [`ReplicationReply::Replayed`].
     Replay {
         /// Only count the changes.

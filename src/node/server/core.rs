@@ -149,6 +149,7 @@ fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
         weight: me.weight,
         replicate: me.replicate,
         leaving: false,
+        stopping: false,
         held: PartitionSet::default(),
         suspicions: Default::default(),
         alive: true,

@@ -230,7 +230,7 @@ fn exchange_digests(context: &Context, view: &ClusterView, own: u64) -> Vec<(Mem
     let mut digests = membership.facts_digests();
     digests.insert(context.settings.node.id.as_str().into(), own);
     let members = membership.members().borrow().clone();
-    let running = members.0.iter().filter(|member| member.alive && !member.leaving);
+    let running = members.0.iter().filter(|member| member.alive && !member.leaving && !member.stopping);
     running.filter_map(|member| Some((member.clone(), *digests.get(&member.id)?))).collect()
 }
 

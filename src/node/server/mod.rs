@@ -31,6 +31,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use ractor::ActorRef;
@@ -54,7 +55,7 @@ use tidings_tracker::workers::Workers;
 
 use self::cluster::Keys;
 pub use self::cluster::{
-    AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource, default_route_ip,
+    AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource, default_route_ip,
 };
 pub use self::core::Core;
 pub(crate) use self::error::ReloadError;
@@ -319,23 +320,33 @@ impl Node {
         }
     }
 
-    /// Shuts down gracefully: turns unready, hands off partitions, drains the frontends, and completes the snapshot.
-    pub async fn stop(self) {
-        self.enrollment.stop().await;
-        if let Some(admin) = &self.admin {
-            admin.stopping();
-        }
-        // Before the handoff, so that the remaining clients are still served from this node's partitions.
-        tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
-        if let Some(cluster) = &self.cluster {
-            cluster.leave().await;
-        }
-        self.stop_without_handoff().await;
+    /// Completes once the node holds its partitions, so that another node may be restarted.
+    pub fn loaded(&self) -> impl Future<Output = ()> + use<> {
+        OptionFuture::from(self.cluster.as_ref().map(Cluster::loaded)).map(drop)
     }
 
-    /// Drains the frontends and completes the snapshot, for a node that cannot reach anyone to hand off to.
-    pub async fn stop_without_handoff(self) {
+    /// Shuts down gracefully. The cluster expects the node back.
+    pub async fn stop(self) {
+        self.depart(Departure::Stop).await;
+    }
+
+    /// Shuts down: turns unready, has other nodes take over, drains the frontends, hands over the records, and completes
+    /// the snapshot.
+    pub async fn depart(self, departure: Departure) {
         self.enrollment.stop().await;
+        if departure != Departure::Isolated {
+            if let Some(admin) = &self.admin {
+                admin.stopping();
+            }
+            // First, so that the remaining clients are still served from this node's partitions.
+            tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
+        }
+        if let Some(cluster) = &self.cluster {
+            if departure == Departure::Leave {
+                cluster.leave().await;
+            }
+            cluster.withdraw().await;
+        }
         self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
@@ -351,7 +362,8 @@ impl Node {
         self.accounting.stop().await;
 
         if let Some(cluster) = self.cluster {
-            cluster.flush().await;
+            let unconfirmed = cluster.hand_over(departure).await;
+            report_handover(unconfirmed, self.snapshots.is_some(), departure);
             cluster.stop().await;
         }
         if let Some(snapshots) = self.snapshots {
@@ -367,6 +379,32 @@ impl Node {
             admin.stop().await;
         }
         tracing::debug!(event = "node_stopped", "node stopped");
+    }
+}
+
+/// Logs what has become of a stopping node's records, of which other nodes have not confirmed `unconfirmed`.
+fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
+    if unconfirmed == 0 {
+        tracing::info!(event = "peers_handed_over", "other nodes have confirmed all peers");
+    } else if !has_snapshot {
+        tracing::warn!(
+            event = "peers_lost",
+            records = unconfirmed,
+            "no other node has confirmed these peers, and node.data_dir is not set; unless another node has them, they \
+             are lost until their next announce"
+        );
+    } else if departure == Departure::Leave {
+        tracing::warn!(
+            event = "peers_kept",
+            records = unconfirmed,
+            "no other node has confirmed these peers; they return if this node is started again with its data directory"
+        );
+    } else {
+        tracing::info!(
+            event = "peers_kept",
+            records = unconfirmed,
+            "no other node has confirmed these peers; they stay on disk"
+        );
     }
 }
 

@@ -102,7 +102,7 @@ pub(super) fn neighbours(view: &ClusterView, me: &NodeId, has_joined: bool) -> N
     // A seed that has just been reached has no link yet.
     let members = membership.members().borrow().clone();
     alive.extend(members.0.iter().filter(|member| member.alive && member.id != *me).map(|member| member.id.clone()));
-    let stopped = members.0.iter().filter(|member| member.leaving && !member.alive);
+    let stopped = members.0.iter().filter(|member| member.has_stopped());
     Neighbours { alive, stopped: stopped.map(|member| member.id.clone()).collect(), is_seed_missing }
 }
 

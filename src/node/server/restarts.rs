@@ -71,7 +71,7 @@ impl Restarts {
             }
             history.state = match history.state {
                 _ if member.alive => State::Running,
-                State::Running if member.leaving => State::Stopped(now),
+                State::Running if member.has_stopped() => State::Stopped(now),
                 State::Running => State::Silent(now),
                 unchanged => unchanged,
             };
@@ -124,6 +124,7 @@ mod tests {
                 weight: 1,
                 replicate: Default::default(),
                 leaving,
+                stopping: false,
                 held: Default::default(),
                 suspicions: Default::default(),
                 alive: true,

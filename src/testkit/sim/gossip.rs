@@ -72,6 +72,11 @@ impl Gossip for ScriptedGossip {
         self.changed.notify_one();
     }
 
+    fn set_stopping(&self) {
+        self.own.lock().stopping = true;
+        self.changed.notify_one();
+    }
+
     fn clocks(&self) -> &Clocks {
         &self.clocks
     }

@@ -12,7 +12,7 @@ use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
 use tidings_common::site::Label;
 use tidings_config::{Ack, Settings};
-use tidings_node::server::{Cluster, ClusterParts, Core, Identity, MemberSource};
+use tidings_node::server::{Cluster, ClusterParts, Core, Departure, Identity, MemberSource};
 use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
@@ -196,7 +196,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
             command = received.recv() => match command {
                 Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
                 Some(Command::FailOwner(owner)) => fail_owner(&router, owner).await,
-                Some(Command::Leave) => leaving = Some(cluster.leave().boxed()),
+                Some(Command::Leave) => leaving = Some(cluster.leave().then(|()| cluster.withdraw()).boxed()),
                 None => return Ok(()),
             },
             () = left => break,
@@ -238,7 +238,7 @@ fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<Owner
 
 /// Stops a node that has handed over its partitions.
 async fn end(world: &World, node: usize, cluster: Cluster) {
-    cluster.flush().await;
+    cluster.hand_over(Departure::Leave).await;
     cluster.stop().await;
     {
         let mut nodes = world.nodes.lock();

@@ -129,7 +129,7 @@ impl<'a> Merger<'a> {
         let second = self.second();
         let mut changed = Vec::new();
         for record in records {
-            let Some(record) = self.localize(record) else { continue };
+            let Some(record) = self.admit(info_hash, record) else { continue };
             let merged = F::store_mut(self.partitions).merge(*info_hash, record, second);
             self.counts.add(merged.kept, merged.changed);
             if merged.changed && self.partitions.log.is_enabled() {
@@ -148,7 +148,7 @@ impl<'a> Merger<'a> {
     pub(crate) fn replay<F: StoredFamily>(&mut self, info_hash: &InfoHash, completed: u32, records: &[AgedRecord<F>]) {
         let second = self.second();
         for saved in records {
-            let Some(mut record) = self.localize(*saved) else { continue };
+            let Some(mut record) = self.admit(info_hash, *saved) else { continue };
             // Its flag would be merged even if the record lost.
             let unflagged = Record { stamp: record.stamp.with_counted(false), ..record };
             if record.stamp != saved.stamp && !F::store(self.partitions).lacks(info_hash, &unflagged, second) {
@@ -174,7 +174,7 @@ impl<'a> Merger<'a> {
     ) {
         let second = self.second();
         for record in swarm.records::<F>() {
-            let Some(record) = self.localize(record) else { continue };
+            let Some(record) = self.admit(&swarm.info_hash, record) else { continue };
             let merged = F::store_mut(self.partitions).merge_delta(swarm.info_hash, record, second);
             self.counts.add(merged.kept, merged.changed);
             if merged.changed {
@@ -184,6 +184,8 @@ impl<'a> Merger<'a> {
                 }
             }
         }
+        // Only a handover sends a count. The next snapshot saves it.
+        F::store_mut(self.partitions).merge_completed(&swarm.info_hash, swarm.completed);
     }
 
     fn preview<F: StoredFamily>(&mut self, swarm: &SwarmRecords<'_>) {
@@ -195,6 +197,15 @@ impl<'a> Merger<'a> {
 
     fn second(&self) -> Second {
         Second::new(self.now.uptime.as_secs())
+    }
+
+    /// Returns a record that is about to be merged, as [`Self::localize`] does, and notes that it is unconfirmed.
+    fn admit<F: StoredFamily>(&mut self, info_hash: &InfoHash, record: AgedRecord<F>) -> Option<Record<F>> {
+        let record = self.localize(record)?;
+        if let Some(unconfirmed) = &self.partitions.unconfirmed {
+            unconfirmed.add(F::store(self.partitions).hash(info_hash), record.stamp);
+        }
+        Some(record)
     }
 
     /// Converts a record to this node's clocks; `None` if it has expired.

@@ -14,6 +14,7 @@ pub(crate) mod serving;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;
+mod unconfirmed;
 
 pub use announce_clock::AnnounceClock;
 pub(crate) use announce_clock::backdate;

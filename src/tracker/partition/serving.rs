@@ -69,7 +69,7 @@ pub(crate) fn merge_deltas(
     }
 }
 
-/// Merges records from the event stream, or only counts what they would change. On a clustered node, `replicate_with`
+/// Merges records from a handover or the event stream, or only counts what they would change. On a clustered node, `replicate_with`
 /// is its hasher, and changes are replicated like those of announces.
 pub(crate) fn replay(
     batch: &RecordBatch,

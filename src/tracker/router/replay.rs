@@ -132,28 +132,19 @@ impl Router {
         }
     }
 
-    /// Merges packed records on this node's owners. Nothing is merged unless it holds all their partitions.
+    /// Merges packed records on this node's owners. It hands them on if their partitions are not its own.
     pub(super) async fn replay_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
         let owners = &self.owners;
         let mut counts = MergeCounts::default();
         let mut visits = BTreeMap::<_, Vec<(_, RecordBatch)>>::new();
-        {
-            let routes = self.routes();
-            let owner_count = owners.load().len();
-            for swarm in record_codec::swarms(records) {
-                let swarm = swarm.map_err(|_| RejectReason::Malformed)?;
-                let partition = owners.partition(owners.hash(&swarm.info_hash));
-                if routes
-                    .as_ref()
-                    .is_some_and(|routes| !routes.table.is_alone() && !routes.table.is_held_here(partition))
-                {
-                    return Err(RejectReason::NotHeld);
-                }
-                let batches = visits.entry(owners.owner_of(partition, owner_count)).or_default();
-                match batches.last_mut().filter(|(_, batch)| batch.records < VISIT_RECORDS) {
-                    Some((_, batch)) => batch.push_swarm(&swarm),
-                    None => batches.push_mut((partition, RecordBatch::default())).1.push_swarm(&swarm),
-                }
+        let owner_count = owners.load().len();
+        for swarm in record_codec::swarms(records) {
+            let swarm = swarm.map_err(|_| RejectReason::Malformed)?;
+            let partition = owners.partition(owners.hash(&swarm.info_hash));
+            let batches = visits.entry(owners.owner_of(partition, owner_count)).or_default();
+            match batches.last_mut().filter(|(_, batch)| batch.records < VISIT_RECORDS) {
+                Some((_, batch)) => batch.push_swarm(&swarm),
+                None => batches.push_mut((partition, RecordBatch::default())).1.push_swarm(&swarm),
             }
         }
         let replicate_with = self.cluster.is_some().then(|| owners.hasher());
@@ -162,6 +153,10 @@ impl Router {
                 serving::replay(&batch, dry_run, replicate_with, partitions, now)
             });
             counts += merged.await.ok_or(RejectReason::Overloaded)?;
+        }
+        // This node may have handed over its own records meanwhile, and would exit with these.
+        if self.routes().is_some_and(|routes| routes.table.is_stopping()) {
+            return Err(RejectReason::NotHeld);
         }
         Ok(counts)
     }

@@ -216,6 +216,12 @@ impl Service for ReplicationService {
                 cluster.metrics.residency_violations.fetch_add(1, Relaxed);
                 reply.reject(RejectReason::Malformed);
             }
+            // A confirmation would let the sender give up its copy.
+            ReplicationRequest::Deltas { .. } | ReplicationRequest::Replay { .. } | ReplicationRequest::Hint { .. }
+                if cluster.routes.load().table.is_stopping() =>
+            {
+                reply.reject(RejectReason::NotHeld);
+            }
             ReplicationRequest::Compare => {
                 let _ = self.manager.cast(ManagerMessage::Compare(from.clone()));
                 reply.send(&ReplicationReply::Done, true);
@@ -263,8 +269,12 @@ impl Service for ReplicationService {
                 let copy = serving::OwnedCopy { partition, owners, clock: cluster.clock.clone(), shareable_only };
                 let backlogged = cluster.routes.load().is_backlogged(from);
                 let span = pull_span(reply.traces());
+                let routes = cluster.routes.clone();
                 tokio::spawn(async move {
-                    match source::serve(&copy, request).instrument(span.clone()).await {
+                    let served = source::serve(&copy, request).instrument(span.clone()).await;
+                    // A partition that was released meanwhile may have lost records.
+                    let is_held = routes.load().table.is_held_here(partition);
+                    match if is_held { served } else { Err(RejectReason::NotHeld) } {
                         Ok(served) => reply.send(&ReplicationReply::Pull { reply: served, backlogged }, true),
                         Err(reason) => {
                             span.fail("refused");

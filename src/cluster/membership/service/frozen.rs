@@ -27,7 +27,7 @@ fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertise
     };
     let suspicion = |node: &str, percent| (NodeId::from(node), Suspicion { level: Level::FULL, percent });
     let suspicions = Suspicions::from([suspicion("eu-2", 80), suspicion("us-1", 55)]);
-    Advertised { me, leaving: mode == Mode::Private, held, suspicions }
+    Advertised { me, leaving: mode == Mode::Private, stopping: false, held, suspicions }
 }
 
 #[test]

@@ -20,6 +20,7 @@ fn members(states: &[Liveness]) -> Members {
     let member = |(name, state): (u8, &Liveness)| Member {
         region: "eu".into(),
         leaving: *state == Leaving,
+        stopping: false,
         alive: *state != Down,
         ..Member::example(std::str::from_utf8(&[name]).unwrap())
     };

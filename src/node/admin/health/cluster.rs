@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_api::{MemberState, MemberStatus, Severity};
-use tidings_cluster::NodeId;
 use tidings_cluster::gossip::clocks::ClockReading;
 use tidings_cluster::link::{Class, ConnectFailure};
+use tidings_cluster::{Member, NodeId};
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
@@ -52,8 +52,7 @@ struct Other {
     is_unproven: bool,
     /// It is running, but its clock or its settings keep it out.
     is_rejected: bool,
-    /// In private mode: it has stopped after another had confirmed having all its data, and has not run since.
-    has_handed_over: bool,
+    exit: Exit,
     is_starved: bool,
     standing: Standing,
     /// The median; `None` unless connected.
@@ -61,10 +60,34 @@ struct Other {
     failure: Option<ConnectFailure>,
 }
 
+/// What is known about how a member has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exit {
+    /// It is running, or may have failed.
+    Unknown,
+    /// In public mode: it was told to stop.
+    Stopped,
+    /// In private mode: it has stopped after another had confirmed having all its data, and has not run since.
+    HandedOver,
+}
+
+impl Exit {
+    fn of(context: &Context, view: &ClusterView, id: &NodeId) -> Self {
+        let has_stopped = view.status.proven.load().get(id).is_some_and(Member::has_stopped);
+        match &context.http.private {
+            None if has_stopped => Self::Stopped,
+            // Gossip knows it up to a second earlier, during which a graceful restart must not raise an error.
+            Some(_) if has_stopped && context.tables.roster.records_handover(id.as_str()) => Self::HandedOver,
+            Some(private) if private.has_handed_over(id) => Self::HandedOver,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 impl Other {
     /// Returns for how long it is routine that this node is down.
     fn grace(&self) -> Duration {
-        if self.has_handed_over {
+        if self.exit != Exit::Unknown {
             RESTART_GRACE
         } else if self.is_unproven {
             RECONNECT_GRACE
@@ -75,7 +98,7 @@ impl Other {
 
     /// Whether it is down, and not even its host answers.
     fn is_cut_off(&self) -> bool {
-        self.state == MemberState::Down && self.failure == Some(ConnectFailure::NoAnswer) && !self.has_handed_over
+        self.state == MemberState::Down && self.failure == Some(ConnectFailure::NoAnswer) && self.exit == Exit::Unknown
     }
 }
 
@@ -86,13 +109,6 @@ enum Standing {
     /// This node does, but too few others.
     Suspected,
     Demoted,
-}
-
-fn has_handed_over(context: &Context, view: &ClusterView, id: &NodeId) -> bool {
-    // Gossip knows it up to a second earlier, during which a graceful restart must not raise an error.
-    let has_left = |member: &MemberStatus| member.id == id.as_str() && member.state == MemberState::Left;
-    (view.status.now.load().members.iter().any(has_left) && context.tables.roster.records_handover(id.as_str()))
-        || context.http.private.as_ref().is_some_and(|private| private.has_handed_over(id))
 }
 
 impl Facts {
@@ -117,7 +133,7 @@ impl Facts {
                 is_gateway: member.held == 0 && member.incarnation != 0,
                 is_unproven: link.as_ref().is_none_or(|link| !link.is_proven()),
                 is_rejected: members::is_rejected(context, &member),
-                has_handed_over: has_handed_over(context, view, &id),
+                exit: Exit::of(context, view, &id),
                 failure: link.and_then(|link| link.connect_failure()),
                 id: member.id,
                 region: member.region,
@@ -171,7 +187,6 @@ impl Facts {
             raised.about(Kind::NetworkFault, &subject, cause);
         }
         let is_missed = |other: &Other| other.state == MemberState::Down && !other.is_gateway;
-        // A node that was only meant to restart has left too.
         let has_left = |other: &Other| other.state == MemberState::Left;
         if !self.single_copies.is_empty() && self.others.iter().any(|other| is_missed(other) || has_left(other)) {
             let count = partitions(self.single_copies.values().sum());
@@ -197,7 +212,11 @@ impl Facts {
             return;
         }
         let is_failing = matches!(state, MemberState::Unreachable | MemberState::Down);
-        if other.is_starved && *state != MemberState::Left && *failure != Some(ConnectFailure::Refused) {
+        if other.is_starved
+            && other.exit == Exit::Unknown
+            && *state != MemberState::Left
+            && *failure != Some(ConnectFailure::Refused)
+        {
             let condition =
                 raised.about(Kind::CpuStarved, id, format!("{id} says that it is starved of CPU, or was paused"));
             condition.severity = if is_failing { Severity::Error } else { Severity::Warning };
@@ -209,7 +228,10 @@ impl Facts {
             return;
         }
         let observation = match failure {
-            _ if other.has_handed_over => "it has handed over its data and stopped".to_owned(),
+            _ if other.exit == Exit::HandedOver => "it has handed over its data and stopped".to_owned(),
+            _ if other.exit == Exit::Stopped => {
+                format!("it was stopped; if it will not return, run `tidings cluster remove {id}`")
+            }
             Some(ConnectFailure::Refused) => format!("its host refuses connections to {address}, so it is not running"),
             Some(ConnectFailure::Silent) => {
                 format!("its host accepts connections to {address}, but the process is paused or frozen")
@@ -358,7 +380,7 @@ mod tests {
             is_gateway: false,
             is_unproven: false,
             is_rejected: false,
-            has_handed_over: false,
+            exit: Exit::Unknown,
             is_starved: false,
             standing: Standing::Good,
             round_trip: Some(Duration::from_millis(1)),

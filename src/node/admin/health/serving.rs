@@ -8,7 +8,7 @@ use tidings_cluster::{Conflict, NodeId};
 use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, Raised};
-use super::onsets::RECONNECT_GRACE;
+use super::onsets::{RECONNECT_GRACE, RESTART_GRACE};
 use crate::admin::context::{ClusterView, Context};
 
 /// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,
@@ -44,10 +44,12 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
     }
     let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
-    let serves =
-        if table.is_alone() { view.status.now.load().held > 0 } else { table.partitions().iter().any(has_holder) };
-    if !serves {
-        let cause = format!("{me} holds no partitions yet and cannot reach a holder");
+    if !view.status.has_loaded.load(Relaxed) {
+        let status = view.status.now.load();
+        let cause = format!("{me} has started, and holds {} of its {} partitions", status.held, status.assigned);
+        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+    } else if !table.partitions().iter().any(has_holder) {
+        let cause = format!("{me} holds no partitions and cannot reach a holder");
         raised.transient(Kind::Loading, me, cause, RECONNECT_GRACE).unready = true;
     }
 }

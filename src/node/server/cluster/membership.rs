@@ -84,6 +84,10 @@ impl Gossip for GossipHandle {
         self.0.set_leaving();
     }
 
+    fn set_stopping(&self) {
+        self.0.set_stopping();
+    }
+
     fn clocks(&self) -> &Clocks {
         self.0.clocks()
     }

@@ -11,6 +11,7 @@ mod roster;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub use advertise::{AdvertisedAddrs, default_route_ip};
@@ -25,7 +26,7 @@ use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
-use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, NodeIndex, SealedTransport};
+use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
@@ -51,6 +52,20 @@ use crate::admin::{ClusterView, Connectivity};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum wait at startup for a link to any holder. Without one, clients would get empty swarms.
 const LINK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Two rounds of gossip, after which the other nodes know that this one is stopping. Any that does not takes it for a crash.
+const GOSSIP_DELAY: Duration = Duration::from_secs(1);
+
+/// Why a node shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// It was told to stop, and is expected back. Its partitions stay assigned to it for `cluster.rebalance_delay`.
+    Stop,
+    /// It was told to leave the cluster, which reassigns its partitions at once.
+    Leave,
+    /// It has to restart because it cannot reach its cluster, so it waits for no other node.
+    Isolated,
+}
 
 /// The injectable dependencies of a [`Cluster`].
 pub struct ClusterParts {
@@ -234,6 +249,12 @@ impl Cluster {
         }
     }
 
+    /// Waits until this node has held all its assigned partitions.
+    pub(crate) fn loaded(&self) -> impl Future<Output = ()> + use<> {
+        let status = self.status.clone();
+        poll_until(move || status.has_loaded.load(Relaxed))
+    }
+
     /// Returns the conflict that prevents this node from serving, if any.
     fn blocking_conflict(&self) -> Option<Conflict> {
         self.conflict.borrow().clone().filter(Conflict::refuses_start)
@@ -322,40 +343,52 @@ impl Cluster {
         }
     }
 
-    /// Hands off all partitions, waiting at most `cluster.leave_timeout`.
+    /// Ends this node's membership, and waits up to `cluster.leave_timeout` for other nodes to pull its partitions.
     pub async fn leave(&self) {
-        tracing::debug!(event = "leave_started", "handing off all partitions");
         let (done, left) = oneshot::channel();
         let span = tracing::info_span!(target: names::TARGET, names::span::LEAVE);
         let left = timeout(self.leave_timeout, left).instrument(span);
         if self.manager.cast(ManagerMessage::Leave(done)).is_ok() && left.await.is_err() {
-            tracing::warn!("timed out handing off partitions (cluster.leave_timeout)");
+            tracing::warn!("timed out waiting for other nodes to pull the partitions (cluster.leave_timeout)");
         }
-        tracing::debug!(event = "leave_finished", "handoff finished");
     }
 
-    /// Waits up to two seconds, or longer on distant links, for pending deltas to be delivered to reachable nodes.
-    pub async fn flush(&self) {
+    /// Has the other holders take over this node's partitions. The node can still serve clients, by forwarding.
+    pub async fn withdraw(&self) {
+        let _ = self.manager.cast(ManagerMessage::Stop);
+        if !self.links.all().is_empty() {
+            tokio::time::sleep(GOSSIP_DELAY).await;
+        }
+    }
+
+    /// Waits up to `cluster.leave_timeout` for other nodes to confirm all records, and returns the number that none has.
+    /// Call it after [`Self::withdraw`], once the frontends have stopped.
+    pub async fn hand_over(&self, departure: Departure) -> u64 {
+        let is_revoked = self.keys.as_ref().is_some_and(|keys| keys.is_revoked.load(Relaxed));
+        let patience = if is_revoked || departure == Departure::Isolated { Duration::ZERO } else { self.leave_timeout };
+        let (done, unconfirmed) = oneshot::channel();
+        let _ = self.manager.cast(ManagerMessage::HandOver(patience, done));
+        // A manager that has crashed has been reported.
+        let unconfirmed = unconfirmed.await.unwrap_or_default();
+        self.flush().await;
+        unconfirmed
+    }
+
+    /// Waits up to two seconds, or longer on distant links, for queued deltas to be delivered. That saves the other
+    /// replicas a repair.
+    async fn flush(&self) {
         const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
         // Owners queue changes for their region at each tick, those for other regions at every fifth.
         const BATCHING_DELAY: Duration = Duration::from_millis(150);
-        let flushed = async {
-            tokio::time::sleep(BATCHING_DELAY).await;
-            loop {
-                let routes = self.routes.load_full();
-                let has_changes = |node: NodeIndex| {
-                    routes.remote(node).is_some_and(|remote| remote.link.is_routable() && !remote.queue.is_empty())
-                };
-                if !routes.table.indexes().any(has_changes) {
-                    return;
-                }
-                tokio::time::sleep(MANAGER_TICK_INTERVAL / 5).await;
-            }
+        let is_flushed = || {
+            let routes = self.routes.load();
+            let staying = routes.table.indexes().filter(|node| !routes.table.node(*node).is_stopping);
+            let mut remotes = staying.filter_map(|node| routes.remote(node));
+            remotes.all(|remote| remote.queue.is_empty() || !remote.link.is_routable())
         };
-        let routes = self.routes.load_full();
-        let remotes = routes.table.indexes().filter_map(|node| routes.remote(node));
-        let limit = remotes.map(|remote| remote.link.timeout(FLUSH_TIMEOUT)).max().unwrap_or(FLUSH_TIMEOUT);
-        let flushed = timeout(limit, flushed).await.is_ok();
+        tokio::time::sleep(BATCHING_DELAY).await;
+        let limit = self.links.all().iter().map(|link| link.timeout(FLUSH_TIMEOUT)).max().unwrap_or_default();
+        let flushed = timeout(limit, poll_until(is_flushed)).await.is_ok();
         tracing::debug!(event = "changes_flushed", flushed, "finished flushing deltas");
     }
 

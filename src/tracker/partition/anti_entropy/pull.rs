@@ -130,6 +130,22 @@ pub async fn pull(
     Ok(pull.report)
 }
 
+/// Compares the stamps in `window`, and selects those parts of the local copy that the remote copy may lack.
+///
+/// # Errors
+/// Returns the first error from either copy.
+pub async fn locate_surplus(
+    remote: &impl RemoteCopy,
+    local: &impl LocalCopy,
+    window: Window,
+    peer_ttl: u16,
+) -> Result<Selection, PullError> {
+    let kind = PullKind::Handoff;
+    let settled = settled_window(local.now().wall_millis, peer_ttl, kind);
+    let pull = Pull { remote, local, kind, settled, report: PullReport::default() };
+    Ok(pull.locate(vec![window], true).await?.surplus())
+}
+
 /// Returns the stamps that are neither in flight nor about to expire. Both nodes use the puller's window.
 fn settled_window(wall_millis: u64, peer_ttl: u16, kind: PullKind) -> Window {
     let ttl = u64::from(peer_ttl) * 1_000;

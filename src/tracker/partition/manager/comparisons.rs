@@ -104,12 +104,6 @@ impl Comparisons {
         self.schedule_node(node, now + GAP_DELAY);
     }
 
-    /// Returns the nodes with pending or running urgent comparisons.
-    pub(crate) fn partners(&self) -> BTreeSet<&NodeId> {
-        let pairs = self.urgent.iter().chain(&self.unreachable).chain(self.postponed.keys()).map(|(_, node)| node);
-        pairs.chain(self.nodes.keys()).chain(self.running_urgent.values()).collect()
-    }
-
     fn schedule_node(&mut self, node: NodeId, at: Duration) {
         let schedule = self.nodes.entry(node).or_insert(NodeSchedule { next: at, last: at });
         schedule.next = schedule.next.min(at);

@@ -1,19 +1,17 @@
 //! Lifecycle of the partitions on this node:
 //!
 //! ```text
-//! missing ── start_pulls ──> pulling ── in sync ──> held ── release_surplus ──> dropping ── start_drops ──> dropped
-//!    ^ └── no other holder, settled ──────────────────^                            │
-//!    └──────── failed: retry ────┘                        assigned again: pulled, with the data that is still there
+//! missing ── start_pulls ──> pulling ── in sync ──> held ── start_handovers ──> handing over ── confirmed ──> dropped
+//!    ^ └── no other holder, settled ──────────────────^                            ^                            │
+//!    └──────── failed: retry ────┘                                                 └───── a record arrives ─────┘
 //! ```
 //!
 //! Invariants:
-//! * A partition is in at most one of `held`, `pulls` and `dropping`; `clearing` is a subset of `dropping`.
-//! * A partition that is being cleared is not pulled before its data is gone.
-//! * A partition is held only if it was in sync with another holder, or no other holder exists.
+//! * A partition is in at most one of `held`, `pulls` and `handovers`.
+//! * A partition is held only if it was in sync with another holder, or no other holder was known.
 //! * A partition is released only when all its assigned nodes hold it. A dead node may return empty or not at all, so
-//!   this copy stays until that node leaves the placement. A leaving node does not wait for dead nodes, provided that
-//!   a live node has a copy.
-//! * A partition is not released while an assigned node may be missing announces that only this node accepted.
+//!   this copy stays until that node leaves the placement.
+//! * Only a [handover](super::handover) drops records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,27 +23,27 @@ use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
 use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
+use super::handover::{self, MAX_HANDOVERS};
 use crate::partition::anti_entropy::pull::PullReport;
 use crate::partition::replication::Routes;
+use crate::partition::unconfirmed::Unconfirmed;
 
 /// Maximum concurrent pulls.
 const MAX_PULLS: usize = 16;
-/// Retention of a released partition's data, while other nodes may still route requests here.
-const RELEASED_RETENTION: Duration = Duration::from_secs(10);
-/// Delay before a failed pull is retried.
+/// Delay before a failed pull is retried, and between the handovers of a partition.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
 pub(crate) struct Holdings {
     partitions: PartitionCount,
     held: PartitionSet,
     /// The set last advertised by gossip.
     advertised: PartitionSet,
     pulls: BTreeMap<Partition, RunningPull>,
-    /// Pulls that ended without success.
+    /// Pulls that have failed, and handovers that have ended.
     retries: BTreeMap<Partition, Retry>,
-    /// Released partitions, and when their data is dropped.
-    dropping: BTreeMap<Partition, Duration>,
-    /// Subset of `dropping` whose data is being dropped.
-    clearing: BTreeSet<Partition>,
+    handovers: BTreeSet<Partition>,
+    /// Subset of `held` that this node began to hold while it knew of no other node.
+    claimed_alone: BTreeSet<Partition>,
     /// Totals since the last completed handoff.
     handoff: Handoff,
 }
@@ -78,8 +76,8 @@ impl Holdings {
             advertised: PartitionSet::default(),
             pulls: BTreeMap::new(),
             retries: BTreeMap::new(),
-            dropping: BTreeMap::new(),
-            clearing: BTreeSet::new(),
+            handovers: BTreeSet::new(),
+            claimed_alone: BTreeSet::new(),
             handoff: Handoff::default(),
         }
     }
@@ -88,9 +86,10 @@ impl Holdings {
         &self.held
     }
 
-    /// Returns the number of released partitions that still have data.
-    pub(crate) fn dropping(&self) -> usize {
-        self.dropping.len()
+    /// Returns the number of partitions that this node does not serve, but has yet to hand over and drop.
+    pub(crate) fn dropping(&self, table: &RoutingTable, unconfirmed: &Unconfirmed) -> usize {
+        let foreign = self.partitions.iter().filter(|it| !table.is_assigned_here(*it) && !self.held.contains(*it));
+        foreign.filter(|partition| unconfirmed.contains(*partition) || self.handovers.contains(partition)).count()
     }
 
     pub(crate) fn transfers(&self, now: Duration) -> Vec<Transfer> {
@@ -102,17 +101,46 @@ impl Holdings {
         self.pulls.iter().map(transfer).collect()
     }
 
-    /// Returns the held set if it changed since the last call, and marks it as advertised.
-    pub(crate) fn take_unadvertised(&mut self) -> Option<PartitionSet> {
-        if self.held == self.advertised {
-            return None;
-        }
+    /// Returns whether the held set has changed since the last call.
+    pub(crate) fn take_has_changed(&mut self) -> bool {
+        let has_changed = self.held != self.advertised;
         self.advertised.clone_from(&self.held);
-        Some(self.held.clone())
+        has_changed
     }
 
-    pub(crate) fn is_empty_and_advertised(&self) -> bool {
-        self.held.is_empty() && self.advertised.is_empty()
+    /// Whether this node holds all partitions that are assigned to it.
+    pub(crate) fn is_complete(&self, table: &RoutingTable) -> bool {
+        self.missing(table).is_empty()
+    }
+
+    /// Whether all live nodes that are assigned one of this node's partitions hold it, so that this node may leave.
+    pub(crate) fn is_replaced(&self, table: &RoutingTable) -> bool {
+        let may_pull = |node: &&NodeIndex| table.node(**node).alive && !table.node(**node).is_stopping;
+        self.held.iter().all(|partition| {
+            let holds = |node: &NodeIndex| *node != table.me() && table.in_region(partition).contains(node);
+            table.assigned(partition).iter().filter(may_pull).all(holds)
+        })
+    }
+
+    /// Whether a pull or a handover of a partition is running, or must wait before the next attempt.
+    fn is_busy(&self, partition: Partition, now: Duration) -> bool {
+        self.pulls.contains_key(&partition)
+            || self.handovers.contains(&partition)
+            || self.retries.get(&partition).is_some_and(|retry| now < retry.at)
+    }
+
+    /// Stops holding the partitions that this node has claimed alone and that an older node turns out to hold. This copy
+    /// may be nearly empty, so the node must pull them first. Its own records reach the others afterwards.
+    pub(crate) fn yield_to_older_holders(&mut self, table: &RoutingTable) {
+        let Some(me) = table.nodes().get(table.me().index()) else { return };
+        let is_older = |node: &NodeIndex| {
+            table.node(*node).incarnation < me.incarnation && !table.crosses_residency_boundary(*node)
+        };
+        for partition in
+            self.claimed_alone.extract_if(.., |partition| table.candidates(*partition).iter().any(is_older))
+        {
+            self.held.remove(partition);
+        }
     }
 
     /// Returns the pulls to start for missing partitions, each with the link to its source.
@@ -122,14 +150,14 @@ impl Holdings {
         let table = &routes.table;
         let mut started = Vec::new();
         for partition in self.missing(table) {
-            let busy = self.pulls.contains_key(&partition) || self.clearing.contains(&partition);
-            if busy || self.retries.get(&partition).is_some_and(|retry| now < retry.at) {
+            if self.is_busy(partition, now) {
                 continue;
             }
 
             if table.candidates(partition).iter().all(|node| *node == table.me()) {
                 if settled {
                     self.hold(partition);
+                    self.claimed_alone.extend(table.is_alone().then_some(partition));
                 }
                 continue;
             }
@@ -138,7 +166,6 @@ impl Holdings {
                 break;
             }
             if let Some((node, link)) = self.source(routes, partition) {
-                self.dropping.remove(&partition);
                 self.pulls
                     .insert(partition, RunningPull { began: now, from: table.node(node).id.clone(), lost: false });
                 started.push((partition, link));
@@ -154,7 +181,6 @@ impl Holdings {
 
     fn hold(&mut self, partition: Partition) {
         tracing::debug!(event = "partition_held", %partition, "now holding a partition");
-        self.dropping.remove(&partition);
         self.held.insert(partition);
     }
 
@@ -199,7 +225,7 @@ impl Holdings {
     /// Completes and logs a handoff once all assigned partitions are held. Returns whether other nodes should compare
     /// with this node because it is ahead of them.
     pub(crate) fn complete_handoff(&mut self, table: &RoutingTable) -> bool {
-        if self.handoff.partitions == 0 || !self.missing(table).is_empty() {
+        if self.handoff.partitions == 0 || !self.is_complete(table) {
             return false;
         }
         let Handoff { partitions, records, is_ahead } = std::mem::take(&mut self.handoff);
@@ -215,55 +241,55 @@ impl Holdings {
         let lost: Vec<Partition> = self.held.iter().filter(|partition| is_lost(*partition)).collect();
         for partition in lost {
             tracing::debug!(event = "partition_lost", %partition, "owner failed; pulling the partition again");
-            self.held.remove(partition);
+            self.release(partition);
         }
     }
 
-    /// Releases unassigned partitions once their assigned nodes no longer need this copy. `may_have_diverged` reports
-    /// whether a node may be missing local records.
-    pub(crate) fn release_surplus(
+    fn release(&mut self, partition: Partition) {
+        self.held.remove(partition);
+        self.claimed_alone.remove(&partition);
+    }
+
+    /// Returns the handovers to start for unassigned partitions, each with its successors, and releases the partitions.
+    /// Each must be followed by [`Holdings::handover_ended`].
+    pub(crate) fn start_handovers(
         &mut self,
-        table: &RoutingTable,
-        leaving: bool,
-        may_have_diverged: impl Fn(&NodeId) -> bool,
+        routes: &Routes,
+        unconfirmed: &Unconfirmed,
         now: Duration,
-    ) {
-        let diverged =
-            |partition| table.assigned(partition).iter().any(|node| may_have_diverged(&table.node(*node).id));
-        let surplus = self.held.iter().filter(|partition| !table.is_assigned_here(*partition));
-        let released: Vec<Partition> = surplus
-            .filter(|partition| is_handed_over(table, *partition, leaving) && (leaving || !diverged(*partition)))
-            .collect();
-        for partition in released {
-            tracing::debug!(event = "partition_released", %partition, "released partition");
-            self.held.remove(partition);
-            self.dropping.insert(partition, now + RELEASED_RETENTION);
+    ) -> Vec<(Partition, Vec<Arc<Link>>)> {
+        let table = &routes.table;
+        let mut started = Vec::new();
+        for partition in self.partitions.iter().filter(|partition| !table.is_assigned_here(*partition)) {
+            let is_due = if self.held.contains(partition) {
+                is_surplus(table, partition)
+            } else {
+                unconfirmed.contains(partition)
+            };
+            if !is_due || self.is_busy(partition, now) || self.handovers.len() >= MAX_HANDOVERS {
+                continue;
+            }
+            let successors = handover::successors(routes, partition);
+            if !successors.is_empty() {
+                tracing::debug!(event = "handover_started", %partition, "handing over a partition");
+                self.release(partition);
+                self.handovers.insert(partition);
+                started.push((partition, successors));
+            }
         }
+        started
     }
 
-    /// The released partitions whose data has to be dropped now; each must be followed by [`Holdings::drop_ended`].
-    pub(crate) fn start_drops(&mut self, now: Duration) -> Vec<Partition> {
-        let due = self.dropping.iter().filter(|(_, at)| now >= **at).map(|(partition, _)| *partition);
-        due.filter(|partition| self.clearing.insert(*partition)).collect()
-    }
-
-    pub(crate) fn drop_ended(&mut self, partition: Partition) {
-        tracing::debug!(event = "partition_dropped", %partition, "dropped data of released partition");
-        self.clearing.remove(&partition);
-        self.dropping.remove(&partition);
+    pub(crate) fn handover_ended(&mut self, partition: Partition, now: Duration) {
+        self.handovers.remove(&partition);
+        self.retries.insert(partition, Retry { attempts: 0, at: now + RETRY_DELAY });
     }
 }
 
-/// Returns whether the partition's assigned nodes in this region hold it.
-fn is_handed_over(table: &RoutingTable, partition: Partition, leaving: bool) -> bool {
+/// Returns whether all the partition's assigned nodes in this region hold it.
+fn is_surplus(table: &RoutingTable, partition: Partition) -> bool {
     let assigned = table.assigned(partition);
-    let holds = |node: &NodeIndex| table.in_region(partition).contains(node);
-    if leaving {
-        // Without an assigned node there is none to wait for.
-        let is_done = |node: &NodeIndex| holds(node) || !table.node(*node).alive;
-        return assigned.is_empty() || assigned.iter().any(holds) && assigned.iter().all(is_done);
-    }
-    !assigned.is_empty() && assigned.iter().all(holds)
+    !assigned.is_empty() && assigned.iter().all(|node| table.in_region(partition).contains(node))
 }
 
 #[cfg(test)]
@@ -282,42 +308,66 @@ mod tests {
         Holdings { held: PartitionSet::all(PARTITIONS), ..Holdings::new(PARTITIONS) }
     }
 
-    /// Whether "eu-1" releases the partitions that are assigned only to others.
-    fn releases(leaving: bool, others: impl IntoIterator<Item = Member>) -> bool {
-        let table = table("eu-1", [Member { leaving, ..member("eu-1") }].into_iter().chain(others));
-        let surplus = PARTITIONS.iter().filter(|partition| !table.is_assigned_here(*partition)).count();
-        let mut holdings = everything();
-        holdings.release_surplus(&table, leaving, |_| false, Duration::ZERO);
-        let released = holdings.dropping();
-        assert!(surplus > 0 && [0, surplus].contains(&released), "{released} of {surplus}");
-        released > 0
-    }
-
     #[test]
     fn release_waits_for_all_assigned_nodes() {
-        assert!(releases(false, [member("eu-2"), member("eu-3")]));
-        assert!(!releases(false, [member("eu-2"), newcomer("eu-3")]));
-        assert!(!releases(false, [member("eu-2"), dead("eu-3")]), "one copy would be left");
-        assert!(!releases(false, [dead("eu-2"), dead("eu-3")]), "no copy would be left");
+        let releases = |others: [Member; 2]| {
+            let table = table("eu-1", [member("eu-1")].into_iter().chain(others));
+            is_surplus(&table, PARTITIONS.iter().find(|partition| !table.is_assigned_here(*partition)).unwrap())
+        };
+        assert!(releases([member("eu-2"), member("eu-3")]));
+        assert!(!releases([member("eu-2"), newcomer("eu-3")]));
+        assert!(!releases([member("eu-2"), dead("eu-3")]), "one copy would be left");
+        assert!(!releases([dead("eu-2"), dead("eu-3")]), "no copy would be left");
     }
 
     #[test]
-    fn leaving_node_waits_for_live_holder() {
-        assert!(releases(true, [member("eu-2"), member("eu-3")]));
-        assert!(releases(true, [member("eu-2"), dead("eu-3")]));
-        assert!(!releases(true, [member("eu-2"), newcomer("eu-3")]));
-        assert!(!releases(true, [dead("eu-2")]));
-        assert!(releases(true, []), "the last node must be able to leave");
+    fn leaving_node_waits_for_live_nodes_to_pull() {
+        let is_replaced = |others: &[Member]| {
+            let members = [Member { leaving: true, ..member("eu-1") }].into_iter().chain(others.iter().cloned());
+            everything().is_replaced(&table("eu-1", members))
+        };
+        assert!(is_replaced(&[member("eu-2"), member("eu-3")]));
+        assert!(is_replaced(&[member("eu-2"), dead("eu-3")]));
+        assert!(!is_replaced(&[member("eu-2"), newcomer("eu-3")]));
+        assert!(is_replaced(&[]), "the last node must be able to leave");
     }
 
-    #[test]
-    fn release_waits_for_repair_after_outage() {
-        let table = table("eu-1", ["eu-1", "eu-2", "eu-3"].map(member));
+    #[tokio::test]
+    async fn handover_waits_for_a_link_and_repeats_for_new_records() {
+        let mut view = View::new(["eu-1", "eu-2", "eu-3"].map(member)).await;
+        view.refresh(Duration::ZERO);
+        let unconfirmed = Unconfirmed::new(PARTITIONS);
         let mut holdings = everything();
-        holdings.release_surplus(&table, false, |node| node.as_str() == "eu-3", Duration::ZERO);
-        assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
-        holdings.release_surplus(&table, false, |_| false, Duration::ZERO);
-        assert!(holdings.dropping() > 0);
+        assert!(holdings.start_handovers(&view.routes(), &unconfirmed, Duration::ZERO).is_empty());
+
+        view.connect().await;
+        let mut run_handovers = |second| {
+            let now = Duration::from_secs(second);
+            let started = holdings.start_handovers(&view.routes(), &unconfirmed, now);
+            let started: Vec<_> = started.into_iter().map(|(partition, _)| partition).collect();
+            for partition in &started {
+                assert!(!holdings.held.contains(*partition));
+                unconfirmed.take(*partition);
+                holdings.handover_ended(*partition, now);
+            }
+            started
+        };
+        let first = run_handovers(0)[0];
+        assert_eq!(run_handovers(1), []);
+        unconfirmed.add_since(first, 7);
+        assert_eq!(run_handovers(2), [first]);
+    }
+
+    #[test]
+    fn partitions_claimed_alone_yield_to_an_older_holder() {
+        for (incarnation, yields) in [(1, true), (3, false)] {
+            let mut holdings = Holdings::new(PARTITIONS);
+            let me = Member { incarnation: 2, ..newcomer("eu-1") };
+            holdings.start_pulls(&Routes::new(table("eu-1", [me.clone()]), vec![None]), true, Duration::ZERO);
+            assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
+            holdings.yield_to_older_holders(&table("eu-1", [me, Member { incarnation, ..member("eu-2") }]));
+            assert_eq!(holdings.held.is_empty(), yields);
+        }
     }
 
     #[test]

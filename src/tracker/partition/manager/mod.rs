@@ -1,17 +1,18 @@
 //! The partition manager, an actor that reconciles held partitions with placement.
 //!
-//! It tracks membership, builds the routes, pulls assigned partitions, schedules comparisons, releases partitions
-//! after handoff and watches for slow nodes.
+//! It tracks membership, builds the routes, pulls assigned partitions, schedules comparisons, hands over the
+//! partitions that are not this node's and watches for slow nodes.
 //!
 //! Invariants:
 //! * All state changes run in the actor, so routes, holdings and the comparison schedule are consistent after each
-//!   message. Only pulls and drops run in separate tasks, which report back by message.
+//!   message. Only pulls and handovers run in separate tasks, which report back by message.
 //! * A tick that changes the held partitions or the suspicions both advertises the change and applies it to the
 //!   routes.
-//! * A leaving node starts no pulls, since it is assigned nothing, and never drops released data.
+//! * A stopping node serves no partitions, and keeps their records for its snapshot.
 
 mod comparisons;
 mod failover;
+mod handover;
 mod holdings;
 mod outliers;
 mod pull_job;
@@ -46,7 +47,6 @@ use crate::access::Emergency;
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::owner::{OwnerIndex, Owners};
 use crate::partition::replication::SharedRoutes;
-use crate::partition::serving::OwnedCopy;
 
 /// The manager's interface to gossip.
 pub trait Gossip: Send + Sync + 'static {
@@ -56,6 +56,8 @@ pub trait Gossip: Send + Sync + 'static {
     fn set_suspicions(&self, suspicions: Suspicions);
     /// Advertises that this node is leaving.
     fn set_leaving(&self);
+    /// Advertises that this process is stopping.
+    fn set_stopping(&self);
     /// Returns the measured clock offsets of other nodes.
     fn clocks(&self) -> &Clocks;
 }
@@ -63,7 +65,7 @@ pub trait Gossip: Send + Sync + 'static {
 pub struct ManagerArguments {
     /// The name of this node.
     pub me: NodeId,
-    /// Whether this node was configured with seeds, so that other nodes may hold its partitions already.
+    /// Whether this node was configured with seeds, so that it expects to find other nodes.
     pub has_seeds: bool,
     pub partitions: PartitionCount,
     /// Replicas in each region.
@@ -96,8 +98,8 @@ pub const MANAGER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
 /// Settle delay for a node that has seeds but has found no other member, and so may be partitioned.
 const ISOLATED_SETTLE_DELAY: Duration = Duration::from_secs(10);
-/// Time allowed for gossip to spread that a leaving node has released all partitions.
-const LEAVE_GRACE_PERIOD: Duration = Duration::from_millis(1500);
+/// Settle delay for a node without seeds that no other has contacted. After a restart, those that know it soon do.
+const FIRST_NODE_SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// Maximum time that a pull waits for a restarted owner to be restored from its snapshot.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -108,16 +110,20 @@ pub enum ManagerMessage {
     Tick,
     /// A pull or a comparison has ended.
     PullFinished(Partition, PullKind, Result<PullReport, PullError>),
-    /// The data of a released partition has been dropped.
-    Dropped(Partition),
+    /// The handover of an unassigned partition has ended, successfully or not.
+    HandoverFinished(Partition),
     /// Another node has dropped changes that it had queued for this one.
     Compare(NodeId),
     /// An owner has failed and was replaced by an empty one. The token is cancelled once its snapshot is restored.
     Replaced(OwnerIndex, Option<CancellationToken>),
     /// Whether other nodes are unable to connect to this one.
     Unreachable(bool),
-    /// Starts a graceful leave. The sender is notified when the node may stop.
+    /// Takes this node out of the placement. The sender is notified once the live nodes that replace it hold its partitions.
     Leave(oneshot::Sender<()>),
+    /// The process is stopping, so other holders must serve its partitions.
+    Stop,
+    /// After [`Self::Stop`], hands over all records within this time. Yields the number that no node has confirmed.
+    HandOver(Duration, oneshot::Sender<u64>),
 }
 
 pub struct PartitionManager;
@@ -137,16 +143,18 @@ pub struct ManagerState {
     started: Duration,
     /// When the membership last changed.
     members_changed: Duration,
-    leave: Option<PendingLeave>,
+    membership: Membership,
+    is_stopping: bool,
     /// No deltas can arrive, so the held partitions are neither advertised nor served.
     unreachable: bool,
 }
 
-/// The pending leave of this node.
-struct PendingLeave {
-    done: Option<oneshot::Sender<()>>,
-    /// Uptime since which the node has held no partitions and had no undelivered deltas.
-    empty_since: Option<Duration>,
+/// Whether this node stays in the placement.
+enum Membership {
+    Staying,
+    /// The sender waits for this node to be replaced.
+    Leaving(oneshot::Sender<()>),
+    Replaced,
 }
 
 impl Actor for PartitionManager {
@@ -171,7 +179,8 @@ impl Actor for PartitionManager {
             restores: BTreeMap::new(),
             started: now,
             members_changed: now,
-            leave: None,
+            membership: Membership::Staying,
+            is_stopping: false,
             unreachable: false,
             arguments,
         })
@@ -192,14 +201,24 @@ impl Actor for PartitionManager {
             }
             ManagerMessage::Tick => state.tick(&myself).await,
             ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
-            ManagerMessage::Dropped(partition) => state.holdings.drop_ended(partition),
+            ManagerMessage::HandoverFinished(partition) => state.holdings.handover_ended(partition, state.now()),
             ManagerMessage::Compare(node) => state.comparisons.changes_dropped(node, state.now()),
             ManagerMessage::Replaced(owner, restore) => state.owner_replaced(owner, restore),
             ManagerMessage::Unreachable(unreachable) => state.set_unreachable(unreachable),
             ManagerMessage::Leave(done) => {
                 tracing::info!(event = "leave_started", "leaving the cluster, handing partitions to other nodes");
-                state.leave = Some(PendingLeave { done: Some(done), empty_since: None });
+                state.membership = Membership::Leaving(done);
                 state.arguments.gossip.set_leaving();
+            }
+            ManagerMessage::Stop => {
+                state.is_stopping = true;
+                state.arguments.gossip.set_stopping();
+                state.advertise();
+            }
+            ManagerMessage::HandOver(patience, done) => {
+                let arguments = state.arguments.clone();
+                // The caller may be gone.
+                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, patience).await) });
             }
         }
         Ok(())
@@ -237,9 +256,11 @@ impl ManagerState {
     async fn tick(&mut self, myself: &ActorRef<ManagerMessage>) {
         self.detect_outliers();
         self.refresh_routes();
-        self.start_pulls(myself);
-        self.release_surplus(myself);
-        self.start_comparisons(myself);
+        if !self.is_stopping {
+            self.start_pulls(myself);
+            self.start_handovers(myself);
+            self.start_comparisons(myself);
+        }
 
         self.topology.redirect_hints();
         for remote in self.topology.remotes() {
@@ -249,9 +270,8 @@ impl ManagerState {
             }
         }
 
-        if let Some(held) = self.holdings.take_unadvertised().filter(|_| !self.unreachable) {
-            self.arguments.gossip.set_held(held);
-            self.refresh_routes();
+        if self.holdings.take_has_changed() {
+            self.advertise();
         }
 
         self.complete_leave();
@@ -293,14 +313,23 @@ impl ManagerState {
 
     /// Returns the partitions that this node advertises and serves.
     fn served(&self) -> PartitionSet {
-        if self.unreachable { PartitionSet::default() } else { self.holdings.held().clone() }
+        if self.unreachable || self.is_stopping { PartitionSet::default() } else { self.holdings.held().clone() }
+    }
+
+    /// Advertises the partitions that this node serves, and applies them to the routes.
+    fn advertise(&mut self) {
+        self.arguments.gossip.set_held(self.served());
+        self.refresh_routes();
+    }
+
+    fn is_leaving(&self) -> bool {
+        !matches!(self.membership, Membership::Staying)
     }
 
     /// Withdraws or restores the held partitions. Their data stays, in case the other holders fail.
     fn set_unreachable(&mut self, unreachable: bool) {
         self.unreachable = unreachable;
-        self.arguments.gossip.set_held(self.served());
-        self.refresh_routes();
+        self.advertise();
         if !unreachable && !self.holdings.held().is_empty() {
             // Other nodes may have taken over partitions without being able to pull them from here.
             let now = self.now();
@@ -314,7 +343,12 @@ impl ManagerState {
     /// Rebuilds the routes if their inputs changed, and schedules the resulting comparisons.
     fn refresh_routes(&mut self) {
         let now = self.now();
-        let own = OwnState { held: &self.served(), suspicions: &self.suspicions, leaving: self.leave.is_some() };
+        let own = OwnState {
+            held: &self.served(),
+            suspicions: &self.suspicions,
+            leaving: self.is_leaving(),
+            stopping: self.is_stopping,
+        };
         let changes = self.topology.refresh(&self.members, own, now);
         for node in changes.reconnected {
             self.comparisons.node_reconnected(node, now);
@@ -333,27 +367,33 @@ impl ManagerState {
     fn start_pulls(&mut self, myself: &ActorRef<ManagerMessage>) {
         let now = self.now();
         let routes = self.arguments.routes.load_full();
+        self.holdings.yield_to_older_holders(&routes.table);
+        let held = self.holdings.held().len();
         for (partition, link) in self.holdings.start_pulls(&routes, self.is_settled(now), now) {
             self.spawn_pull(myself, partition, PullKind::Handoff, link);
+        }
+        if self.holdings.held().len() > held {
+            // Nodes that start together each begin to hold what their own disks had.
+            for remote in self.topology.remotes() {
+                self.comparisons.node_reconnected(remote.link.target().id.clone(), now);
+            }
         }
     }
 
     /// Whether other nodes have had time to advertise what they hold.
     fn is_settled(&self, now: Duration) -> bool {
-        let settle = if self.members.0.len() <= 1 { ISOLATED_SETTLE_DELAY } else { SETTLE_DELAY };
-        !self.arguments.has_seeds || now.saturating_sub(self.members_changed.max(self.started)) >= settle
+        let settle = match self.members.0.len() {
+            2.. => SETTLE_DELAY,
+            _ if self.arguments.has_seeds => ISOLATED_SETTLE_DELAY,
+            _ => FIRST_NODE_SETTLE_DELAY,
+        };
+        now.saturating_sub(self.members_changed.max(self.started)) >= settle
     }
 
     fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {
         let myself = myself.clone();
         let arguments = &self.arguments;
-        let routes = arguments.routes.load();
-        let shareable_only =
-            routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.crosses_residency_boundary(node));
-        let local =
-            OwnedCopy { partition, owners: arguments.owners.clone(), clock: arguments.clock.clone(), shareable_only };
-        let peer_ttl = arguments.emergency.peer_ttl(self.now());
-        let job = PullJob { kind, local, link, routes: arguments.routes.clone(), peer_ttl };
+        let job = PullJob::new(arguments, partition, kind, link);
         let restore = self.restores.get(&arguments.owners.owner_of(partition, arguments.owners.load().len())).cloned();
         tokio::spawn(async move {
             // An earlier pull would fetch what is on disk.
@@ -387,23 +427,20 @@ impl ManagerState {
         self.refresh_routes();
     }
 
-    /// Releases partitions held by all their assigned nodes, and drops released data after its retention period.
-    fn release_surplus(&mut self, myself: &ActorRef<ManagerMessage>) {
-        let now = self.now();
-        let leaving = self.leave.is_some();
-        let comparing = self.comparisons.partners();
-        let may_have_diverged = |node: &NodeId| comparing.contains(node) || self.topology.may_have_diverged(node, now);
-        self.holdings.release_surplus(&self.arguments.routes.load().table, leaving, may_have_diverged, now);
-        if leaving {
-            return;
+    /// Releases the partitions that other nodes have taken over, and hands over the records of unassigned partitions.
+    fn start_handovers(&mut self, myself: &ActorRef<ManagerMessage>) {
+        let routes = self.arguments.routes.load_full();
+        let handovers = self.holdings.start_handovers(&routes, &self.arguments.owners.unconfirmed, self.now());
+        if !handovers.is_empty() {
+            // From now on, this node must confirm no digest of these partitions.
+            self.refresh_routes();
         }
-
-        for partition in self.holdings.start_drops(now) {
+        for (partition, successors) in handovers {
             let myself = myself.clone();
-            let owners = self.arguments.owners.clone();
+            let arguments = self.arguments.clone();
             tokio::spawn(async move {
-                pull_job::drop_partition(&owners, partition).await;
-                let _ = myself.cast(ManagerMessage::Dropped(partition));
+                handover::hand_over_and_drop(&arguments, partition, &successors).await;
+                let _ = myself.cast(ManagerMessage::HandoverFinished(partition));
             });
         }
     }
@@ -426,21 +463,12 @@ impl ManagerState {
         }
     }
 
-    /// Completes a pending leave [`LEAVE_GRACE_PERIOD`] after the last handoff was advertised.
+    /// Completes a pending leave once this node is replaced.
     fn complete_leave(&mut self) {
-        let now = self.now();
-        let Some(leave) = &mut self.leave else { return };
-        let delivered = self.topology.remotes().all(|remote| remote.queue.is_empty() || !remote.link.is_routable());
-        if !(self.holdings.is_empty_and_advertised() && delivered) {
-            leave.empty_since = None;
-            return;
-        }
-
-        let since = *leave.empty_since.get_or_insert(now);
-        if now.saturating_sub(since) >= LEAVE_GRACE_PERIOD
-            && let Some(done) = leave.done.take()
+        if self.is_leaving()
+            && self.holdings.is_replaced(&self.arguments.routes.load().table)
+            && let Membership::Leaving(done) = std::mem::replace(&mut self.membership, Membership::Replaced)
         {
-            tracing::info!(event = "leave_completed", "all partitions are handed over");
             // The caller may have timed out.
             let _ = done.send(());
         }
@@ -449,6 +477,9 @@ impl ManagerState {
     fn publish_status(&self) {
         let routes = self.arguments.routes.load();
         let summary = self.topology.summary();
+        // Before the first list of members, nothing is assigned to this node.
+        let is_loaded = !self.members.0.is_empty() && self.holdings.is_complete(&routes.table);
+        self.arguments.status.has_loaded.fetch_or(is_loaded, Relaxed);
         self.arguments.status.proven.store(Arc::new(self.topology.proven_members()));
         self.arguments.status.now.store(Arc::new(ManagerStatus {
             fingerprint: format!("{:016x}", routes.table.fingerprint()),
@@ -458,9 +489,9 @@ impl ManagerState {
             held: self.holdings.held().len(),
             under_replicated: summary.under_replicated,
             transfers: self.holdings.transfers(self.now()),
-            dropping: self.holdings.dropping(),
+            dropping: self.holdings.dropping(&routes.table, &self.arguments.owners.unconfirmed),
             pending_comparisons: self.comparisons.waiting(),
-            leaving: self.leave.is_some(),
+            leaving: self.is_leaving(),
         }));
     }
 }

@@ -13,21 +13,17 @@ use tidings_swarm::Partition;
 use tidings_telemetry::trace::{SpanExt, names};
 use tracing::{Instrument, Span, field};
 
+use super::ManagerArguments;
 use crate::partition::SharedRoutes;
 use crate::partition::anti_entropy::pull::{self, PullError, PullKind, PullReport, RemoteCopy, Response};
-use crate::partition::map_stores;
-use crate::partition::owner::Owners;
 use crate::partition::serving::OwnedCopy;
 
 /// Timeout for one request. Generous, because concurrent pulls share a link that may be slow; the link detects a dead
 /// node much sooner.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout for a whole pull.
 const PULL_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Swarms dropped per owner visit.
-const DROP_STEP: usize = 256;
 
 pub(crate) struct PullJob {
     pub kind: PullKind,
@@ -40,6 +36,15 @@ pub(crate) struct PullJob {
 }
 
 impl PullJob {
+    pub(crate) fn new(arguments: &ManagerArguments, partition: Partition, kind: PullKind, link: Arc<Link>) -> Self {
+        let ManagerArguments { routes, owners, clock, emergency, .. } = arguments;
+        let table = &routes.load().table;
+        let shareable_only =
+            table.index_of(&link.target().id).is_some_and(|node| table.crosses_residency_boundary(node));
+        let local = OwnedCopy { partition, owners: owners.clone(), clock: clock.clone(), shareable_only };
+        Self { kind, local, link, routes: routes.clone(), peer_ttl: emergency.peer_ttl(clock.uptime()) }
+    }
+
     pub(crate) async fn run(self) -> Result<PullReport, PullError> {
         let partition = self.local.partition;
         let handoff = self.kind == PullKind::Handoff;
@@ -90,21 +95,6 @@ impl PullJob {
     }
 }
 
-/// Drops the data of a partition, in steps.
-pub(crate) async fn drop_partition(owners: &Owners, partition: Partition) {
-    let step = || {
-        owners.visit(partition, move |partitions, _| {
-            partitions.log.invalidate();
-            let is_empty = map_stores!(partitions, |store| store.drop_partition_step(partition, DROP_STEP));
-            !is_empty.contains(&false)
-        })
-    };
-    // If the owner is overloaded or was replaced, the remaining records expire normally.
-    while step().await == Some(false) {
-        tokio::task::yield_now().await;
-    }
-}
-
 /// Requests that the remote node compare its partitions with this node.
 pub(crate) fn request_comparison(link: &Link) {
     // Best effort: the next regular comparison covers a lost request.
@@ -115,14 +105,21 @@ impl RemoteCopy for PullJob {
     async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
         let request = ReplicationRequest::Pull(self.local.partition, request);
         let trace = Span::current().trace_context().map(|context| (0, context));
-        match self.link.call_traced(Class::Bulk, &request, trace.as_slice(), REQUEST_TIMEOUT).await {
-            Ok(ReplicationReply::Pull { reply, backlogged }) => {
+        match self.link.call_traced(Class::Bulk, &request, trace.as_slice(), REQUEST_TIMEOUT).await? {
+            ReplicationReply::Pull { reply, backlogged } => {
                 let backlogged = backlogged || self.routes.load().is_backlogged(&self.link.target().id);
                 Ok(Response { reply, backlogged })
             }
-            Ok(_) => Err(PullError::Malformed),
-            Err(LinkError::Rejected(reason)) => Err(PullError::Refused(reason)),
-            Err(error) => Err(PullError::Unreachable(error.to_string())),
+            _ => Err(PullError::Malformed),
+        }
+    }
+}
+
+impl From<LinkError> for PullError {
+    fn from(error: LinkError) -> Self {
+        match error {
+            LinkError::Rejected(reason) => Self::Refused(reason),
+            error => Self::Unreachable(error.to_string()),
         }
     }
 }

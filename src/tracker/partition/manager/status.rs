@@ -3,8 +3,8 @@
 //! Invariant: readers never message the manager. They see a consistent snapshot from its last tick, and monotonic
 //! counters.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use tidings_api::{ManagerStatus, MemberState, MemberStatus};
@@ -20,6 +20,8 @@ pub struct SharedStatus {
     pub now: ArcSwap<ManagerStatus>,
     /// This node and the members authenticated over a link, at the manager's last tick.
     pub proven: ArcSwap<Members>,
+    /// Whether this node has held all its assigned partitions at some time. Until then, it is not ready.
+    pub has_loaded: AtomicBool,
     /// Partitions that failed over to this node.
     pub failovers: AtomicU64,
     /// Completed handoff pulls.

@@ -54,6 +54,8 @@ impl Gossip for StubGossip {
 
     fn set_leaving(&self) {}
 
+    fn set_stopping(&self) {}
+
     fn clocks(&self) -> &Clocks {
         &self.clocks
     }
@@ -153,7 +155,7 @@ impl View {
         let me = self.members.get(&self.arguments.me).unwrap();
         self.topology.refresh(
             &self.members,
-            OwnState { held: &me.held, suspicions: &me.suspicions, leaving: false },
+            OwnState { held: &me.held, suspicions: &me.suspicions, leaving: false, stopping: false },
             now,
         )
     }

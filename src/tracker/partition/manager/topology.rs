@@ -27,8 +27,6 @@ use crate::partition::replication::{DeltaQueue, RemoteHandle, Routes};
 
 /// Shorter link outages need no repair, because all deltas are still queued.
 const MIN_OUTAGE: Duration = Duration::from_secs(1);
-/// Time allowed for copies to converge after a network partition heals.
-const REPAIR_PERIOD: Duration = Duration::from_secs(30);
 
 pub(crate) struct Topology {
     arguments: Arc<ManagerArguments>,
@@ -43,8 +41,6 @@ pub(crate) struct Topology {
     proven: BTreeMap<NodeId, Member>,
     /// Uptime at which each unreachable node was lost; zero if it was never reachable.
     unreachable_since: BTreeMap<NodeId, Duration>,
-    /// Uptime at which each possibly diverged node reconnected.
-    reconnected_at: BTreeMap<NodeId, Duration>,
     summary: PartitionSummary,
 }
 
@@ -54,6 +50,7 @@ pub(crate) struct OwnState<'a> {
     pub held: &'a PartitionSet,
     pub suspicions: &'a Suspicions,
     pub leaving: bool,
+    pub stopping: bool,
 }
 
 /// Result of [`Topology::refresh`].
@@ -110,7 +107,6 @@ impl Topology {
             remotes: BTreeMap::new(),
             proven: BTreeMap::new(),
             unreachable_since: BTreeMap::new(),
-            reconnected_at: BTreeMap::new(),
             summary: PartitionSummary::default(),
             arguments,
         }
@@ -142,12 +138,6 @@ impl Topology {
         &self.summary
     }
 
-    /// Returns whether either node may be missing the other's announces, because their link is or was recently down.
-    pub(crate) fn may_have_diverged(&self, node: &NodeId, now: Duration) -> bool {
-        let recently = |since: &Duration| now.saturating_sub(*since) < REPAIR_PERIOD;
-        self.unreachable_since.contains_key(node) || self.reconnected_at.get(node).is_some_and(recently)
-    }
-
     /// Applies the gossip view and link states, and replaces the routes if needed.
     pub(crate) fn refresh(&mut self, gossip: &Members, own: OwnState<'_>, now: Duration) -> TopologyChanges {
         let mut members = self.with_linked_members(gossip, now);
@@ -164,7 +154,6 @@ impl Topology {
         let mut reconnected = self.update_reachability(now);
         // A newly started node holds no partitions, so it cannot have diverged.
         reconnected.retain(|id| !own.held.is_empty() && members.get(id).is_some_and(|member| !member.held.is_empty()));
-        self.reconnected_at.extend(reconnected.iter().map(|id| (id.clone(), now)));
 
         let members = self.effective_members(members, own);
         let placement_changed = self.update_placement(&members, now);
@@ -269,9 +258,11 @@ impl Topology {
                 member.held.clone_from(own.held);
                 member.suspicions.clone_from(own.suspicions);
                 member.leaving |= own.leaving;
+                member.stopping |= own.stopping;
             } else {
                 let link = self.remotes.get(&member.id).map(|remote| &remote.link);
-                member.alive |= link.is_some_and(|link| link.is_routable());
+                // Gossip takes seconds to notice that a stopping node has exited.
+                member.alive = member.alive && !member.stopping || link.is_some_and(|link| link.is_routable());
                 if link.is_some_and(|link| link.is_revoked()) {
                     member.alive = false;
                     member.leaving = true;
@@ -401,18 +392,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn divergence_lasts_for_repair_period() {
+    async fn only_holders_are_compared_after_a_reconnect() {
         let mut view = View::new([member("eu-1"), member("eu-2"), newcomer("eu-3")]).await;
         view.refresh(secs(1));
-        let diverged =
-            |view: &View, at| ["eu-2", "eu-3"].map(|id| view.topology.may_have_diverged(&id.into(), secs(at)));
-        assert_eq!(diverged(&view, 1), [true; 2], "not connected yet");
-
         view.connect().await;
-        let reconnected = view.refresh(secs(100)).reconnected;
-        assert_eq!(reconnected, [NodeId::from("eu-2")]);
-        assert_eq!(diverged(&view, 129), [true, false]);
-        assert_eq!(diverged(&view, 130), [false; 2]);
+        assert_eq!(view.refresh(secs(100)).reconnected, [NodeId::from("eu-2")]);
     }
 
     #[tokio::test]

@@ -22,7 +22,6 @@ use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ReplySource};
 use tokio::sync::oneshot;
 
-use super::backlog::Backlog;
 use super::explain;
 use super::handle::OwnerStatus;
 use super::hiding::{self, Hiding};
@@ -38,6 +37,7 @@ use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
 use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
+use crate::partition::unconfirmed::Unconfirmed;
 use crate::partition::{AnnounceClock, StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
@@ -89,7 +89,6 @@ pub struct OwnerState {
     events: Vec<tidings_events::Applied>,
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
-    backlog: Backlog,
     sweep: Sweep,
     hiding: Hiding,
     torrents: TorrentCount,
@@ -174,7 +173,12 @@ impl Actor for Owner {
 
 impl OwnerState {
     /// Creates an owner without peers. `seed` seeds peer selection.
-    pub(super) fn new(common: Arc<OwnerContext>, status: Arc<OwnerStatus>, seed: u64) -> Box<Self> {
+    pub(super) fn new(
+        common: Arc<OwnerContext>,
+        status: Arc<OwnerStatus>,
+        unconfirmed: Arc<Unconfirmed>,
+        seed: u64,
+    ) -> Box<Self> {
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
         // An older record may still arrive from another node, or from the event stream.
@@ -183,6 +187,7 @@ impl OwnerState {
         }
         if common.replication.is_some() {
             map_stores!(&mut partitions, |store| store.enable_digests());
+            partitions.unconfirmed = Some(unconfirmed);
         }
         if common.replicate != Replicate::Full {
             map_stores!(&mut partitions, |store| store.keep_in_region());
@@ -201,7 +206,6 @@ impl OwnerState {
             peers: Vec::new(),
             events: Vec::new(),
             cross_region: CrossRegion::default(),
-            backlog: Backlog::default(),
             sweep,
             hiding: Hiding::default(),
             torrents: TorrentCount::default(),
@@ -230,9 +234,6 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
-        if let Some(replication) = &self.common.replication {
-            self.backlog.tick(replication.is_stranded(), &mut self.partitions);
-        }
         self.flush(now, PendingAcks::default());
         if let Some(replication) = &self.common.replication {
             replication.flush_cross_region(&mut self.cross_region, now);
@@ -243,8 +244,8 @@ impl OwnerState {
         self.webrtc.expire(now.uptime);
         self.webrtc.publish(&mut self.status.webrtc.lock());
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
-        // Expiry, the replay of a backlog and hiding advance by the tick.
-        if self.has_unpublished_totals() || self.backlog.is_pending() || !is_filtered {
+        // Expiry and hiding advance by the tick.
+        if self.has_unpublished_totals() || !is_filtered {
             event_loop.mark_busy();
         }
         *self.status.totals.lock() = self.partitions.totals();
@@ -504,7 +505,8 @@ impl OwnerState {
     fn publish<F: StoredFamily>(&mut self, request: &AnnounceRequest, record: Record<F>, completed: u32, now: Now) {
         let info_hash = request.announce.info_hash;
         self.partitions.log.push(&info_hash, completed, &[record], now);
-        if self.common.replication.is_some() {
+        if let Some(unconfirmed) = &self.partitions.unconfirmed {
+            unconfirmed.add(request.hash, record.stamp);
             let change = RecordChange { hash: request.hash, info_hash, record, forwarded: false };
             F::changes(&mut self.partitions.changes).push(change);
         }

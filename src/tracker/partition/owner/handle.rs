@@ -20,6 +20,7 @@ use super::message::OwnerMessage;
 use super::partitions::Partitions;
 use super::webrtc::WebRtcTotals;
 use crate::partition::merge::MergeTotals;
+use crate::partition::unconfirmed::Unconfirmed;
 
 /// Timeout for [`Owners::visit`].
 const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -162,6 +163,7 @@ pub struct Owners {
     pub shed: AtomicU64,
     /// Records received from other nodes since node startup.
     pub merged: Arc<MergeTotals>,
+    pub(crate) unconfirmed: Arc<Unconfirmed>,
 }
 
 impl Owners {
@@ -175,6 +177,7 @@ impl Owners {
             threads: AtomicUsize::new(0),
             shed: AtomicU64::new(0),
             merged: Arc::default(),
+            unconfirmed: Arc::new(Unconfirmed::new(partitions)),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Partition owner actors, their messages, handles and supervisor.
 
 mod actor;
-mod backlog;
 mod deltas;
 mod explain;
 mod handle;

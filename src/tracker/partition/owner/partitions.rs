@@ -12,6 +12,7 @@ use tidings_swarm::{
 
 use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
+use crate::partition::unconfirmed::Unconfirmed;
 use crate::partition::{AnyRecord, StoredFamily, map_stores, with_layout};
 
 /// The stores and pending deltas of one owner.
@@ -28,6 +29,8 @@ pub struct Partitions {
     pub changes: Changes,
     /// Changes to be appended to the snapshot.
     pub(crate) log: ChangeLog,
+    /// Told of every write. Only a node of a cluster has it.
+    pub(crate) unconfirmed: Option<Arc<Unconfirmed>>,
     /// Top swarms by announce rate.
     pub busiest: Busiest<InfoHash>,
     /// Chooses the announces that `busiest` counts.
@@ -46,6 +49,7 @@ impl Partitions {
             user_v6: Store::new(hash, partitions, peer_ttl, quota.clone()),
             changes: Changes::default(),
             log: ChangeLog::default(),
+            unconfirmed: None,
             busiest: Busiest::default(),
             sampler: Sampler::default(),
             hlc: Hlc::default(),

@@ -114,16 +114,6 @@ impl Replication {
         self.ack == Ack::Replica && !self.routes.load().table.is_alone()
     }
 
-    /// Returns whether this is a gateway node with no replication target, because all holders have left the placement.
-    pub(crate) fn is_stranded(&self) -> bool {
-        let table = &self.routes.load().table;
-        // A region with assigned nodes for one partition has them for every partition.
-        let partition = Partition(0);
-        table.nodes().get(table.me().index()).is_some_and(|me| me.is_gateway)
-            && table.replicas(partition).is_empty()
-            && table.first_in_other_regions(partition).iter().all(|node| table.crosses_residency_boundary(*node))
-    }
-
     /// Returns the replica that must acknowledge a change before the reply is sent.
     ///
     /// Prefers reachable holders: a replica that is still pulling the partition could not serve it after a failover.
@@ -309,7 +299,6 @@ mod tests {
 
     use arc_swap::ArcSwap;
     use tidings_cluster::{Member, Members, PartitionSet, Placement, StableMembership};
-    use tidings_config::Replicate;
     use tidings_protocol::{InfoHash, PeerAddr};
     use tidings_swarm::{HlcTime, Record, Role, Stamp, V4};
 
@@ -323,14 +312,8 @@ mod tests {
 
     /// The routing table of eu-1.
     fn table(members: Vec<Member>, copies: u8) -> RoutingTable {
-        table_without(members, copies, &[])
-    }
-
-    /// The routing table of eu-1, with `gone` excluded from placement.
-    fn table_without(members: Vec<Member>, copies: u8, gone: &[&str]) -> RoutingTable {
-        let counting = members.iter().filter(|member| !gone.contains(&member.id.as_str())).cloned().collect();
         let mut stability = StableMembership::new(std::time::Duration::from_secs(60));
-        let assigned = stability.update(Default::default(), &Members(counting));
+        let assigned = stability.update(Default::default(), &Members(members.clone()));
         let placement = Placement::compute(&assigned, PARTITIONS, copies);
         RoutingTable::build(&"eu-1".into(), &Members(members), &placement, PARTITIONS)
     }
@@ -356,22 +339,6 @@ mod tests {
                 assert!(order.iter().all(|node| node.as_str() != "eu-1"));
             }
         }
-    }
-
-    #[test]
-    fn gateway_without_assigned_nodes_is_stranded() {
-        let is_stranded = |weight: u16, replicate: Replicate, gone: &[&str]| {
-            let me = Member { weight, held: PartitionSet::default(), ..member("eu-1") };
-            let others = ["eu-2", "us-1"].map(|id| Member { alive: false, ..member(id) });
-            let members = [me].into_iter().chain(others).map(|member| Member { replicate, ..member }).collect();
-            let routes = Routes::new(table_without(members, 2, gone), vec![None, None, None]);
-            Replication::new(Arc::new(ArcSwap::from_pointee(routes)), PARTITIONS, Ack::Owner).is_stranded()
-        };
-        assert!(!is_stranded(0, Replicate::Full, &[]), "hints are queued for dead nodes");
-        assert!(!is_stranded(0, Replicate::Full, &["eu-2"]), "deltas go to the other region");
-        assert!(is_stranded(0, Replicate::Full, &["eu-2", "us-1"]));
-        assert!(is_stranded(0, Replicate::Counts, &["eu-2"]), "records are confined to the region");
-        assert!(!is_stranded(1, Replicate::Full, &["eu-2", "us-1"]), "not a gateway node");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use tidings_cluster::rpc::{PullReply, PullRequest, Window};
+use tidings_cluster::rpc::{PullReply, PullRequest, Selection, Window};
 use tidings_common::faults;
 use tidings_swarm::{Checksum, EPOCH_MILLIS};
 
@@ -104,6 +104,13 @@ impl Comparison {
     /// Whether the local copy has records that the remote copy lacks.
     pub(super) fn is_ahead(&self) -> bool {
         self.records.iter().any(|(_, sides)| sides.stable && sides.ours.count() >= sides.theirs.count())
+    }
+
+    /// Selects the differing windows in which the local copy has records, and its completed counts if it has more.
+    pub(super) fn surplus(&self) -> Selection {
+        let windows = self.records.iter().filter(|(_, sides)| sides.ours.count() > 0).map(|(window, _)| *window);
+        let has_more_counts = self.completed.is_some_and(|sides| sides.ours.count() > sides.theirs.count());
+        Selection { buckets: u64::MAX, windows: windows.collect(), completed: has_more_counts.then_some(Window::ALL) }
     }
 
     /// Returns a lower bound on the number of differing items.

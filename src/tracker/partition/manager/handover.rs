@@ -1,0 +1,207 @@
+//! Hands records over to other nodes before this one gives them up.
+//!
+//! A node gives up records when it drops a partition that is not assigned to it, and when its process exits. In both
+//! cases a *successor* has to confirm them first. It does so by showing the same digest, or else by acknowledging the
+//! records that differ. Those that were new to it, it replicates like its own changes.
+//!
+//! Invariants:
+//! * A digest counts only from a node that holds the partition, and this node has released it before it asks. Two nodes
+//!   therefore never take each other's digest for a confirmation.
+//! * A record that arrives during a handover, new or not, stops the drop, and is handed over in the next round.
+//! * A stopping node confirms nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde_bytes::ByteBuf;
+use tidings_cluster::NodeIndex;
+use tidings_cluster::link::{Class, ConnectFailure, Link};
+use tidings_cluster::rpc::{
+    PullReply, PullRequest, RejectReason, ReplicationReply, ReplicationRequest, Selection, Window,
+};
+use tidings_common::faults;
+use tidings_swarm::Partition;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::ManagerArguments;
+use super::pull_job::{PullJob, REQUEST_TIMEOUT};
+use crate::partition::anti_entropy::pull::{self, PullError, PullKind};
+use crate::partition::anti_entropy::{digest, source};
+use crate::partition::map_stores;
+use crate::partition::owner::Owners;
+use crate::partition::replication::Routes;
+
+/// Maximum partitions that are handed over at a time.
+pub(super) const MAX_HANDOVERS: usize = 32;
+/// Delay between the attempts of a stopping node.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Swarms dropped per owner visit.
+const DROP_STEP: usize = 256;
+
+/// Returns the reachable nodes that may confirm an unassigned partition: its assigned holders or, if this region has no
+/// assigned nodes, the holders in other regions.
+pub(super) fn successors(routes: &Routes, partition: Partition) -> Vec<Arc<Link>> {
+    let assigned = routes.table.assigned(partition);
+    let holders =
+        routes.table.candidates(partition).iter().filter(|node| assigned.is_empty() || assigned.contains(node));
+    let mut links = links_to(routes, holders.copied());
+    links.retain(|link| link.is_routable());
+    links
+}
+
+/// Returns the nodes that may confirm a partition to a stopping node, best first: its holders, the other nodes that it
+/// is assigned to even if they are down, and then any live node. Such a node keeps the records until a holder is back.
+fn successors_at_exit(routes: &Routes, partition: Partition) -> Vec<Arc<Link>> {
+    let table = &routes.table;
+    let preferred = [table.candidates(partition), table.replicas(partition), table.first_in_other_regions(partition)];
+    let alive = table.indexes().filter(|node| table.node(*node).alive);
+    links_to(routes, preferred.concat().into_iter().chain(alive))
+}
+
+/// Returns one link to each of `nodes` that can take this node's records.
+fn links_to(routes: &Routes, nodes: impl Iterator<Item = NodeIndex>) -> Vec<Arc<Link>> {
+    let table = &routes.table;
+    let mut links = Vec::new();
+    for node in nodes.filter(|node| !table.node(*node).is_stopping && !table.crosses_residency_boundary(*node)) {
+        if let Some(remote) = routes.remote(node)
+            && !links.iter().any(|link| Arc::ptr_eq(link, &remote.link))
+        {
+            links.push(remote.link.clone());
+        }
+    }
+    links
+}
+
+/// Hands over the unconfirmed records of a partition that this node neither holds nor is assigned, and then drops it.
+/// If that fails, the partition stays unconfirmed.
+pub(super) async fn hand_over_and_drop(arguments: &ManagerArguments, partition: Partition, successors: &[Arc<Link>]) {
+    let owners = &arguments.owners;
+    let window = owners.unconfirmed.take(partition);
+    match offer(arguments, partition, window, successors).await {
+        None => return owners.unconfirmed.add_since(partition, window.from),
+        Some(0) => {}
+        // Keeping them would only fill this node too.
+        Some(records) => tracing::warn!(
+            event = "records_refused",
+            %partition,
+            records,
+            "the nodes that take over a partition have no room for some of its peers, which are lost"
+        ),
+    }
+    drop_partition(owners, partition).await;
+}
+
+/// Hands over all records of a stopping node, and returns the number that no node has confirmed.
+///
+/// It waits up to `patience` for nodes that do not answer, but not for those that are stopping or not running.
+pub(super) async fn hand_over_all(arguments: &ManagerArguments, patience: Duration) -> u64 {
+    if faults::LEAVE_AT_ONCE.is_on() {
+        return 0;
+    }
+    let deadline = Instant::now() + patience;
+    let hand_over = |partition| async move {
+        match timeout_at(deadline, offer_until_confirmed(arguments, partition)).await {
+            Ok(Some(refused)) => refused,
+            Ok(None) | Err(_) => count_records(&arguments.owners, partition, Window::ALL).await.unwrap_or_default(),
+        }
+    };
+    let unconfirmed = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(MAX_HANDOVERS);
+    unconfirmed.collect::<Vec<u64>>().await.into_iter().sum()
+}
+
+/// Repeats [`offer`] for a whole partition, for as long as a successor may yet answer.
+async fn offer_until_confirmed(arguments: &ManagerArguments, partition: Partition) -> Option<u64> {
+    loop {
+        let successors = successors_at_exit(&arguments.routes.load(), partition);
+        let refused = offer(arguments, partition, Window::ALL, &successors).await;
+        if refused.is_some() || successors.iter().all(|link| link.connect_failure() == Some(ConnectFailure::Refused)) {
+            return refused;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Offers the records in `window` to one successor after another, until one has them all.
+///
+/// Returns the number that the best successor had no room for, or `None` if none has answered.
+async fn offer(
+    arguments: &ManagerArguments,
+    partition: Partition,
+    window: Window,
+    successors: &[Arc<Link>],
+) -> Option<u64> {
+    if count_records(&arguments.owners, partition, window).await? == 0 {
+        return Some(0);
+    }
+    let mut refused = Vec::new();
+    for link in successors.iter().filter(|link| link.is_routable()) {
+        match push(&PullJob::new(arguments, partition, PullKind::Handoff, link.clone()), window).await {
+            Ok(0) => return Some(0),
+            Ok(records) => refused.push(records),
+            Err(error) => {
+                tracing::debug!(event = "handover_failed", %partition, to = %link.target().id, %error, "a handover failed");
+            }
+        }
+    }
+    refused.into_iter().min()
+}
+
+/// Sends the records in `window` that the other node of `job` may lack. Returns the number that it had no room for.
+async fn push(job: &PullJob, window: Window) -> Result<u64, PullError> {
+    let selection = match pull::locate_surplus(job, &job.local, window, job.peer_ttl).await {
+        // It shows its digests only while it holds the partition and replicates it to this node.
+        Err(PullError::Refused(RejectReason::NotHeld)) => Selection { windows: vec![window], ..Selection::all() },
+        selection => selection?,
+    };
+    if selection.windows.is_empty() && selection.completed.is_none() {
+        return Ok(0);
+    }
+
+    let mut refused = 0;
+    let mut cursor = ByteBuf::new();
+    loop {
+        let chunk = source::serve(&job.local, PullRequest::Fetch { selection: selection.clone(), cursor }).await?;
+        let PullReply::Chunk { records, next } = chunk else { return Err(PullError::Malformed) };
+        match job
+            .link
+            .call(Class::Bulk, &ReplicationRequest::Replay { dry_run: false, records }, REQUEST_TIMEOUT)
+            .await?
+        {
+            ReplicationReply::Replayed { rejected, .. } => refused += rejected,
+            _ => return Err(PullError::Malformed),
+        }
+        if next.is_empty() {
+            return Ok(refused);
+        }
+        cursor = next;
+    }
+}
+
+/// Counts the records in and around `window`; `None` if their owner is unavailable.
+async fn count_records(owners: &Owners, partition: Partition, window: Window) -> Option<u64> {
+    owners
+        .visit(partition, move |partitions, _| digest::checksum(partitions, partition, window, false).count().into())
+        .await
+}
+
+/// Drops the records of a partition in steps, until an unconfirmed one arrives.
+async fn drop_partition(owners: &Owners, partition: Partition) {
+    loop {
+        let unconfirmed = owners.unconfirmed.clone();
+        let step = owners.visit(partition, move |partitions, _| {
+            let is_empty = map_stores!(&*partitions, |store| store.partition_len(partition) == 0);
+            if unconfirmed.contains(partition) || !is_empty.contains(&false) {
+                return false;
+            }
+            partitions.log.invalidate();
+            map_stores!(partitions, |store| store.drop_partition_step(partition, DROP_STEP)).contains(&false)
+        });
+        // If the owner is overloaded or was replaced, the remaining records expire normally.
+        let has_more = step.await.unwrap_or(false);
+        if !has_more {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+}
