@@ -603,7 +603,8 @@ pub struct Cluster {
     /// Data residency policy for peers that announce in this region. Other regions receive all records (`"full"`), only
     /// scrape counts (`"counts"`) or nothing (`"none"`). Must be identical within a region.
     pub replicate: Replicate,
-    /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica has too (`"replica"`).
+    /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica in the same region has too
+    /// (`"replica"`). The latter is best effort: if no replica confirms within 125 ms, the owner replies anyway.
     pub ack: Ack,
     /// How much later than usual another node's reply may be before the next holder is asked too. A node that is
     /// persistently this late is demoted. Each link adds twice the usual round trip to its region.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tidings_api::MemberState;
 use tidings_cluster::{Conflict, NodeId};
+use tidings_config::Ack;
+use tidings_swarm::Partition;
 use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, Raised};
@@ -42,6 +44,15 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
     }
     if let Some(reason) = &view.connectivity.load().unreachable {
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
+    }
+    // A region with two assigned nodes for one partition has them for every partition.
+    if context.settings.cluster.ack == Ack::Replica && table.assigned(Partition(0)).len() == 1 {
+        let region = &context.settings.node.region;
+        let cause = format!(
+            "cluster.ack = \"replica\" has no effect, because region {region} keeps only one copy of each partition: \
+             it needs two nodes, and cluster.replicas_per_region of at least 2"
+        );
+        raised.about(Kind::StartupWarning, region, cause);
     }
     let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
     if !view.status.has_loaded.load(Relaxed) {
