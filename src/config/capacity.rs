@@ -12,6 +12,10 @@ const BYTES_PER_SWARM: u64 = 256;
 const BYTES_PER_PEER: u64 = 128;
 /// Divisor that derives the memory of connections from all memory.
 const CONNECTION_SHARE: u64 = 4;
+/// Divisor that derives the memory of the replication queues from all memory.
+const HINT_SHARE: u64 = 16;
+/// Upper bound for the derived size of the replication queues. Beyond it, a repair costs less than the queue.
+const MAX_HINT_BYTES: usize = 256 << 20;
 /// Divisor that derives the per-host limit from the peer limit.
 const HOST_SHARE: usize = 32;
 /// Lower bound for the derived per-host limit.
@@ -31,6 +35,9 @@ impl Limits {
         }
         if self.max_connection_memory == 0 {
             self.max_connection_memory = fitting(CONNECTION_SHARE);
+        }
+        if self.max_hint_queue_size == 0 {
+            self.max_hint_queue_size = fitting(HINT_SHARE).min(MAX_HINT_BYTES);
         }
         if self.max_peers_per_host == 0 {
             self.max_peers_per_host = (self.max_peers / HOST_SHARE).clamp(MIN_PEERS_PER_HOST, MAX_PEERS_PER_HOST);

@@ -119,7 +119,7 @@ pub(super) static RANGES: &[Range] = &[
     range!(limits.max_peers_per_host, Count, 0, 1_000_000_000),
     // Counts in large swarms are approximate.
     range!(limits.max_swarm_peers_per_host, Count, 128, 16_000_000),
-    range!(limits.max_hint_queue_size, Bytes, 64 << 10, 4 << 30),
+    range!(limits.max_hint_queue_size, Bytes, 0, 4 << 30),
     range!(limits.max_http_connections, Count, 1, 1_048_576),
     range!(limits.max_connection_memory, Bytes, 0, 1 << 40),
     range!(limits.max_connection_memory_per_prefix, Bytes, 256 << 10, 1 << 40),

@@ -375,8 +375,8 @@ pub struct Limits {
     /// Maximum number of peers per host in one swarm. A /24 or /48 may have four times as many, and the first seeders
     /// of a host are stored beyond both limits.
     pub max_swarm_peers_per_host: u32,
-    /// Maximum size of the changes queued for each unreachable node. On overflow, changes are dropped and that node
-    /// catches up through anti-entropy.
+    /// Maximum size of the changes queued for all other nodes together; 0 means 1/16 of the available memory, but at most
+    /// 256 MiB. On overflow, changes are dropped, and the node that lacks them catches up through anti-entropy.
     #[serde(with = "size")]
     pub max_hint_queue_size: usize,
     /// Maximum number of open HTTP connections, including WebSockets. At this limit and the next two, the prefix that
@@ -403,7 +403,7 @@ impl Default for Limits {
             max_peers: 0,
             max_peers_per_host: 0,
             max_swarm_peers_per_host: 256,
-            max_hint_queue_size: 64 << 20,
+            max_hint_queue_size: 0,
             max_http_connections: 16_384,
             max_connection_memory: 0,
             max_connection_memory_per_prefix: 32 << 20,

@@ -51,6 +51,12 @@ impl Quota {
         Self { hosts: Some(NodeHosts::new(max_in_swarm, max_in_node, seed)), ..self }
     }
 
+    /// Whether less than 1 % of the node's swarms or records are free.
+    pub fn is_full(&self) -> bool {
+        let is_reached = |used: &AtomicUsize, limit: usize| used.load(Relaxed) >= limit - limit / 100;
+        is_reached(&self.swarms, self.max_swarms) || is_reached(&self.records, self.max_records)
+    }
+
     /// Charges a new record to the quota.
     pub(super) fn add<F: AddressFamily>(&self, key: &F::Key) {
         self.records.fetch_add(1, Relaxed);

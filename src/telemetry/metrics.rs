@@ -296,7 +296,7 @@ pub const REPLICATION_QUEUE: Metric =
 pub const REPLICATION_QUEUE_LIMIT: Metric = gauge(
     "tidings_replication_queue_limit_bytes",
     &[],
-    "Maximum size of each replication queue (limits.max_hint_queue_size).",
+    "Maximum size of all replication queues together (limits.max_hint_queue_size).",
 );
 pub const REPLICATION_LAG: Metric =
     gauge("tidings_replication_lag_seconds", &["node"], "Age of the oldest change that a node has not acknowledged.");

@@ -102,8 +102,8 @@ fn rejects_invalid_durations_and_sizes() {
         ("cluster.request_timeout", "9ms", "9ms: expected 10ms to 10s, for example 250ms"),
         ("cluster.request_timeout", "64MiB", "; example: \"250ms\""),
         ("cluster.request_timeout", "1ms 1ms 1ms 1ms 1ms 1ms 9ms", "(too long); example: \"250ms\""),
-        ("limits.max_hint_queue_size", "1KiB", "1KiB: expected 64KiB to 4GiB, for example 64MiB"),
-        ("limits.max_hint_queue_size", "30s", "(expected a size in B, KiB, MiB or GiB); example: \"64MiB\""),
+        ("limits.max_connection_memory_per_prefix", "1KiB", "1KiB: expected 256KiB to 1024GiB, for example 32MiB"),
+        ("limits.max_connection_memory_per_prefix", "30s", "in B, KiB, MiB or GiB); example: \"32MiB\""),
     ] {
         let error = flag_error(&format!("{key}={value}"));
         assert!(error.contains(&format!("{key} cannot be ")) && error.ends_with(expected), "{error}");

@@ -37,6 +37,8 @@ pub struct Core {
     pub workers: WorkerRegistry,
     /// Maximum number of requests in flight to one owner.
     pub in_flight: usize,
+    /// Maximum size of all replication queues together, in bytes.
+    pub hint_bytes: usize,
 }
 
 impl Core {
@@ -84,7 +86,15 @@ impl Core {
             let me = settings.node.id.as_str().into();
             Arc::new(WebTorrent::new(me, router.clone(), common.outcomes.clone(), &limits, rand::random))
         });
-        Self { common, router, routes, webtorrent, workers: WorkerRegistry::default(), in_flight: limits.max_in_flight }
+        Self {
+            common,
+            router,
+            routes,
+            webtorrent,
+            workers: WorkerRegistry::default(),
+            in_flight: limits.max_in_flight,
+            hint_bytes: limits.max_hint_queue_size,
+        }
     }
 
     /// Starts `owners_per_thread` supervised owners on each of `threads`. `seed` seeds peer selection.

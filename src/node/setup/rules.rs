@@ -65,7 +65,7 @@ pub const RULES: &[(&str, Rule)] = &[
     ("limits.max_swarms", Value(Limit { enough: 1_000_000 })),
     ("limits.max_peers", Value(Limit { enough: 2_000_000 })),
     ("limits.max_peers_per_host", Value(Limit { enough: 60_000 })),
-    ("limits.max_hint_queue_size", Value(Limit { enough: 64 << 20 })),
+    ("limits.max_hint_queue_size", Value(Limit { enough: 8 << 20 })),
     ("limits.max_http_connections", Value(Limit { enough: 16_384 })),
     ("limits.max_connection_memory", Value(Limit { enough: 32 << 20 })),
     // The entries in use have facts of their own, which ignore comments and order.

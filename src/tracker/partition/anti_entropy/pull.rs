@@ -102,6 +102,8 @@ pub struct PullReport {
     pub merged: MergeCounts,
     /// Size of the received records.
     pub bytes: u64,
+    /// Size of the sketches that were sent.
+    pub sketch_bytes: u64,
 }
 
 impl PullReport {

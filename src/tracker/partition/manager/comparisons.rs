@@ -7,7 +7,8 @@
 //! * An urgent comparison is cancelled only if the remote node is dead (its return schedules a new one) or either node
 //!   no longer holds the partition. It stays pending while a live node is unreachable, because reconnecting within a
 //!   second schedules nothing.
-//! * Regular comparisons are spread over [`COMPARISON_INTERVAL`] to avoid load spikes.
+//! * Regular comparisons are spread over [`COMPARISON_INTERVAL`] to avoid load spikes. Those with a node that cannot
+//!   become equal, as when it is full, slow down to [`FUTILE_BYTES_PER_SECOND`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +30,9 @@ const MAX_RUNNING: usize = 32;
 /// Records per node that get a thorough comparison in one [`COMPARISON_INTERVAL`]. Copies remove an empty
 /// swarm up to a minute apart, so the counts of a large partition usually differ and comparing them takes a scan.
 const SCAN_BUDGET: usize = 1_000_000;
+
+/// Average rate at which regular comparisons with one node may transfer data that changes nothing.
+const FUTILE_BYTES_PER_SECOND: f64 = 2_000.0;
 
 /// Delay before a comparison that yielded to a backlog of deltas is retried.
 const BACKLOG_DELAY: Duration = Duration::from_secs(5);
@@ -59,8 +63,12 @@ pub(crate) struct Comparisons {
     unreachable: BTreeSet<(Partition, NodeId)>,
     /// Running urgent comparisons and their partners.
     running_urgent: BTreeMap<Partition, NodeId>,
+    /// Running regular comparisons and their partners.
+    running_regular: BTreeMap<Partition, NodeId>,
     /// Running regular comparisons with another region.
     running_cross_region: BTreeSet<Partition>,
+    /// The uptime until which regular comparisons with a node are skipped.
+    skipped_until: BTreeMap<NodeId, Duration>,
     /// A comparison may have fetched records from another region that the rest of this region is missing.
     compared_cross_region: bool,
     /// A comparison found records that its partner is missing.
@@ -121,6 +129,14 @@ impl Comparisons {
         self.is_ahead |= pulled.is_ok_and(|pulled| pulled.is_ahead);
         let found = pulled.is_ok_and(|pulled| pulled.merged.changed > 0);
         self.compared_cross_region |= self.running_cross_region.remove(&partition) && found;
+        if let Some(node) = self.running_regular.remove(&partition)
+            && let Ok(pulled) = pulled
+            && !found
+        {
+            let until = self.skipped_until.entry(node).or_default();
+            let bytes = pulled.bytes + pulled.sketch_bytes;
+            *until = now.max(*until) + Duration::from_secs_f64(bytes as f64 / FUTILE_BYTES_PER_SECOND);
+        }
         if let Some(node) = self.running_urgent.remove(&partition)
             && let Err(error) = pulled
         {
@@ -223,6 +239,7 @@ impl Comparisons {
         now: Duration,
         started: &mut Vec<(Partition, PullKind, Arc<Link>)>,
     ) {
+        self.skipped_until.retain(|_, until| *until > now);
         let count = held.len() as u32;
         while count > 0 && now >= self.regular.due && self.running.len() < MAX_RUNNING {
             self.regular.due =
@@ -235,8 +252,10 @@ impl Comparisons {
             let partner = turn.checked_rem(partners.len()).and_then(|turn| partners.get(turn).copied());
             let remote = partner.and_then(|node| routes.remote(node)).filter(|remote| remote.link.is_routable());
             if let Some(remote) = remote
+                && !self.skipped_until.contains_key(&remote.link.target().id)
                 && self.running.insert(partition)
             {
+                self.running_regular.insert(partition, remote.link.target().id.clone());
                 if partner.is_some_and(|node| !routes.table.is_in_own_region(node)) {
                     self.running_cross_region.insert(partition);
                 }
@@ -306,6 +325,18 @@ mod tests {
         assert!(start(&mut comparisons, &view, 3).is_empty());
         view.connect().await;
         assert_eq!(start(&mut comparisons, &view, 4), [Partition(1)]);
+    }
+
+    #[tokio::test]
+    async fn futile_transfer_pauses_regular_comparisons() {
+        let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
+        view.refresh(Duration::ZERO);
+        view.connect().await;
+        let mut comparisons = Comparisons::default();
+        assert_eq!(start(&mut comparisons, &view, 0), [Partition(1)]);
+        let futile = PullReport { bytes: 200_000, ..PullReport::default() };
+        comparisons.finished(Partition(1), Ok(&futile), Duration::ZERO);
+        assert_eq!([45, 90, 135].map(|second| start(&mut comparisons, &view, second).len()), [0, 0, 1]);
     }
 
     #[tokio::test]

@@ -32,7 +32,7 @@ use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Link, Links};
 use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::Clock;
-use tidings_swarm::{Partition, PartitionCount};
+use tidings_swarm::{Partition, PartitionCount, Quota};
 use tidings_telemetry::trace::{Traces, names};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -72,8 +72,10 @@ pub struct ManagerArguments {
     pub replicas: u8,
     /// Source of the current peer TTL.
     pub emergency: Arc<Emergency>,
-    /// Maximum bytes of deltas queued per remote node.
+    /// Maximum bytes of deltas queued for all remote nodes together.
     pub hint_bytes: usize,
+    /// The storage limits of this node.
+    pub quota: Arc<Quota>,
     /// Timeout for a replica's acknowledgement while a client waits. Shorter than the forwarding node's timeout.
     pub ack_timeout: Duration,
     /// How much later than usual a reply may be before it is overdue.
@@ -262,6 +264,7 @@ impl ManagerState {
             self.start_comparisons(myself);
         }
 
+        self.topology.share_hint_budget();
         self.topology.redirect_hints();
         for remote in self.topology.remotes() {
             remote.queue.tick();
@@ -448,6 +451,10 @@ impl ManagerState {
     /// Starts due comparisons. Once cross-region comparisons finish, requests comparisons from the other nodes of this
     /// region to propagate the fetched records.
     fn start_comparisons(&mut self, myself: &ActorRef<ManagerMessage>) {
+        if self.arguments.quota.is_full() {
+            // A repair would fetch the same records again and again. Urgent comparisons wait until there is room.
+            return;
+        }
         let routes = self.arguments.routes.load_full();
         let records = self.arguments.owners.records();
         for (partition, kind, link) in self.comparisons.start_due(&routes, self.holdings.held(), records, self.now()) {

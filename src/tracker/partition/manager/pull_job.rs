@@ -58,7 +58,7 @@ impl PullJob {
         let pull = pull::pull(&self, &self.local, self.kind, self.peer_ttl).instrument(span.clone());
         let pulled = tokio::time::timeout(PULL_TIMEOUT, pull).await.unwrap_or(Err(PullError::TimedOut));
         match &pulled {
-            Ok(PullReport { is_ahead, digest_rebuilt, merged, bytes }) => {
+            Ok(PullReport { is_ahead, digest_rebuilt, merged, bytes, .. }) => {
                 span.record("tidings.records", merged.kept as i64);
                 span.record("tidings.bytes", *bytes as i64);
                 self.local.owners.merged.add(merged);

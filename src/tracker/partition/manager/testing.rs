@@ -12,7 +12,7 @@ use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingT
 use tidings_common::clock::SystemClock;
 use tidings_common::site::Label;
 use tidings_config::Settings;
-use tidings_swarm::{KeyedHash, PartitionCount};
+use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 
 use super::topology::{OwnState, Topology, TopologyChanges};
@@ -136,6 +136,7 @@ impl View {
             replicas: 2,
             emergency: Arc::new(Emergency::new(&Settings::default())),
             hint_bytes: 1 << 20,
+            quota: Arc::new(Quota::new(100, 100, 100)),
             ack_timeout: Duration::from_millis(125),
             hedge_delay: Duration::from_millis(10),
             rebalance_delay: Duration::from_secs(60),

@@ -307,6 +307,16 @@ impl Topology {
         (before, after)
     }
 
+    /// Limits each queue to what the others leave of the budget, but at least to an equal share of it.
+    pub(crate) fn share_hint_budget(&self) {
+        let budget = self.arguments.hint_bytes;
+        let sizes: Vec<usize> = self.remotes().map(|remote| remote.queue.status().bytes).collect();
+        let total: usize = sizes.iter().sum();
+        for (remote, size) in self.remotes().zip(&sizes) {
+            remote.queue.set_limit(budget.saturating_sub(total - size).max(budget / sizes.len()));
+        }
+    }
+
     /// Redirects hints for an unreachable node in another region to a reachable node there, so that the region keeps
     /// receiving deltas.
     pub(crate) fn redirect_hints(&self) {

@@ -4,6 +4,8 @@ mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -76,7 +78,8 @@ impl Batch {
 /// A batch is sent again only if its connection breaks, the node rejects it, or a client has waited for it in vain.
 /// Batches may be duplicated or reordered, which is safe because merging is idempotent and commutative.
 pub struct DeltaQueue {
-    limit: usize,
+    /// Maximum size of the queued and in-flight batches, in bytes.
+    limit: AtomicUsize,
     /// Acknowledgement timeout while a client reply is pending.
     ack_timeout: Duration,
     link: Arc<Link>,
@@ -233,7 +236,17 @@ impl DeltaQueue {
         clock: Arc<dyn Clock>,
         traces: Traces,
     ) -> Arc<Self> {
-        Arc::new(Self { limit, ack_timeout, link, clock, traces, state: Mutex::default() })
+        Arc::new(Self { limit: limit.into(), ack_timeout, link, clock, traces, state: Mutex::default() })
+    }
+
+    fn limit(&self) -> usize {
+        self.limit.load(Relaxed)
+    }
+
+    /// Changes the limit in bytes, and drops the oldest batches if they exceed it.
+    pub(crate) fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Relaxed);
+        self.enforce_limit(self.state.lock());
     }
 
     /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
@@ -270,12 +283,17 @@ impl DeltaQueue {
             return successor.add(batch);
         }
         state.insert(batch);
-        if state.bytes() <= self.limit {
+        self.enforce_limit(state);
+    }
+
+    fn enforce_limit(&self, mut state: MutexGuard<'_, QueueState>) {
+        let limit = self.limit();
+        if state.bytes() <= limit {
             return;
         }
         // Drop an eighth at once, so that the loss is a contiguous range of stamps, which is cheap to repair.
         let mut released: Vec<BatchAck> = Vec::new();
-        while state.bytes() > self.limit - self.limit / 8
+        while state.bytes() > limit - limit / 8
             && let Some(mut batch) = state.pop()
         {
             for trace in &mut batch.traces {
@@ -389,7 +407,7 @@ impl DeltaQueue {
     /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
     pub(crate) fn redirect_cross_region(&self, to: &Arc<Self>) {
         loop {
-            let room = to.limit.saturating_sub(to.state.lock().bytes());
+            let room = to.limit().saturating_sub(to.state.lock().bytes());
             let batch = self.state.lock().pop_waiting_if(|batch| batch.forward && batch.bytes.len() <= room);
             let Some(batch) = batch else { return };
             to.add(batch);

@@ -417,8 +417,9 @@ fn corrupt_digest_is_rebuilt() {
     let mut nodes = populated(|_| false);
     digest::corrupt(&mut nodes[1].partitions, Partition(0), WALL + 60_000);
     let world = World::quiet(nodes);
-    assert_eq!(world.pull(1, 0), Ok(PullReport::default()), "the intact digest must stay");
-    assert_eq!(world.pull(0, 1), Ok(PullReport { digest_rebuilt: true, ..PullReport::default() }));
+    let pull = |from, to| world.pull(from, to).map(|report| PullReport { sketch_bytes: 0, ..report });
+    assert_eq!(pull(1, 0), Ok(PullReport::default()), "the intact digest must stay");
+    assert_eq!(pull(0, 1), Ok(PullReport { digest_rebuilt: true, ..PullReport::default() }));
     assert_eq!((world.pull(0, 1), world.cost().scans), (Ok(PullReport::default()), 0));
 }
 

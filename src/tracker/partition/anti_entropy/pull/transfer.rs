@@ -59,7 +59,9 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             // With a new salt, no collision of fingerprints repeats.
             salt = mix(salt.wrapping_add(1));
             let sketch = sketch::fill(self.local, &selection, salt, Sketch::with_capacity(capacity)).await?;
-            match self.exchange(PullRequest::Reconcile { selection, salt, sketch: sketch.to_bytes().into() }).await? {
+            let sketch = ByteBuf::from(sketch.to_bytes());
+            self.report.sketch_bytes += sketch.len() as u64;
+            match self.exchange(PullRequest::Reconcile { selection, salt, sketch }).await? {
                 PullReply::Difference { surplus, .. } => self.report.is_ahead |= surplus > 0,
                 PullReply::SketchTooSmall { estimate } => {
                     groups.push((buckets, (estimate.saturating_add(estimate / 4) as usize).max(capacity * 3 / 2)));

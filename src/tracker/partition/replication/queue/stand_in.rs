@@ -50,7 +50,7 @@ impl DeltaQueue {
     pub(crate) fn hold_hint(self: &Arc<Self>, records: Vec<u8>) -> Result<(), RejectReason> {
         let record_count = record_codec::check(&records).map_err(|_| RejectReason::Malformed)?;
         // The other half is for this node's own deltas, whose overflow would drop confirmed hints.
-        if self.state.lock().bytes() + records.len() > self.limit / 2 {
+        if self.state.lock().bytes() + records.len() > self.limit() / 2 {
             return Err(RejectReason::Overloaded);
         }
         // The replica must relay them, because the owner may have restarted and pulled the partition without them.
