@@ -9,7 +9,6 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::Context;
-use futures_util::FutureExt;
 use tidings_common::clock::SystemClock;
 use tidings_common::site::SiteId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
@@ -120,7 +119,11 @@ fn serve(
         }
         tracing::debug!(event = "node_started", "node started");
         // `systemctl restart` returns then, and the operator goes on to the next node.
-        let notification = tokio::spawn(node.loaded().map(|()| notify_ready(SERVING)));
+        let loaded = node.loaded();
+        let notification = tokio::spawn(async {
+            loaded.await;
+            notify_ready(SERVING);
+        });
         tokio::spawn(feed_watchdog(node.context().event_loops.clone()));
         let reason = run_until_stopped(&node, &mut signals).await?;
         notification.abort();

@@ -266,6 +266,7 @@ impl ManagerState {
 
         self.topology.share_hint_budget();
         self.topology.redirect_hints();
+        self.topology.discard_hints_for_left_nodes();
         for remote in self.topology.remotes() {
             remote.queue.tick();
             if remote.queue.take_gap() {

@@ -307,6 +307,14 @@ impl Topology {
         (before, after)
     }
 
+    /// Discards the hints for nodes that have left. The nodes that replace them have pulled those records.
+    pub(crate) fn discard_hints_for_left_nodes(&self) {
+        let left = self.members.0.iter().filter(|member| member.leaving && !member.alive);
+        for remote in left.filter_map(|member| self.remotes.get(&member.id)) {
+            remote.queue.clear();
+        }
+    }
+
     /// Limits each queue to what the others leave of the budget, but at least to an equal share of it.
     pub(crate) fn share_hint_budget(&self) {
         let budget = self.arguments.hint_bytes;

@@ -404,6 +404,12 @@ impl DeltaQueue {
         }
     }
 
+    /// Discards the batches that no client waits for.
+    pub(crate) fn clear(&self) {
+        let mut state = self.state.lock();
+        while state.pop_waiting_if(|_| true).is_some() {}
+    }
+
     /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
     pub(crate) fn redirect_cross_region(&self, to: &Arc<Self>) {
         loop {
