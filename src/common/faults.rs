@@ -74,7 +74,7 @@ pub static ORDER_BY_WALL_CLOCK: Fault = Fault::new();
 pub static SKIP_SYNC: Fault = Fault::new();
 /// Announces are archived without waiting for the nodes that are away.
 pub static IGNORE_ABSENT_NODES: Fault = Fault::new();
-/// A node leaves without waiting for another to have its data.
+/// A node stops or leaves without waiting for another to have its data.
 pub static LEAVE_AT_ONCE: Fault = Fault::new();
 
 /// Connections run without taking fair turns on their thread.

@@ -25,6 +25,10 @@
 //! pause, so that duplicates arrive after later announces. Sickness excuses replication lag, but no loss, resurrection
 //! or double count. The trace shows hedges, suspicions and demotions.
 //!
+//! **Restarts.** `restarts_lose_nothing_silently` has seeds of its own, with one to five nodes in any regions, with and
+//! without disks and seeds. They stop, start, join and leave in any order, or are restarted one by one as fast as their
+//! readiness allows. A disk has what its node saved at its last graceful stop.
+//!
 //! **WebTorrent.** In three of eleven seeds, nodes also serve WebSockets, with the real HTTP frontend on streams in
 //! memory. Sixteen browsers at all nodes join, complete and stop torrents, leave, go offline and return, open standby
 //! sockets, and reconnect when their node dies. With the node and network faults, owner actors then panic too. No offer
@@ -37,7 +41,8 @@
 //!
 //! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted after a cut, so
 //! the connection stays broken until the link detects it. Otherwise a segment is lost at most twice, and a SYN never.
-//! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, but its timers keep running.
+//! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, and its owners send no
+//! deltas, but its other timers keep running.
 //! A sickness does not delay clients. Messages take whole steps of 20 ms, so `cluster.hedge_delay` is raised until no
 //! healthy reply is overdue, and the mildest sicknesses go unnoticed. WebSockets take one step to any region, lose
 //! nothing, and end at once when their node crashes.
@@ -57,7 +62,8 @@ use std::time::Duration;
 
 use tidings_cluster::link::VERSIONS;
 use tidings_testkit::figures::choose;
-use tidings_testkit::sim::invariants::{self, stable_ownership};
+use tidings_testkit::sim::invariants::{self, stable_ownership, survival};
+use tidings_testkit::sim::node::{EXITS, REPORTED_LOSSES};
 use tidings_testkit::sim::plan::{Event, NodeSpec, PROBATION, Plan, Profile, RETURN_PERIOD, WARMUP_PERIOD};
 use tidings_testkit::sim::run::{RunReport, run};
 use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
@@ -110,6 +116,9 @@ fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> 
         }
     }
     println!("{} seeds; checks: {checks:?}", ran.len());
+    let [writes, excused] =
+        [survival::WRITES, survival::EXCUSED_WRITES].map(|name| checks.get(name).copied().unwrap_or(0));
+    println!("{excused} of {writes} writes are excused ({:.2} %)", 100.0 * excused as f64 / writes as f64);
     assert_eq!(ran.len(), seeds.len());
     assert!(
         failed.is_empty(),
@@ -178,6 +187,12 @@ pub fn sweep(plan: fn(u64) -> Plan, count: u64, expected: &[&str]) {
 fn seed_sweep_upholds_invariants() {
     let expected = [&invariants::ALL[..], &invariants::OCCURRENCES].concat();
     sweep(Plan::new, choose(DEFAULT_SEEDS, 1000), &expected);
+}
+
+#[test]
+#[ignore = "slow"]
+fn restarts_lose_nothing_silently() {
+    sweep(Plan::with_restarts, choose(DEFAULT_SEEDS, 1000), &[survival::NAME, EXITS, REPORTED_LOSSES]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tidings_common::faults::{self, Fault};
 use tidings_config::Ack;
 use tidings_testkit::sim::invariants::{
     convergence, durability, exact_counts, exact_digests, fencing, last_write_wins, no_resurrection,
-    no_spurious_repair, reachable_peers, stable_links,
+    no_spurious_repair, reachable_peers, stable_links, survival,
 };
 use tidings_testkit::sim::plan::{Event, Plan, Profile};
 use tidings_testkit::sim::run::run;
@@ -52,6 +52,12 @@ fn assert_detected_in(fault: &Fault, invariant: &str, plans: &[Plan]) {
 #[ignore = "needs fault-injection"]
 fn lost_chunk_violates_durability() {
     assert_detected(&faults::LOSE_CHUNK, durability::NAME, Profile::Nodes, &[0, 1, 2, 3]);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn exit_without_confirmation_violates_survival() {
+    assert_detected(&faults::LEAVE_AT_ONCE, survival::NAME, Profile::Restarts, &[1, 2, 3, 5]);
 }
 
 #[test]

@@ -1,16 +1,19 @@
 //! Applies the events of a plan to the simulation, and logs the resulting faults.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidings_node::server::Departure;
 use tidings_tracker::partition::OwnerIndex;
 use turmoil::Sim;
 
 use super::faults::{Crash, NetFault, Spell, Stall};
 use super::node::{self, Command};
-use super::plan::{self, Event, NodeSpec};
-use super::{NodeState, World};
+use super::plan::{self, Event, NodeSpec, Profile};
+use super::run::STEP;
+use super::{NodeState, World, custody};
 
 /// Time after a stall for held messages to reach the node's queues. Exceeds the latency of the slowest link.
 const DELIVERY_DELAY: Duration = Duration::from_millis(600);
@@ -35,17 +38,20 @@ pub struct Chaos {
     next: usize,
     /// Active faults, with their end time and index in the network fault log.
     active: Vec<(Duration, ActiveFault, Option<usize>)>,
+    /// The nodes that are stopping, and for how long they will then be down.
+    stopping: BTreeMap<usize, Duration>,
 }
 
 impl Chaos {
     pub fn new(world: &Arc<World>) -> Self {
-        Self { world: world.clone(), next: 0, active: Vec::new() }
+        Self { world: world.clone(), next: 0, active: Vec::new(), stopping: BTreeMap::new() }
     }
 
     /// Ends expired faults and starts due events.
     pub fn step(&mut self, sim: &mut Sim<'_>) {
         let now = *self.world.time.lock();
         let all_over = now >= self.world.plan.faults_end;
+        self.reap_stopped_nodes(sim, now);
         let mut over = Vec::new();
         let mut at = 0;
         while at < self.active.len() {
@@ -66,10 +72,44 @@ impl Chaos {
         }
         while let Some((at, event)) = self.world.plan.events.get(self.next).copied()
             && now >= at
+            && self.may_go_on(now)
         {
             self.next += 1;
             self.begin(sim, event, now);
         }
+        let mut imminent = self.world.plan.events[self.next..].iter().take_while(|(at, _)| *at <= now + STEP);
+        if imminent.any(|(_, event)| matches!(event, Event::Crash { .. } | Event::FailOwner { .. })) {
+            custody::begin_census(&self.world);
+        }
+    }
+
+    /// Whether the next event may begin. A rolling restart goes on as soon as all nodes are ready.
+    fn may_go_on(&self, now: Duration) -> bool {
+        let plan = &self.world.plan;
+        plan.profile != Profile::Rolling
+            || now < plan.faults_end && self.world.nodes.lock().values().all(NodeState::is_ready)
+    }
+
+    /// Closes the sockets of the nodes that have exited, and schedules their next start.
+    fn reap_stopped_nodes(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        let has_exited = |node: &usize, _: &mut Duration| self.world.nodes.lock()[node].running.is_none();
+        for (node, down) in self.stopping.extract_if(.., has_exited) {
+            sim.crash(plan::name(node));
+            self.active.push((now + down, ActiveFault::Down(node, false), None));
+        }
+    }
+
+    /// Tells a node to stop or to leave. Returns false if it is not running, or has been told already.
+    fn depart(&self, node: usize, departure: Departure) -> bool {
+        let mut nodes = self.world.nodes.lock();
+        let Some(NodeState { running: Some(running), departure: told @ None, .. }) = nodes.get_mut(&node) else {
+            return false;
+        };
+        let _ = running.commands.send(Command::Depart(departure));
+        *told = Some(departure);
+        drop(nodes);
+        self.world.trace(format!("{} is told to {departure:?}", plan::name(node)));
+        true
     }
 
     /// Pauses a node's process until this time.
@@ -135,12 +175,14 @@ impl Chaos {
             Event::FailOwner { node, owner } => return self.fail_owner(node, owner),
             Event::Join { region, clock } => return self.join(sim, region, clock),
             Event::Leave { node } => {
-                let nodes = self.world.nodes.lock();
-                if let Some(running) = nodes.get(&node).and_then(|node| node.running.as_ref()) {
-                    let _ = running.commands.send(Command::Leave);
+                self.depart(node, Departure::Leave);
+                return;
+            }
+            Event::Stop { node, down } => {
+                if self.depart(node, Departure::Stop) {
+                    self.stopping.insert(node, down);
                 }
-                drop(nodes);
-                return self.world.trace(format!("{event:?}"));
+                return;
             }
         };
         self.world.trace(format!("{event:?}"));
@@ -153,6 +195,8 @@ impl Chaos {
         self.connect(sim);
         if let Event::Crash { node, .. } = event {
             sim.crash(plan::name(node));
+            self.stopping.remove(&node);
+            custody::excuse_loss(&self.world, node);
             let mut nodes = self.world.nodes.lock();
             let state = nodes.get_mut(&node).expect("registered");
             (state.running, state.serving) = (None, None);

@@ -240,6 +240,7 @@ impl Clients {
                 node: *node,
                 nonce: announce.num_want,
                 route: Route::Unknown,
+                is_excused: false,
             };
             let at = world.oracle.lock().sent((swarm, announce.peer), op);
             let response = self.request(*node, Operation::Announce(announce)).await;
@@ -285,10 +286,11 @@ impl Clients {
         nodes.shuffle(random);
         // Unused, but the recorded seeds depend on the sequence of random numbers.
         random.random_bool(0.5);
+        let Some(&node) = nodes.first() else { return };
         let info_hashes = (0..plan.swarms).map(plan::info_hash).collect();
-        let response = self.request(nodes[0], Operation::Scrape(info_hashes)).await;
+        let response = self.request(node, Operation::Scrape(info_hashes)).await;
         let counts = response.and_then(|response| response.counts);
-        self.world.trace(format!("scrape at {}: {counts:?}", plan::name(nodes[0])));
+        self.world.trace(format!("scrape at {}: {counts:?}", plan::name(node)));
     }
 
     async fn request(&self, node: usize, operation: Operation) -> Option<ClientResponse> {

@@ -3,6 +3,7 @@
 pub mod accounting;
 pub mod chaos;
 mod clients;
+pub mod custody;
 mod disk;
 mod dump;
 pub mod faults;
@@ -10,7 +11,7 @@ mod gossip;
 pub mod invariants;
 pub mod lifecycle;
 mod net;
-mod node;
+pub mod node;
 mod oracle;
 pub mod plan;
 pub mod run;
@@ -27,6 +28,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
+use custody::Custody;
 use faults::FaultLog;
 use node::Command;
 use oracle::Oracle;
@@ -39,8 +41,10 @@ use tickets::{Payload, Tickets};
 use tidings_cluster::link::Link;
 use tidings_common::clock::{Clock, Now};
 use tidings_events::Queue;
+use tidings_node::server::Departure;
 use tidings_swarm::MAX_SKEW;
 use tidings_tracker::partition::{Owners, SharedRoutes, SharedStatus};
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use turmoil::net::UdpSocket;
 use wan::Wan;
@@ -66,6 +70,9 @@ pub struct World {
     event_queues: Mutex<Vec<Arc<Queue>>>,
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
+    custody: Mutex<Custody>,
+    /// Asks the nodes for a census.
+    census: Notify,
     ledgers: Mutex<accounting::Ledgers>,
     nonce: AtomicU64,
     /// Number of evaluations of each invariant, to detect vacuous passes.
@@ -87,6 +94,8 @@ pub struct NodeState {
     pub serving: Option<Duration>,
     /// The process is paused until this time, while incoming datagrams queue up.
     pub paused_until: Duration,
+    /// Set from when the node is told to stop or to leave until its next start.
+    pub departure: Option<Departure>,
     /// The node has left the cluster permanently.
     pub gone: bool,
     pub incarnation: u64,
@@ -147,6 +156,8 @@ impl World {
             nodes: Mutex::new(nodes),
             oracle: Mutex::default(),
             faults: Mutex::default(),
+            custody: Mutex::default(),
+            census: Notify::new(),
             ledgers: accounting::Ledgers::new(),
             nonce: AtomicU64::new(0),
             checks: Mutex::default(),
@@ -243,6 +254,12 @@ impl World {
 }
 
 impl NodeState {
+    /// Whether the node would pass `/readyz`.
+    pub fn is_ready(&self) -> bool {
+        let has_loaded = self.running.as_ref().is_some_and(|running| running.status.has_loaded.load(Relaxed));
+        self.serving.is_some() && self.departure.is_none() && has_loaded
+    }
+
     /// Whether the node's initial clock offset prevents it from joining. It never becomes ready, so clients avoid it.
     pub fn is_excluded(&self) -> bool {
         u128::from(self.clock.unsigned_abs()) > MAX_SKEW.as_millis()
@@ -254,6 +271,7 @@ impl NodeState {
             region: spec.region,
             serving: None,
             paused_until: Duration::ZERO,
+            departure: None,
             gone: false,
             incarnation: 0,
             clock: spec.clock,

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
@@ -24,13 +25,13 @@ use turmoil::net::UdpSocket;
 
 use super::clients::{ClientRequest, ClientResponse, Operation};
 use super::dump::{self, Dump};
-use super::invariants::{availability, tail_latency};
+use super::invariants::{availability, survival, tail_latency};
 use super::net::{self, SimNet};
 use super::oracle::Route;
 use super::plan::{self, Plan, TTL};
 use super::run::STEP;
 use super::tickets::{self, Payload, TicketTransport};
-use super::{Running, SimClock, World, accounting, gossip, webtorrent};
+use super::{Running, SimClock, World, accounting, custody, gossip, webtorrent};
 
 /// Owner actors per node.
 pub const OWNERS: usize = 2;
@@ -40,6 +41,10 @@ pub const MAX_IN_FLIGHT: usize = 512;
 pub const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(90);
 /// Name under which hedges are counted among the checks.
 pub const HEDGES: &str = "hedges";
+/// Name under which graceful exits are counted among the checks.
+pub const EXITS: &str = "exits";
+/// Name under which exits that report a loss are counted among the checks.
+pub const REPORTED_LOSSES: &str = "reported losses";
 /// Port for client requests.
 pub const PORT: u16 = 6969;
 
@@ -47,7 +52,7 @@ pub const PORT: u16 = 6969;
 pub enum Command {
     Dump(Arc<Mutex<Option<Dump>>>),
     FailOwner(OwnerIndex),
-    Leave,
+    Depart(Departure),
 }
 
 /// Returns `cluster.hedge_delay`: the default, plus as much as steps can make a healthy reply exceed two round trips.
@@ -118,15 +123,16 @@ fn identity(
     }
 }
 
-/// Runs one incarnation of a node until it crashes or leaves.
+/// Runs one incarnation of a node until it crashes or exits.
 pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let ip = turmoil::lookup(plan::name(node));
-    let seeds: Vec<IpAddr> = (0..world.plan.nodes.len().min(3)).map(|at| turmoil::lookup(plan::name(at))).collect();
+    let seeds: Vec<IpAddr> = world.plan.seeds_of(node).map(|at| turmoil::lookup(plan::name(at))).collect();
     let settings = node_settings(&world, &seeds);
     let (offset, region, restarts) = {
         let mut nodes = world.nodes.lock();
         let state = nodes.get_mut(&node).expect("registered");
         state.restarts += 1;
+        state.departure = None;
         (state.offset.clone(), state.region, state.restarts)
     };
     let seed = world.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (node as u64) << 32 ^ restarts;
@@ -144,7 +150,9 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let routes = core.routes.clone().expect("a node of a cluster has routes");
     let owners = router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
-    tokio::spawn(tick(owners.clone()));
+    tokio::spawn(tick(world.clone(), node, owners.clone()));
+    tokio::spawn(custody::answer_censuses(world.clone(), node, owners.clone(), routes.clone()));
+    custody::restore(&world, node, &owners).await;
 
     let gossip_addr = SocketAddr::new(ip, gossip::PORT);
     let members = if world.plan.chitchat {
@@ -167,7 +175,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let cluster = Cluster::start(&settings, &core, parts).await?;
     refill_owners(&cluster, restarted_owners);
     let ledger = world.plan.accounting.then(|| accounting::start(&world, node, &core, &cluster, seed));
-    let _accounting = futures_util::future::OptionFuture::from(ledger).await;
+    let _accounting = OptionFuture::from(ledger).await;
     let (commands, mut received) = mpsc::unbounded_channel();
     {
         let mut nodes = world.nodes.lock();
@@ -183,39 +191,45 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let (stop, stopped) = oneshot::channel();
     let serving = tokio::spawn(frontend.serve(stopped));
 
-    let mut leaving = None;
-    loop {
-        let left = async {
-            match &mut leaving {
-                None => std::future::pending().await,
-                Some(leave) => std::pin::Pin::new(leave).await,
-            }
-        };
+    let mut withdrawal = None;
+    let departure = loop {
         tokio::select! {
             biased;
             command = received.recv() => match command {
                 Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
-                Some(Command::FailOwner(owner)) => fail_owner(&router, owner).await,
-                Some(Command::Leave) => leaving = Some(cluster.leave().then(|()| cluster.withdraw()).boxed()),
+                Some(Command::FailOwner(owner)) => {
+                    fail_owner(&router, owner).await;
+                    custody::excuse_loss(&world, node);
+                }
+                Some(Command::Depart(departure)) => withdrawal = Some(withdraw(&cluster, departure).boxed()),
                 None => return Ok(()),
             },
-            () = left => break,
+            Some(departure) = OptionFuture::from(withdrawal.as_mut()) => break departure,
         }
-    }
-    drop(leaving);
+    };
+    drop(withdrawal);
     world.nodes.lock().get_mut(&node).expect("registered").serving = None;
     let _ = stop.send(());
     websockets.stop().await;
     let _ = serving.await;
-    end(&world, node, cluster).await;
+    exit(&world, node, &core, cluster, departure).await;
     Ok(())
 }
 
-async fn tick(owners: Arc<Owners>) {
+async fn withdraw(cluster: &Cluster, departure: Departure) -> Departure {
+    if departure == Departure::Leave {
+        cluster.leave().await;
+    }
+    cluster.withdraw().await;
+    departure
+}
+
+/// Ticks the owners, which makes them send their deltas, unless the process is paused.
+async fn tick(world: Arc<World>, node: usize, owners: Arc<Owners>) {
     let mut ticks = interval(TICK_INTERVAL);
     loop {
         ticks.tick().await;
-        for owner in owners.load().iter() {
+        for owner in owners.load().iter().filter(|_| world.runs(node)) {
             owner.tick();
         }
     }
@@ -226,7 +240,7 @@ async fn fail_owner(router: &Router, owner: OwnerIndex) {
     let _ = router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
 }
 
-/// Has the partition manager refill each owner that has restarted. There are no snapshots.
+/// Has the partition manager refill each owner that has restarted. It restores no snapshot.
 fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<OwnerIndex>) {
     let manager = cluster.manager().clone();
     tokio::spawn(async move {
@@ -236,16 +250,26 @@ fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<Owner
     });
 }
 
-/// Stops a node that has handed over its partitions.
-async fn end(world: &World, node: usize, cluster: Cluster) {
-    cluster.hand_over(Departure::Leave).await;
+/// Ends the process of a node whose frontends have stopped.
+async fn exit(world: &World, node: usize, core: &Core, cluster: Cluster, departure: Departure) {
+    let unconfirmed = cluster.hand_over(departure).await;
     cluster.stop().await;
-    {
-        let mut nodes = world.nodes.lock();
-        let state = nodes.get_mut(&node).expect("registered");
-        (state.gone, state.running) = (true, None);
+    world.checked(EXITS);
+    survival::check_exit(world, node, unconfirmed);
+    if departure == Departure::Stop && world.plan.disks.contains(&node) {
+        custody::save(world, node, core.router.owners(), core.routes.as_ref().expect("a node of a cluster")).await;
+    } else if unconfirmed > 0 {
+        world.checked(REPORTED_LOSSES);
+        custody::begin_census(world);
+        sleep(2 * STEP).await;
+        custody::excuse_loss(world, node);
     }
-    world.trace(format!("{} has left", plan::name(node)));
+    custody::forget(world, node);
+    world.trace(format!("{} exits after {departure:?}, with {unconfirmed} unconfirmed records", plan::name(node)));
+    let mut nodes = world.nodes.lock();
+    let state = nodes.get_mut(&node).expect("registered");
+    state.gone = departure == Departure::Leave;
+    state.running = None;
 }
 
 #[derive(Clone)]

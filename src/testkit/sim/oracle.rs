@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_protocol::{Family, PeerAddr, PeerList};
-use tidings_swarm::{AddressFamily, V4, V6};
+use tidings_swarm::{AddressFamily, Role, V4, V6};
 
 use super::clients::CLIENT_TIMEOUT;
 use super::faults::FaultLog;
@@ -28,6 +28,8 @@ pub struct Op {
     pub node: usize,
     pub nonce: u16,
     pub route: Route,
+    /// Every node that had it has crashed, or has reported its loss.
+    pub is_excused: bool,
 }
 
 /// The way that an announce took from the node that received it.
@@ -44,6 +46,15 @@ pub enum Route {
 }
 
 impl Op {
+    /// Returns the role that it gives its peer.
+    pub fn role(&self) -> Role {
+        match self {
+            Self { stopped: true, .. } => Role::Stopped,
+            Self { seeder: true, .. } => Role::Seeder,
+            _ => Role::Leecher,
+        }
+    }
+
     /// Returns when the client had its reply or gave up.
     pub fn ended(&self) -> Duration {
         self.acked.unwrap_or(self.sent + CLIENT_TIMEOUT)

@@ -1,6 +1,10 @@
 //! Derives all events of a run from a seed.
 
+mod restarts;
+
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -51,6 +55,27 @@ pub enum Profile {
     Sick,
     /// [`Profile::Storm`], with the sicknesses and the clients of [`Profile::Sick`] on top.
     SickStorm,
+    /// No faults. Two to five nodes are restarted one after another, each as soon as the previous one is ready.
+    Rolling,
+    /// One to five nodes stop, start, join and leave in any order. Half of the runs add crashes, cuts, freezes and
+    /// starvation.
+    Restarts,
+}
+
+impl Profile {
+    /// Whether nodes are stopped and started gracefully.
+    pub fn has_restarts(self) -> bool {
+        matches!(self, Self::Rolling | Self::Restarts)
+    }
+}
+
+/// The nodes that each node is configured to contact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seeds {
+    /// The first three nodes.
+    FirstThree,
+    /// The first node, which has no seeds itself.
+    FirstOnly,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +117,8 @@ pub enum Event {
     Join { region: usize, clock: i64 },
     /// A node leaves gracefully.
     Leave { node: usize },
+    /// A node stops gracefully, and starts again once it has been down for this long.
+    Stop { node: usize, down: Duration },
 }
 
 #[derive(Clone, Debug)]
@@ -107,6 +134,9 @@ pub struct Plan {
     pub upgrade: Option<[u16; 2]>,
     pub regions: usize,
     pub nodes: Vec<NodeSpec>,
+    pub seeds: Seeds,
+    /// The nodes that save their records when they stop.
+    pub disks: BTreeSet<usize>,
     pub partitions: u16,
     pub replicas: u8,
     pub ack: Ack,
@@ -203,6 +233,8 @@ impl Plan {
             upgrade: None,
             regions,
             nodes,
+            seeds: Seeds::FirstThree,
+            disks: BTreeSet::new(),
             partitions: 16,
             replicas: if random.random_bool(0.2) { 3 } else { 2 },
             ack: if random.random_bool(0.4) { Ack::Replica } else { Ack::Owner },
@@ -242,6 +274,8 @@ impl Plan {
                 plan.local_latency = Duration::from_millis(60);
                 (plan.faults_end, plan.end) = (secs(60), secs(60 + 20));
             }
+            Profile::Rolling => plan.rolling_restart(&mut random),
+            Profile::Restarts => plan.restarts(&mut random),
             Profile::Regions => plan.paused_regions(&mut random),
             Profile::Bursts => plan.bursts(&mut random),
             Profile::Wan => {
@@ -254,6 +288,8 @@ impl Plan {
             Profile::Wan => 0..2,
             // Only the sickness may make a node late.
             Profile::Sick => 3..4,
+            // Replies are checked throughout, and allow no time for retransmissions.
+            Profile::Rolling => 2..4,
             _ => 0..4,
         };
         plan.wan.loss = [0.01, 0.001, 0.0, 0.0][random.random_range(choices.clone())];
@@ -463,6 +499,14 @@ impl Plan {
         let region = self.nodes[node].region;
         let stay = (0..self.nodes.len()).filter(|at| self.nodes[*at].region == region && !left.contains(at)).count();
         stay > 2
+    }
+
+    /// Returns the seeds of a node.
+    pub fn seeds_of(&self, node: usize) -> Range<usize> {
+        match self.seeds {
+            Seeds::FirstThree => 0..self.nodes.len().min(3),
+            Seeds::FirstOnly => 0..node.min(1),
+        }
     }
 
     /// Returns the initial number of nodes in a region.

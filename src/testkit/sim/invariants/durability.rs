@@ -5,26 +5,23 @@
 //! A reply may lack an announce that is still being replicated, but only during a sickness or if one of the two took a
 //! detour, as it may then come from another holder.
 //!
-//! At the end, all copies in all regions are checked, except for announces that crashes may have erased.
+//! After the end of the run, each reply must contain the peers of all regions that [survive](super::survival).
 //!
 //! A replica's record may lag the peer by a quarter of the TTL (`Record::renewal_due`), so the guarantee lasts for
 //! three quarters of the TTL.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_config::Ack;
-use tidings_swarm::Role;
 
 use crate::sim::World;
-use crate::sim::dump::Dump;
 use crate::sim::faults::FaultLog;
 use crate::sim::oracle::{Key, Op, ReturnedPeers, Route, alive};
-use crate::sim::plan::{Profile, TTL, info_hash};
+use crate::sim::plan::{Profile, TTL};
 
 pub const NAME: &str = "durability";
 /// Time after its last announce for which a peer must be in all copies.
-const GUARANTEED_LIFETIME: Duration = Duration::from_secs(TTL as u64 * 3 / 4 - 3);
+pub(super) const GUARANTEED_LIFETIME: Duration = Duration::from_secs(TTL as u64 * 3 / 4 - 3);
 /// Time allowed for a restarted node to pull its partitions.
 const REFILL_PERIOD: Duration = Duration::from_secs(25);
 
@@ -44,7 +41,8 @@ pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &Retur
         let here = last.region == region
             && !disrupted(world, &faults, last, acked, now)
             && !is_under_way(world, &faults, last, acked, request);
-        if !(here || ended && last.sent < world.plan.end && !may_be_lost(world, &faults, last, acked)) {
+        let has_survived = !last.is_excused && !world.plan.has_excess_skew(last.sent, now);
+        if !(here || ended && last.sent < world.plan.end && has_survived) {
             continue;
         }
         world.checked(NAME);
@@ -68,6 +66,8 @@ fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Duration, re
     let is_everywhere = plan.ack == Ack::Replica && plan.replicas == 2;
     let may_differ = !faults.sick_delay(acked).is_zero()
         || last.route == Route::Detour
+        // The holders change.
+        || plan.profile == Profile::Rolling
         || request.route == Route::Detour && !is_everywhere;
     may_differ && request.sent < faults.replicated(last.region, acked)
 }
@@ -75,7 +75,7 @@ fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Duration, re
 /// Returns whether a crash may have erased an announce before it was replicated.
 ///
 /// In [`Profile::Sick`], one healthy node crashes and another can hold its hints, so `ack = "replica"` leaves no gap.
-pub(super) fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
+fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
     let is_protected = world.plan.profile == Profile::Sick && world.plan.ack == Ack::Replica;
     !is_protected && faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
 }
@@ -90,41 +90,8 @@ fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Duration, now: 
         || plan.has_excess_skew(last.sent, now)
         // Its queues overflow throughout the run.
         || plan.profile == Profile::Overflow
+        // Every node that has it may be stopped.
+        || plan.profile == Profile::Restarts
         || faults.crashed(last.region, last.sent.saturating_sub(REFILL_PERIOD), now) > 1
         || may_be_alone && may_die_with_node(world, faults, last, acked)
-}
-
-/// Returns whether faults may have erased every copy of this announce.
-fn may_be_lost(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
-    let plan = &world.plan;
-    let nodes = plan.region_size(last.region);
-    let enough = usize::from(plan.replicas).min(nodes).max(1);
-    let before = last.sent.saturating_sub(REFILL_PERIOD);
-    plan.has_excess_skew(last.sent, Duration::MAX)
-        || faults.crashed(last.region, before, Duration::MAX) >= enough
-        || may_die_with_node(world, faults, last, acked)
-}
-
-/// Checks that every holder in every region has each live peer.
-pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
-    let oracle = world.oracle.lock();
-    let faults = world.faults.lock();
-    let end = world.plan.end;
-    for ((swarm, peer), ops) in &oracle.ops {
-        let Some(last) = alive(ops) else { continue };
-        let Some(acked) = last.acked.filter(|_| last.sent < end && end < last.sent + GUARANTEED_LIFETIME) else {
-            continue;
-        };
-        if may_be_lost(world, &faults, last, acked) {
-            continue;
-        }
-        for (node, dump) in dumps {
-            let Some(copy) = dump.held_copy(*swarm) else { continue };
-            world.checked(NAME);
-            if copy.records.get(&(info_hash(*swarm), *peer)).is_none_or(|held| held.role == Role::Stopped) {
-                let sent = last.sent.as_secs_f64();
-                world.violated(NAME, format!("n{node} has lost {peer:?} of swarm {swarm}, announced at {sent:.3}"));
-            }
-        }
-    }
 }

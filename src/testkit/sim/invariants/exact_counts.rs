@@ -1,5 +1,6 @@
 //! Exact counts: no reply and no copy counts more completions than peers have reported, however often an announce was
-//! hedged or retried. At the end every copy counts them all, unless a crash, a cut or an overflow has lost deltas.
+//! hedged or retried. At the end every copy counts them all, unless a crash, a restart, a cut or an overflow has
+//! lost deltas.
 //!
 //! A completion that overtakes the replication of its peer's start may be missed, because the holder does not know that
 //! the peer was downloading.
@@ -69,6 +70,7 @@ fn is_lossless(world: &World, dumps: &BTreeMap<usize, Dump>) -> bool {
     let mut members = dumps.values().flat_map(|dump| &dump.status.members);
     faults.crashes.is_empty()
         && faults.net.is_empty()
+        && !world.plan.profile.has_restarts()
         && world.plan.bursts.is_empty()
         && members.all(|member| member.dropped_records == 0)
 }

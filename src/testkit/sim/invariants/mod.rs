@@ -17,6 +17,7 @@ pub mod signal_delivery;
 pub mod single_hop;
 pub mod stable_links;
 pub mod stable_ownership;
+pub mod survival;
 pub mod tail_latency;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ use super::dump::Dump;
 use super::plan::Profile;
 
 /// The names of all invariants.
-pub const ALL: [&str; 18] = [
+pub const ALL: [&str; 19] = [
     availability::NAME,
     bounded_queues::NAME,
     convergence::NAME,
@@ -44,6 +45,7 @@ pub const ALL: [&str; 18] = [
     single_hop::NAME,
     stable_links::NAME,
     stable_ownership::NAME,
+    survival::NAME,
     tail_latency::NAME,
 ];
 
@@ -67,7 +69,7 @@ pub fn check_periodic(world: &World, history: &mut History) {
 
 /// Checks the final state, long after the last fault.
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, history: &History) {
-    durability::check_final(world, dumps);
+    survival::check_final(world, dumps);
     convergence::check_final(world, dumps);
     no_resurrection::check_final(world, dumps);
     availability::check_final(world);
@@ -92,7 +94,14 @@ fn check_coverage(world: &World) {
         Profile::Wan => stable_links::NAME,
         _ => expiry::NAME,
     };
-    let mut names = vec![availability::NAME, bounded_queues::NAME, convergence::NAME, durability::NAME, by_profile];
+    let mut names = vec![availability::NAME, bounded_queues::NAME, by_profile];
+    // Such a run may end with one node, which has lost everything.
+    if world.plan.profile != Profile::Restarts {
+        names.extend([convergence::NAME, survival::NAME]);
+    }
+    if !matches!(world.plan.profile, Profile::Restarts | Profile::Steady) {
+        names.push(durability::NAME);
+    }
     if world.plan.webtorrent {
         names.extend([reachable_peers::NAME, signal_delivery::NAME]);
     }

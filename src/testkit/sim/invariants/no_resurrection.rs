@@ -1,8 +1,9 @@
 //! No resurrection: after the faults end, a stopped peer is not live in any copy.
 //!
-//! Checked for peers whose stop and preceding announce were both acknowledged in the same region, with no fault from
-//! 25 s before the announce until the stop settled, and no excess clock skew since. A sickness is no such fault. But if
-//! a stop overtakes the replication of an earlier announce, only the clocks order the two, so these must agree.
+//! [Survival](super::survival) demands that while the clocks agree. This invariant adds skewed clocks, for peers whose
+//! stop and preceding announce were both acknowledged in the same region, with no fault from 25 s before the announce
+//! until the stop settled. A sickness is no such fault. But if a stop overtakes the replication of an earlier announce,
+//! only the clocks order the two, so these must agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +26,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
         let settled = acked + Duration::from_secs(1) + faults.sick_delay(acked);
         let region = stop.region;
         let disrupted = (0..3).any(|region| faults.net(region, before.sent, settled))
+            || stop.is_excused
             || world.plan.has_excess_skew(before.sent, Duration::MAX)
             || may_be_reordered(&world.plan, &faults, ops)
             || faults.crashed(region, before.sent.saturating_sub(Duration::from_secs(25)), settled) > 0;

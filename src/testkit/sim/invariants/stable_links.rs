@@ -10,7 +10,7 @@ use tidings_api::MemberState;
 use tidings_cluster::link::LinkLimits;
 
 use crate::sim::faults::REPAIR_PERIOD;
-use crate::sim::plan::Event;
+use crate::sim::plan::Profile;
 use crate::sim::sickness::Endpoint;
 use crate::sim::{NodeState, World};
 
@@ -38,7 +38,11 @@ struct Counters {
 pub fn check(world: &World, history: &mut History) {
     let before = std::mem::take(&mut history.0);
     let nodes = world.nodes.lock();
-    let undisturbed: Vec<_> = nodes.iter().filter(|(at, node)| is_undisturbed(world, **at, node)).collect();
+    // Nodes that have restarted while their seeds were down do not know each other. The first node is the seed of all.
+    if world.plan.profile == Profile::Restarts && !is_undisturbed(world, &nodes[&0]) {
+        return;
+    }
+    let undisturbed: Vec<_> = nodes.iter().filter(|(_, node)| is_undisturbed(world, node)).collect();
     for &(&from, node) in &undisturbed {
         for &(&to, other) in undisturbed.iter().filter(|(to, _)| **to != from) {
             // Timeouts within a region are fixed: a neighbour that turns slow is meant to be failed over.
@@ -87,18 +91,14 @@ fn may_close_dead_connection(world: &World, [a, b]: [&NodeState; 2]) -> bool {
     a.region != b.region && [a, b].iter().any(|node| world.faults.lock().net(node.region, since, now))
 }
 
-fn is_undisturbed(world: &World, at: usize, node: &NodeState) -> bool {
+fn is_undisturbed(world: &World, node: &NodeState) -> bool {
     let now = world.now();
-    let disturbs = |&(start, event): &(Duration, Event)| match event {
-        Event::Leave { node } => node == at && start <= now,
-        _ => false,
-    };
     node.serving.is_some_and(|since| since + CONNECT_PERIOD <= now)
         && !node.is_excluded()
         && !world.faults.lock().net(node.region, now, now)
         && !world.plan.has_excess_skew(now, now)
         && !world.plan.has_opposed_clocks(now.saturating_sub(CONNECT_PERIOD), now)
-        && !world.plan.events.iter().any(disturbs)
+        && node.departure.is_none()
 }
 
 /// Returns the counters of the link from `node` to `other`, or why it is not up.
