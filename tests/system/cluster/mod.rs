@@ -27,6 +27,7 @@ mod rebalancing;
 mod regions;
 mod revocation;
 mod sick_nodes;
+mod small_hosts;
 mod snapshots;
 mod under_attack;
 mod upgrade;
