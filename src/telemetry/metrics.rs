@@ -223,7 +223,7 @@ pub const NODE_ALIVE: Metric = gauge(
 pub const NODE_LEAVING: Metric = gauge(
     "tidings_cluster_node_leaving",
     &["node"],
-    "1 if a remote node is leaving or has left gracefully, until it restarts or expires from gossip.",
+    "1 if a remote node is leaving or stopping, or has done so gracefully, until it restarts or expires from gossip.",
 );
 pub const PARTITIONS: Metric = gauge(
     "tidings_cluster_partitions",

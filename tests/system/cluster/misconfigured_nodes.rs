@@ -47,7 +47,6 @@ fn conflicting_node_exits_with_reason() {
     assert_eq!(status.code(), Some(1), "duplicate id: {log}");
     assert!(log.lines().last().unwrap().contains("also has the id eu-1: give each node a unique node.id"), "{log}");
     assert!(http::announce(cluster.announce("eu-1"), &[7; 20], 1, "").contains(b"8:interval"));
-    // eu-2 treats the duplicate as a restart of eu-1 and briefly rejects the original's links. Changes queue meanwhile.
     cluster.wait_ready();
     assert_healthy(&cluster);
     // Another node's keys are rejected at startup.

@@ -229,16 +229,15 @@ fn copy_of_a_member() {
             format!("cluster.advertise_host={}", cluster.network.ip(advertised)),
         ];
         let original = incarnation(&cluster, "eu-1", "eu-3");
-        let reconnects = cluster.metric("eu-3", "tidings_rpc_reconnects_total", &[]);
         cluster.start_node_with("eu-9", &settings);
         let deadline = Instant::now() + PATIENCE;
         while cluster.is_alive("eu-9") {
             assert!(Instant::now() < deadline, "the copy that advertises {advertised} keeps running");
             assert_eq!(incarnation(&cluster, "eu-1", "eu-3"), original, "the copy has displaced the original");
+            assert_eq!(cluster.metric("eu-3", "tidings_rpc_link_up", &[]), 2.0, "the original is cut off");
             sleep(Duration::from_millis(100));
         }
         assert!(!cluster.wait_for_exit("eu-9").success());
-        assert_eq!(cluster.metric("eu-3", "tidings_rpc_reconnects_total", &[]), reconnects);
         cluster.wait_ready();
     }
     assert_none_missing(&cluster, &ONE_REGION, 0..1_000);

@@ -147,7 +147,7 @@ fn gossip(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
         let others = || members.0.iter().filter(|member| member.id.as_str() != context.settings.node.id);
         let flag = |flag: bool| f64::from(u8::from(flag));
         out.by_label(&metric::NODE_ALIVE, others().map(|it| ([it.id.to_string()], flag(it.alive))));
-        out.by_label(&metric::NODE_LEAVING, others().map(|it| ([it.id.to_string()], flag(it.leaving))));
+        out.by_label(&metric::NODE_LEAVING, others().map(|it| ([it.id.to_string()], flag(it.leaving || it.stopping))));
         let status = membership.status();
         out.single(&metric::GOSSIP_RESTARTS, status.gossip_restarts as f64);
         out.single(&metric::PROCESS_PAUSES, status.pauses as f64);

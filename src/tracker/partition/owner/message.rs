@@ -1,7 +1,6 @@
 //! Messages accepted by an owner.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidings_cluster::rpc::TrackerReply;
 use tidings_common::clock::Now;
