@@ -73,6 +73,12 @@ spec:
             - {name: udp, containerPort: 6969, protocol: UDP}
             - {name: http, containerPort: 6969}
             - {name: admin, containerPort: 7070}
+          {{- if not (include "tidings.isPrivate" .) }}
+          # A pod cannot tell a restart from a scale-down, after which the others must not expect it back.
+          lifecycle:
+            preStop:
+              exec: {command: [/usr/bin/tidings, cluster, leave]}
+          {{- end }}
           # The admin API listens only after the snapshot has been restored.
           startupProbe: {httpGet: {path: /healthz, port: admin}, periodSeconds: 1, failureThreshold: 300}
           livenessProbe: {httpGet: {path: /healthz, port: admin}, timeoutSeconds: 5, failureThreshold: 6}
