@@ -130,7 +130,7 @@ impl UdpFrontend {
                 Ok(count) => {
                     let now = self.context.clock.now();
                     self.handle_batch(count, now);
-                    yield_once().await;
+                    self.let_owners_run(count).await;
                     self.outbox.flush();
                     failures = 0;
                     rounds = rounds.saturating_add(1);
@@ -169,6 +169,17 @@ impl UdpFrontend {
                 }
                 Err(_) => sleep(ERROR_BACKOFF).await,
             }
+        }
+    }
+
+    /// Yields after a batch of `count` datagrams, so that the owners on this thread apply its announces.
+    async fn let_owners_run(&mut self, count: usize) {
+        if count == MAX_BATCH && self.context.router.cluster().is_some() {
+            // The requests of other nodes wake the owners from another thread. While a task is always ready, tokio runs
+            // such owners only every few dozen turns, so those requests would time out behind ever more new ones.
+            tokio::task::yield_now().await;
+        } else {
+            yield_once().await;
         }
     }
 
