@@ -320,7 +320,7 @@ pub const RPC_LINK_UP: Metric =
 pub const RPC_BREAKER_TRIPS: Metric = counter(
     "tidings_rpc_circuit_breaker_trips_total",
     &["node"],
-    "Times the circuit breaker for a remote node opened after timeouts.",
+    "Times the circuit breaker for a remote node opened because the node was silent.",
 );
 pub const RPC_TIMEOUTS: Metric =
     counter("tidings_rpc_timeouts_total", &["node"], "RPCs to a remote node that timed out.");

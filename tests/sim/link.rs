@@ -122,7 +122,8 @@ fn link_recovers_from_network_partition() {
         let cut = Instant::now();
         assert_eq!(exchange(&link).await, Err(LinkError::Timeout));
         assert!(cut.elapsed() < Duration::from_millis(300), "{:?}", cut.elapsed());
-        assert!(!link.is_routable());
+        until(|| !link.is_routable()).await;
+        assert!(cut.elapsed() < 2 * LinkLimits::default().ping_timeout, "{:?}", cut.elapsed());
         sleep(Duration::from_secs(5)).await;
 
         turmoil::repair("a", "b");
