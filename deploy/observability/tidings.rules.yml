@@ -356,7 +356,7 @@ groups:
     labels:
       severity: page
     annotations:
-      summary: "Node {{ $labels.node }} is down unexpectedly"
+      summary: "Node {{ $labels.node }} is down"
       description: "Clients that use only this node get no response, and its partitions have one replica fewer."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsnodedown"
   - alert: TidingsGossipSplit

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use tidings_common::clock::SystemClock;
@@ -72,6 +73,8 @@ impl Args {
 
 /// Status text reported to systemd.
 const SERVING: &str = "serving clients";
+/// How long systemd is kept waiting for a node to load its partitions. It kills a node that takes too long to start.
+const MAX_LOADING_DELAY: Duration = Duration::from_secs(60);
 /// The environment variable in which a node passes the site that it has found to its next start.
 const ADOPTED_SITE: &str = "_TIDINGS_ADOPTED_SITE";
 
@@ -118,10 +121,12 @@ fn serve(
             tracing::warn!("{error}");
         }
         tracing::debug!(event = "node_started", "node started");
-        // `systemctl restart` returns then, and the operator goes on to the next node.
-        let loaded = node.loaded();
+        // `systemctl restart` returns on this notification, and the operator goes on to the next node.
+        let loaded = tokio::time::timeout(MAX_LOADING_DELAY, node.loaded());
         let notification = tokio::spawn(async {
-            loaded.await;
+            if loaded.await.is_err() {
+                tracing::warn!("this node still lacks some of its partitions; wait for /readyz before restarting another");
+            }
             notify_ready(SERVING);
         });
         tokio::spawn(feed_watchdog(node.context().event_loops.clone()));

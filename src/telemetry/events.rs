@@ -33,7 +33,6 @@ const NAMES: [(&str, Level); 31] = [
     ("conflict_detected", Level::DEBUG),
     ("gossip_restarted", Level::DEBUG),
     ("handoff_completed", Level::DEBUG),
-    ("leave_completed", Level::DEBUG),
     ("leave_started", Level::INFO),
     ("link_refused", Level::DEBUG),
     ("member_down", Level::DEBUG),
@@ -53,6 +52,7 @@ const NAMES: [(&str, Level); 31] = [
     ("partitions_failed_over", Level::DEBUG),
     ("pause_detected", Level::DEBUG),
     ("placement_changed", Level::DEBUG),
+    ("records_refused", Level::DEBUG),
     ("reload_completed", Level::DEBUG),
     ("reload_failed", Level::INFO),
 ];

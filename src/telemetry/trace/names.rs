@@ -62,7 +62,7 @@ pub mod span {
     pub const REPAIR: &str = "partition.repair";
     /// Serving one request of a handoff or repair.
     pub const CALL_PULL: &str = "tidings.Rpc/Pull";
-    /// Partition handoff during a graceful shutdown.
+    /// Partition handoff while a node leaves the cluster.
     pub const LEAVE: &str = "cluster.leave";
     /// Compacting a snapshot file.
     pub const SNAPSHOT: &str = "snapshot";

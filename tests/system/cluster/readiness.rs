@@ -202,12 +202,7 @@ async fn last_node_stays_ready() {
     eventually("a reports b as gone", async || {
         assert_eq!(readiness(&a).1, "", "the last node must stay ready");
         let (_, status, _) = get(&a, "/api/v1/cluster");
-        // It has left if a gossip round was quick enough to say so.
-        status["members"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|member| member["state"] == "down" || member["state"] == "left")
+        status["members"].as_array().unwrap().iter().any(|member| member["state"] == "down")
     })
     .await;
     a.stop().await;

@@ -142,12 +142,12 @@ impl LostRegions {
     }
 }
 
-/// Returns the regions whose holders are all down, unless they all left deliberately.
+/// Returns the regions whose holders are all down, unless they were all stopped deliberately.
 fn lost(members: &Members) -> BTreeSet<Region> {
     let is_lost =
         |region: &Region| holders(members).filter(|member| member.region == *region).all(|member| !member.alive);
-    let dead = holders(members).filter(|member| !member.alive && !member.leaving).map(|member| member.region.clone());
-    dead.filter(is_lost).collect()
+    let failed = holders(members).filter(|member| !member.alive && !member.has_stopped());
+    failed.map(|member| member.region.clone()).filter(is_lost).collect()
 }
 
 fn holders(members: &Members) -> impl Iterator<Item = &Member> {

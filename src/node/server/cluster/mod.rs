@@ -343,13 +343,16 @@ impl Cluster {
         }
     }
 
-    /// Ends this node's membership, and waits up to `cluster.leave_timeout` for other nodes to pull its partitions.
+    /// Ends this node's membership, and waits for other nodes to pull its partitions. It takes at most half of
+    /// `cluster.leave_timeout`, and leaves the other half to [`Self::hand_over`].
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
         let span = tracing::info_span!(target: names::TARGET, names::span::LEAVE);
-        let left = timeout(self.leave_timeout, left).instrument(span);
+        let left = timeout(self.leave_timeout / 2, left).instrument(span);
         if self.manager.cast(ManagerMessage::Leave(done)).is_ok() && left.await.is_err() {
-            tracing::warn!("timed out waiting for other nodes to pull the partitions (cluster.leave_timeout)");
+            tracing::info!(
+                "other nodes have not pulled all partitions yet, so this node sends them the remaining peers"
+            );
         }
     }
 
@@ -365,11 +368,16 @@ impl Cluster {
     /// Call it after [`Self::withdraw`], once the frontends have stopped.
     pub async fn hand_over(&self, departure: Departure) -> u64 {
         let is_revoked = self.keys.as_ref().is_some_and(|keys| keys.is_revoked.load(Relaxed));
-        let patience = if is_revoked || departure == Departure::Isolated { Duration::ZERO } else { self.leave_timeout };
+        let limit = match departure {
+            _ if is_revoked => Duration::ZERO,
+            Departure::Isolated => Duration::ZERO,
+            Departure::Leave => self.leave_timeout / 2,
+            Departure::Stop => self.leave_timeout,
+        };
         let (done, unconfirmed) = oneshot::channel();
-        let _ = self.manager.cast(ManagerMessage::HandOver(patience, done));
-        // A manager that has crashed has been reported.
-        let unconfirmed = unconfirmed.await.unwrap_or_default();
+        let _ = self.manager.cast(ManagerMessage::HandOver(limit, done));
+        // A manager that has crashed cannot count the records, but has had none confirmed.
+        let unconfirmed = unconfirmed.await.unwrap_or(1);
         self.flush().await;
         unconfirmed
     }

@@ -39,7 +39,7 @@ fn members() -> Vec<Alert> {
             "2m",
             down,
             [
-                "Node {{ $labels.node }} is down unexpectedly",
+                "Node {{ $labels.node }} is down",
                 "Clients that use only this node get no response, and its partitions have one replica fewer.",
             ],
         ),

@@ -15,7 +15,7 @@ use tidings_config::Settings;
 
 use super::alert::Alert;
 
-/// PromQL: 1 for each node that left gracefully, otherwise 0.
+/// PromQL: 1 for each node that was stopped or has left, otherwise 0.
 ///
 /// Gossip forgets a node after 15 minutes, so the last sample is used for up to three hours. Samples from targets that
 /// are down are ignored because they may never be updated.

@@ -94,16 +94,17 @@ pub(super) async fn hand_over_and_drop(arguments: &ManagerArguments, partition: 
 
 /// Hands over all records of a stopping node, and returns the number that no node has confirmed.
 ///
-/// It waits up to `patience` for nodes that do not answer, but not for those that are stopping or not running.
-pub(super) async fn hand_over_all(arguments: &ManagerArguments, patience: Duration) -> u64 {
+/// It waits up to `timeout` for nodes that do not answer, but not for those that are stopping or not running.
+pub(super) async fn hand_over_all(arguments: &ManagerArguments, timeout: Duration) -> u64 {
     if faults::LEAVE_AT_ONCE.is_on() {
         return 0;
     }
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let hand_over = |partition| async move {
         match timeout_at(deadline, offer_until_confirmed(arguments, partition)).await {
             Ok(Some(refused)) => refused,
-            Ok(None) | Err(_) => count_records(&arguments.owners, partition, Window::ALL).await.unwrap_or_default(),
+            // Records that cannot even be counted must not pass for confirmed.
+            Ok(None) | Err(_) => count_records(&arguments.owners, partition, Window::ALL).await.unwrap_or(1),
         }
     };
     let unconfirmed = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(MAX_HANDOVERS);

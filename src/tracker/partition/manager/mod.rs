@@ -145,14 +145,14 @@ pub struct ManagerState {
     started: Duration,
     /// When the membership last changed.
     members_changed: Duration,
-    membership: Membership,
+    tenure: Tenure,
     is_stopping: bool,
     /// No deltas can arrive, so the held partitions are neither advertised nor served.
     unreachable: bool,
 }
 
 /// Whether this node stays in the placement.
-enum Membership {
+enum Tenure {
     Staying,
     /// The sender waits for this node to be replaced.
     Leaving(oneshot::Sender<()>),
@@ -181,7 +181,7 @@ impl Actor for PartitionManager {
             restores: BTreeMap::new(),
             started: now,
             members_changed: now,
-            membership: Membership::Staying,
+            tenure: Tenure::Staying,
             is_stopping: false,
             unreachable: false,
             arguments,
@@ -209,7 +209,7 @@ impl Actor for PartitionManager {
             ManagerMessage::Unreachable(unreachable) => state.set_unreachable(unreachable),
             ManagerMessage::Leave(done) => {
                 tracing::info!(event = "leave_started", "leaving the cluster, handing partitions to other nodes");
-                state.membership = Membership::Leaving(done);
+                state.tenure = Tenure::Leaving(done);
                 state.arguments.gossip.set_leaving();
             }
             ManagerMessage::Stop => {
@@ -217,10 +217,10 @@ impl Actor for PartitionManager {
                 state.arguments.gossip.set_stopping();
                 state.advertise();
             }
-            ManagerMessage::HandOver(patience, done) => {
+            ManagerMessage::HandOver(timeout, done) => {
                 let arguments = state.arguments.clone();
                 // The caller may be gone.
-                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, patience).await) });
+                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, timeout).await) });
             }
         }
         Ok(())
@@ -327,7 +327,7 @@ impl ManagerState {
     }
 
     fn is_leaving(&self) -> bool {
-        !matches!(self.membership, Membership::Staying)
+        !matches!(self.tenure, Tenure::Staying)
     }
 
     /// Withdraws or restores the held partitions. Their data stays, in case the other holders fail.
@@ -475,7 +475,7 @@ impl ManagerState {
     fn complete_leave(&mut self) {
         if self.is_leaving()
             && self.holdings.is_replaced(&self.arguments.routes.load().table)
-            && let Membership::Leaving(done) = std::mem::replace(&mut self.membership, Membership::Replaced)
+            && let Tenure::Leaving(done) = std::mem::replace(&mut self.tenure, Tenure::Replaced)
         {
             // The caller may have timed out.
             let _ = done.send(());
