@@ -153,6 +153,13 @@ impl Router {
                 serving::replay(&batch, dry_run, replicate_with, partitions, now)
             });
             counts += merged.await.ok_or(RejectReason::Overloaded)?;
+            // The last holder is handing the partition over. Its records are newer than any of its cached replies.
+            if let Some(cluster) = &self.cluster
+                && !dry_run
+                && !cluster.routes.load().table.is_held_here(partition)
+            {
+                cluster.stale.clear();
+            }
         }
         // This node may have handed over its own records meanwhile, and would exit with these.
         if self.routes().is_some_and(|routes| routes.table.is_stopping()) {

@@ -105,6 +105,13 @@ impl StaleCache {
         }
     }
 
+    /// Evicts all entries.
+    pub(super) fn clear(&self) {
+        if let Some(entries) = &self.entries {
+            entries.lock().clear();
+        }
+    }
+
     /// Returns a torrent's cached counts.
     pub(super) fn counts(&self, hash: u64, now: Duration) -> Option<Counts> {
         let entries = self.entries.as_ref()?.lock();

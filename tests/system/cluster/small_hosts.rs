@@ -22,13 +22,14 @@ use tidings_testkit::wait::wait_until;
 
 use crate::diagnosis::wait_until_healthy;
 
-const SCENARIOS: [(&str, fn()); 11] = [
+const SCENARIOS: [(&str, fn()); 12] = [
     ("rolling restart of a node without seeds", rolling_restart_without_seeds),
     ("staggered stop of a whole cluster", staggered_stop),
     ("rolling restart of three regions", rolling_restart_of_regions),
     ("stop while the partner is frozen", stop_beside_frozen_partner),
     ("stop of a whole cluster without disks", stop_without_disks),
     ("restart in a nearly full cluster", restart_when_nearly_full),
+    ("last node of three", last_node_answers_from_handed_over_peers),
     ("node that stays away", node_stays_away),
     ("frozen standalone node", frozen_standalone_node),
     ("small host beside a large one", small_host_beside_large_one),
@@ -149,6 +150,22 @@ fn restart_when_nearly_full() {
     cluster.start_node("eu-3");
     wait_for_readyz(&cluster, "eu-3");
     assert_none_missing(&cluster, &ONE_REGION, 0..9_900);
+}
+
+fn last_node_answers_from_handed_over_peers() {
+    let mut cluster = start(Network::loopback(), &ONE_REGION, &[]);
+    announce(&cluster, "eu-2", 0..100);
+    let observer = client(&cluster, "eu-1");
+    let swarms_with_peers = || {
+        let replies = (0..100).map(|peer| observer.announce(&Announce { info_hash: info_hash(peer), ..leecher(7000) }));
+        replies.filter(|reply| !reply.peers.is_empty()).count()
+    };
+    // This fills the stale cache of eu-1.
+    assert_soon("swarms with peers", 100, swarms_with_peers);
+    send_all(&client(&cluster, "eu-2"), 0..100, STOPPED);
+    stop(&mut cluster, "eu-2");
+    stop(&mut cluster, "eu-3");
+    assert_eq!(swarms_with_peers(), 0, "stopped peers are back");
 }
 
 fn node_stays_away() {
