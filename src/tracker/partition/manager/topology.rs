@@ -325,20 +325,22 @@ impl Topology {
         }
     }
 
-    /// Redirects hints for an unreachable node in another region to a reachable node there, so that the region keeps
-    /// receiving deltas.
+    /// Redirects hints for an unreachable or stopping node in another region to another node there, so that the region
+    /// keeps receiving deltas.
     pub(crate) fn redirect_hints(&self) {
         let routes = self.arguments.routes.load();
         let table = &routes.table;
         if table.own_region().is_none() {
             return;
         }
-        for node in table.indexes().filter(|node| !table.is_in_own_region(*node)) {
-            let Some(remote) = routes.remote(node).filter(|remote| !remote.link.is_routable()) else { continue };
-            let others = table.indexes().filter(|other| table.node(*other).region == table.node(node).region);
-            let mut reachable =
-                others.filter_map(|other| routes.remote(other)).filter(|remote| remote.link.is_routable());
-            if let Some(other) = reachable.next() {
+        let takes_deltas = |node: &NodeIndex| {
+            !table.node(*node).is_stopping && routes.remote(*node).is_some_and(|remote| remote.link.is_routable())
+        };
+        for node in table.indexes().filter(|node| !table.is_in_own_region(*node) && !takes_deltas(node)) {
+            let mut others = table.indexes().filter(|other| table.node(*other).region == table.node(node).region);
+            if let Some(remote) = routes.remote(node)
+                && let Some(other) = others.find(takes_deltas).and_then(|other| routes.remote(other))
+            {
                 remote.queue.redirect_cross_region(&other.queue);
             }
         }
