@@ -201,8 +201,9 @@ fn regression_seeds_uphold_invariants() {
     let lines = REGRESSIONS.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seeds: Vec<_> = lines.filter(|line| !line.is_empty()).map(|seed| seed.parse().expect("a seed")).collect();
     run_all(&seeds, Plan::new);
-    // Deltas from another region waited for a stopping node.
-    run_all(&[976], Plan::with_restarts);
+    // 659: A repaired completed count took another round to reach the rest of the region.
+    // 976: Deltas from another region waited for a stopping node.
+    run_all(&[659, 976], Plan::with_restarts);
 }
 
 #[test]

@@ -128,7 +128,9 @@ impl Comparisons {
         self.running.remove(&partition);
         self.is_ahead |= pulled.is_ok_and(|pulled| pulled.is_ahead);
         let found = pulled.is_ok_and(|pulled| pulled.merged.changed > 0);
-        self.compared_cross_region |= self.running_cross_region.remove(&partition) && found;
+        // A completed count that has grown is not among the changed records.
+        let has_fetched = pulled.is_ok_and(|pulled| pulled.bytes > 0 && pulled.merged.rejected == 0);
+        self.compared_cross_region |= self.running_cross_region.remove(&partition) && (found || has_fetched);
         if let Some(node) = self.running_regular.remove(&partition)
             && let Ok(pulled) = pulled
             && !found
