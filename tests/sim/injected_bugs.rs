@@ -15,7 +15,6 @@ use tidings_testkit::sim::invariants::{
 use tidings_testkit::sim::plan::{Event, Plan, Profile};
 use tidings_testkit::sim::run::run;
 use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
-use tidings_testkit::sim::wan::Path;
 
 /// Returns the number of seeds that violate each invariant.
 fn violations(fault: &Fault, on: bool, plans: &[Plan]) -> BTreeMap<&'static str, usize> {
@@ -130,12 +129,8 @@ fn seeds_with_slow_node() -> Vec<u64> {
 #[test]
 #[ignore = "needs fault-injection"]
 fn fixed_timeouts_violate_stable_links() {
-    assert_detected(&faults::FIXED_TIMEOUTS, stable_links::NAME, Profile::Wan, &seeds_at_400_ms());
-}
-
-fn seeds_at_400_ms() -> Vec<u64> {
-    let is_worst = |wan: Path| wan.latency.as_millis() == 200 && wan.loss == 0.01;
-    (0..1_000).filter(|seed| is_worst(Plan::of(*seed, Profile::Wan).wan)).take(2).collect()
+    // Both have a round trip of 400 ms and 1 % loss. Only one in five such seeds has a long enough silence.
+    assert_detected(&faults::FIXED_TIMEOUTS, stable_links::NAME, Profile::Wan, &[17, 33]);
 }
 
 #[test]
