@@ -122,8 +122,12 @@ fn link_recovers_from_network_partition() {
         let cut = Instant::now();
         assert_eq!(exchange(&link).await, Err(LinkError::Timeout));
         assert!(cut.elapsed() < Duration::from_millis(300), "{:?}", cut.elapsed());
-        until(|| !link.is_routable()).await;
-        assert!(cut.elapsed() < 2 * LinkLimits::default().ping_timeout, "{:?}", cut.elapsed());
+        // A timeout alone may be overload. The breaker opens once a ping has gone unanswered too.
+        while link.is_routable() {
+            assert!(exchange(&link).await.is_err());
+        }
+        let LinkLimits { ping_interval, ping_timeout, .. } = LinkLimits::default();
+        assert!(cut.elapsed() < ping_interval + ping_timeout, "{:?}", cut.elapsed());
         sleep(Duration::from_secs(5)).await;
 
         turmoil::repair("a", "b");
