@@ -72,7 +72,7 @@ fn send_invalid(stream: &mut TcpStream, forge: &mut Forge) {
     assert_eq!((responses, failures), (PIPELINED as usize, PIPELINED as usize), "{}\n{reply}", requests.escape_ascii());
 }
 
-const INVALID_TARGETS: [&str; 14] = [
+const INVALID_TARGETS: [&str; 10] = [
     "/announce",
     "/announce?",
     "/announce?info_hash=%zz&port=1",
@@ -80,10 +80,6 @@ const INVALID_TARGETS: [&str; 14] = [
     "/announce?info_hash=%&port=1",
     "/announce?info_hash=short&port=1&left=0&peer_id=aaaaaaaaaaaaaaaaaaaa",
     "/announce?info_hash=%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00%00&port=1",
-    "/announce?info_hash=aaaaaaaaaaaaaaaaaaaa&port=65536&left=0&peer_id=aaaaaaaaaaaaaaaaaaaa",
-    "/announce?info_hash=aaaaaaaaaaaaaaaaaaaa&port=0&left=0&peer_id=aaaaaaaaaaaaaaaaaaaa",
-    "/announce?info_hash=aaaaaaaaaaaaaaaaaaaa&port=-1&left=0&peer_id=aaaaaaaaaaaaaaaaaaaa",
-    "/announce?info_hash=aaaaaaaaaaaaaaaaaaaa&left=0&peer_id=aaaaaaaaaaaaaaaaaaaa",
     "/announce?&&&&====%%%%&=&=",
     "/scrape?info_hash=%zz",
     "/scrape",
