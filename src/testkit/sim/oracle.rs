@@ -46,7 +46,7 @@ pub enum Route {
 }
 
 impl Op {
-    /// Returns the role that it gives its peer.
+    /// Returns the role that the peer has after this operation.
     pub fn role(&self) -> Role {
         match self {
             Self { stopped: true, .. } => Role::Stopped,

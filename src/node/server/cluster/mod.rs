@@ -53,7 +53,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum wait at startup for a link to any holder. Without one, clients would get empty swarms.
 const LINK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Two rounds of gossip, after which the other nodes know that this one is stopping. Any that does not takes it for a crash.
+/// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
+/// stop for a crash. No record depends on this delay.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a node shuts down.

@@ -33,8 +33,8 @@ const MAX_BATCH: usize = 64;
 const BUSY_THRESHOLD: u32 = 8;
 /// Consecutive full batches that make a backlog: four times what a pause is meant to gather.
 const BACKLOG_BATCHES: u32 = 8;
-/// Datagrams that have waited less than this count as received just now, and those that have arrived within this time
-/// of each other as received together.
+/// The precision of arrival times. A datagram that has waited less than this is not backdated, and datagrams that arrive
+/// within this time of each other share one arrival time.
 const ARRIVAL_RESOLUTION: Duration = Duration::from_millis(50);
 /// Consecutive receive errors that are retried without backoff.
 const MAX_IMMEDIATE_RETRIES: u32 = 8;
