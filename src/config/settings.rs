@@ -607,7 +607,8 @@ pub struct Cluster {
     /// (`"replica"`). The latter is best effort: if no replica confirms within 125 ms, the owner replies anyway.
     pub ack: Ack,
     /// How much later than usual another node's reply may be before the next holder is asked too. A node that is
-    /// persistently this late is demoted. Each link adds twice the usual round trip to its region.
+    /// persistently this late is demoted. What is usual follows the measured round trips and reply times, so slow hosts
+    /// and distant regions need no higher value.
     #[serde(with = "humantime_serde")]
     pub hedge_delay: Duration,
     /// Timeout for a request forwarded to another node, after which the next holder is tried. Each link adds an

@@ -89,6 +89,12 @@ impl<'a> ClientSide<'a> {
     fn reply(&mut self, id: u64, last: bool, body: &[u8]) {
         self.used_at = self.received_at;
         let pending = &self.channel.pending;
+        if last
+            && self.has_breaker()
+            && let Some(added) = pending.added(id)
+        {
+            self.channel.path.promptness.reply_times.add(added.elapsed());
+        }
         // A late reply finds no pending request.
         let Some(mut completion) = (if last { pending.finish(id) } else { pending.borrow(id) }) else { return };
         let is_malformed = completion.deliver(body, last).is_err();
@@ -144,6 +150,7 @@ impl<'a> ClientSide<'a> {
 
     fn record_ping(&mut self, sent: Instant) {
         let now = Instant::now();
+        self.channel.path.promptness.reply_times.add(now - sent);
         // The estimates cover the same period while the node is pinged more often.
         if sent >= self.next_sample {
             self.next_sample = sent + self.channel.limits.ping_interval;
@@ -272,6 +279,9 @@ impl Role for ClientSide<'_> {
         }
 
         if now >= self.next_ping {
+            if self.has_breaker() {
+                path.promptness.add_local_delay(now - self.next_ping);
+            }
             self.next_ping = now + limits.ping_interval;
             // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
             let is_waiting = pending.len() > 0 && quiet >= limits.ping_interval;

@@ -100,6 +100,22 @@ impl Link {
         self.path.promptness.take_lateness()
     }
 
+    /// Returns the 99th percentile of the time that the last 256 requests and pings have taken.
+    pub fn p99_reply_time(&self) -> Duration {
+        self.path.promptness.reply_times.p99()
+    }
+
+    /// Returns the 99th percentile of the time by which this node was late for its last 256 pings. The delays stem from
+    /// a busy CPU or from pauses of this node, and have nothing to do with the other one.
+    pub fn p99_local_delay(&self) -> Duration {
+        self.path.promptness.local_delays.p99()
+    }
+
+    /// Returns the longest time by which this node was late for a ping since the last call.
+    pub fn take_max_local_delay(&self) -> Duration {
+        self.path.promptness.take_max_local_delay()
+    }
+
     /// Whether a request was overdue within about the last second, so that others may have gone to another node.
     pub fn was_behind(&self) -> bool {
         self.path.promptness.was_behind.load(Relaxed)

@@ -35,6 +35,7 @@ struct Table {
 struct Slot {
     /// Incremented on reuse. A request id consists of the generation and the slot index.
     generation: u32,
+    added: Instant,
     deadline: Instant,
     size: usize,
     is_overdue: bool,
@@ -149,7 +150,8 @@ impl Pending {
             Some(at) => at as usize,
             None if table.slots.len() >= self.limit => return Err((completion, LinkError::Overloaded)),
             None => {
-                table.slots.push(Slot { generation: 0, deadline, size, is_overdue: false, state: SlotState::Free });
+                let state = SlotState::Free;
+                table.slots.push(Slot { generation: 0, added: now, deadline, size, is_overdue: false, state });
                 table.slots.len() - 1
             }
         };
@@ -159,6 +161,7 @@ impl Pending {
         self.len.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(size, Ordering::Relaxed);
         let slot = &mut table.slots[at];
+        slot.added = now;
         slot.deadline = deadline;
         slot.size = size;
         slot.state = SlotState::Waiting(completion);
@@ -167,6 +170,12 @@ impl Pending {
             table.unsent.push(id);
         }
         Ok(id)
+    }
+
+    /// Returns when a pending request was added.
+    pub(super) fn added(&self, id: u64) -> Option<Instant> {
+        let table = self.table.lock();
+        Some(table.slots[table.find(id)?].added)
     }
 
     /// Removes a request and returns its completion.

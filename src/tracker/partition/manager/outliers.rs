@@ -1,7 +1,8 @@
 //! Outlier detection: decides when a reply is overdue, and which nodes are persistently late.
 //!
 //! Invariants:
-//! * A node is measured against the others of its region, so neither distance nor a slow observer raises a suspicion.
+//! * A node is measured against the others of its region, including this one. So neither distance, nor a slow observer,
+//!   nor a host that is as slow as all others raises a suspicion.
 //! * A single pause, however long, raises no suspicion.
 //! * A suspicion ends in steps, and lasts longer after each relapse, so that ownership does not flap.
 
@@ -22,6 +23,12 @@ const LATE_PERCENT_IN_REGION: u8 = 5;
 const LATE_PERCENT_ELSEWHERE: u8 = 50;
 /// A node is suspected when so many of its last slots are bad. The second rule catches stalls that are seconds apart.
 const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
+/// A forwarded announce waits for a thread about this often, on both nodes and on the replica that confirms it.
+const THREAD_WAKE_UPS: u32 = 8;
+/// The most that slow replies add to the hedge delay: half of the default `cluster.request_timeout`.
+const MAX_SLOWNESS: Duration = Duration::from_millis(125);
+/// A slot is bad for this node if one of its own timers was this late.
+const LOCAL_PAUSE: Duration = Duration::from_millis(25);
 /// Consecutive slots for which this node must be starved to suspect itself. One pause counts as starvation for five.
 const STARVED_SLOTS: u32 = 8;
 /// Time for which a first suspicion stays at its full level after the node was last late.
@@ -47,8 +54,14 @@ pub(crate) struct Reading<'a> {
     round_trip: Option<Duration>,
     /// The longest round trip that can be usual. A sole neighbour that becomes slow would otherwise set the standard.
     max_usual: Duration,
+    /// By how much the 99th percentile of the reply times exceeds the shortest round trip.
+    slowness: Duration,
+    /// The 99th percentile of this node's own delays.
+    local_delay: Duration,
     /// Since the previous reading.
     lateness: Duration,
+    /// This node's longest delay since the previous reading.
+    max_local_delay: Duration,
 }
 
 impl<'a> Reading<'a> {
@@ -61,33 +74,54 @@ impl<'a> Reading<'a> {
             region,
             round_trip: is_connected.then(|| link.median_round_trip()),
             max_usual: if link.is_distant() { Duration::MAX } else { link.distant_round_trip() },
+            slowness: link.p99_reply_time().saturating_sub(link.round_trip()),
+            local_delay: link.p99_local_delay(),
             lateness: link.take_lateness(),
+            max_local_delay: link.take_max_local_delay(),
         }
     }
 }
 
-/// Returns the hedge delay of each link: `margin` plus twice the usual round trip to its region. It is `None` while no
-/// link to that region is connected.
+/// Returns the hedge delay of each link, or `None` while no link to its region is connected.
+///
+/// The delay is `margin`, plus twice the usual round trip to the region, plus the usual slowness of its nodes. As in
+/// Cassandra's percentile retry, about one reply in a hundred then takes longer, however fast the hosts are.
 pub(crate) fn hedge_delays(readings: &[Reading<'_>], margin: Duration) -> Vec<Option<Duration>> {
-    let mut round_trips: BTreeMap<&Region, Vec<Duration>> = BTreeMap::new();
+    let round_trips = usual_by_region(readings, |reading| reading.round_trip);
+    let slowness = usual_by_region(readings, |reading| reading.round_trip.and(Some(reading.slowness)));
+    let delay = |reading: &Reading<'_>| {
+        let round_trip = reading.max_usual.min(*round_trips.get(reading.region)?);
+        // A sole neighbour must not set its own standard, so slowness is usual only as far as this node shares it.
+        let shared_slowness = (reading.local_delay * THREAD_WAKE_UPS).min(*slowness.get(reading.region)?);
+        Some(margin + 2 * round_trip + shared_slowness.min(MAX_SLOWNESS))
+    };
+    readings.iter().map(delay).collect()
+}
+
+/// Returns the lower median of a time over the links to each region.
+fn usual_by_region<'a>(
+    readings: &[Reading<'a>],
+    time: impl Fn(&Reading<'a>) -> Option<Duration>,
+) -> BTreeMap<&'a Region, Duration> {
+    let mut times: BTreeMap<&Region, Vec<Duration>> = BTreeMap::new();
     for reading in readings {
-        if let Some(round_trip) = reading.round_trip {
-            round_trips.entry(reading.region).or_default().push(round_trip);
+        if let Some(time) = time(reading) {
+            times.entry(reading.region).or_default().push(time);
         }
     }
     let lower_median = |mut all: Vec<Duration>| {
         let middle = (all.len() - 1) / 2;
         *all.select_nth_unstable(middle).1
     };
-    let usual: BTreeMap<_, _> = round_trips.into_iter().map(|(region, all)| (region, lower_median(all))).collect();
-    let delay = |reading: &Reading<'_>| Some(margin + 2 * reading.max_usual.min(*usual.get(reading.region)?));
-    readings.iter().map(delay).collect()
+    times.into_iter().map(|(region, all)| (region, lower_median(all))).collect()
 }
 
 pub(crate) struct Detector {
     me: NodeId,
     slot_began: Duration,
     others: BTreeMap<NodeId, History>,
+    /// The slots in which this node has paused, one bit each. The lowest is the current slot.
+    paused_slots: u32,
     /// Consecutive slots at whose end this node was starved.
     starved_slots: u32,
     own: Option<Episode>,
@@ -106,7 +140,7 @@ struct History {
 
 impl Detector {
     pub(crate) fn new(me: NodeId, now: Duration) -> Self {
-        Self { me, slot_began: now, others: BTreeMap::new(), starved_slots: 0, own: None }
+        Self { me, slot_began: now, others: BTreeMap::new(), paused_slots: 0, starved_slots: 0, own: None }
     }
 
     /// Records the readings of all links. `region` and `is_starved` describe this node.
@@ -116,6 +150,7 @@ impl Detector {
             let known = before.remove(reading.node).filter(|history| history.incarnation == reading.incarnation);
             let mut history = known.unwrap_or(History { incarnation: reading.incarnation, ..History::default() });
             history.lateness += reading.lateness;
+            self.paused_slots |= u32::from(reading.max_local_delay >= LOCAL_PAUSE);
             self.others.insert(reading.node.clone(), history);
         }
         if now.saturating_sub(self.slot_began) < SLOT {
@@ -123,6 +158,7 @@ impl Detector {
         }
 
         self.end_slot(readings, region, now);
+        self.paused_slots <<= 1;
         self.starved_slots = if is_starved { self.starved_slots.saturating_add(1) } else { 0 };
         if self.starved_slots >= STARVED_SLOTS {
             self.own = Some(Episode::after(self.own, 100, now));
@@ -162,7 +198,7 @@ impl Detector {
             };
             history.lateness = Duration::ZERO;
             history.bad_slots = history.bad_slots << 1 | u32::from(is_bad);
-            if is_bad && RULES.iter().any(|rule| rule.is_met(history.bad_slots)) {
+            if is_bad && RULES.iter().any(|rule| rule.is_met(history.bad_slots, self.paused_slots)) {
                 history.episode = Some(Episode::after(history.episode, percent, now));
             }
         }
@@ -176,8 +212,10 @@ fn median_of_others(sorted: &[u8], own: u8) -> u8 {
 }
 
 impl Rule {
-    fn is_met(&self, bad_slots: u32) -> bool {
-        (bad_slots << (u32::BITS - self.of_last)).count_ones() >= self.bad
+    /// Whether a node has enough bad slots, and more than twice as many as this node has paused in.
+    fn is_met(&self, bad_slots: u32, paused_slots: u32) -> bool {
+        let count = |slots: u32| (slots << (u32::BITS - self.of_last)).count_ones();
+        count(bad_slots) >= self.bad && count(bad_slots) > 2 * count(paused_slots)
     }
 }
 

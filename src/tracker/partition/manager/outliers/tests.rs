@@ -12,6 +12,7 @@ struct Observer {
     nodes: Vec<(NodeId, Region)>,
     incarnation: u64,
     is_starved: bool,
+    local_delay: Duration,
     now: Duration,
 }
 
@@ -22,6 +23,7 @@ impl Observer {
             nodes: nodes.iter().map(|id| (NodeId::from(*id), Region::from(&id[..2]))).collect(),
             incarnation: 1,
             is_starved: false,
+            local_delay: Duration::ZERO,
             now: Duration::ZERO,
         }
     }
@@ -34,6 +36,7 @@ impl Observer {
             for (reading, late) in readings.iter_mut().zip(late_millis) {
                 reading.lateness = millis(*late) / 10;
             }
+            readings[0].max_local_delay = self.local_delay;
             self.detector.observe(&readings, &"eu".into(), self.is_starved, self.now);
         }
     }
@@ -81,10 +84,51 @@ enum RoundTrip {
 
 /// Returns the readings of prompt, nearby links.
 fn readings(nodes: &[(NodeId, Region)], incarnation: u64) -> Vec<Reading<'_>> {
-    let round_trip = Some(millis(1));
-    let max_usual = millis(10);
-    let lateness = Duration::ZERO;
-    nodes.iter().map(|(node, region)| Reading { node, incarnation, region, round_trip, max_usual, lateness }).collect()
+    let reading = |(node, region)| Reading {
+        node,
+        incarnation,
+        region,
+        round_trip: Some(millis(1)),
+        max_usual: millis(10),
+        slowness: Duration::ZERO,
+        local_delay: Duration::ZERO,
+        lateness: Duration::ZERO,
+        max_local_delay: Duration::ZERO,
+    };
+    nodes.iter().map(|(node, region)| reading((node, region))).collect()
+}
+
+#[test]
+fn hedge_delay_allows_for_slowness_that_the_region_shares() {
+    let delay = |slowness: &[u64], local_delay| {
+        let observer = Observer::new(&["eu-1", "eu-2"][..slowness.len()]);
+        let mut readings = readings(&observer.nodes, 1);
+        for (reading, slowness) in readings.iter_mut().zip(slowness) {
+            reading.slowness = millis(*slowness);
+            reading.local_delay = millis(local_delay);
+        }
+        hedge_delays(&readings, millis(10))[0].unwrap().as_millis()
+    };
+    assert_eq!(delay(&[40, 50], 10), 52, "all are slow");
+    assert_eq!(delay(&[80, 2], 10), 14, "one of two neighbours is slow");
+    assert_eq!(delay(&[40], 10), 52, "the sole neighbour is as slow as this node");
+    assert_eq!(delay(&[80], 1), 20, "only the sole neighbour is slow");
+    assert_eq!(delay(&[900], 900), 137);
+}
+
+#[test]
+fn node_that_pauses_as_often_as_this_one_is_not_suspected() {
+    let mut observer = Observer::new(&["eu-1"]);
+    for _ in 0..20 {
+        observer.local_delay = millis(100);
+        observer.run(1, &[]);
+        observer.local_delay = Duration::ZERO;
+        observer.run(1, &[200]);
+        observer.run(2, &[]);
+        assert_eq!(observer.suspects(), NONE);
+    }
+    observer.run(4, &[200]);
+    assert_eq!(observer.suspects(), ["eu-1 4 20"]);
 }
 
 #[test]
