@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::key;
-use tidings_telemetry::trace::{SpanRecord, TraceSummary};
+use tidings_telemetry::trace::{Bypass, SpanRecord, TraceSummary};
 use utoipa::ToSchema;
 
 /// Response of `GET /api/v1/traces`.
@@ -76,12 +76,24 @@ impl NodeSpan {
         shown.map(|(key, value)| (key.strip_prefix("tidings.").unwrap_or(key), text(value))).collect()
     }
 
-    /// Explains why the span's request was not served, or else its warning.
-    pub fn explanation(&self) -> Option<String> {
+    /// Explains why the span's request was not served, its warning, and why it did not go to its usual owner. Each
+    /// explanation is a sentence without a final full stop.
+    pub fn explanations(&self) -> Vec<String> {
         let attribute = |key| self.record.attributes.get(key).and_then(|value| value.as_str());
+        let mut sentences = Vec::new();
         // Only a request's own span has an outcome. The error of an RPC span may have the same name as a reason.
         let failure = self.record.error.as_deref().filter(|_| attribute(key::OUTCOME).is_some());
-        let reason = Reason::from_label(failure.or(attribute(key::WARNING))?)?;
-        Some(format!("{}: {}", reason.label(), reason.explanation()))
+        if let Some(reason) = failure.or(attribute(key::WARNING)).and_then(Reason::from_label) {
+            sentences.push(format!("{}: {}", reason.label(), reason.explanation()));
+        }
+        let Some(owner) = attribute(key::OWNER) else { return sentences };
+        if let Some((node, reason)) = attribute(key::FAILOVER_FROM).zip(attribute(key::FAILOVER_REASON)) {
+            sentences
+                .push(format!("{owner} owns this partition in place of {node}, which is {}", reason.replace('_', " ")));
+        }
+        if let Some(bypass) = Bypass::ALL.into_iter().find(|it| attribute(key::BYPASS) == Some(it.label())) {
+            sentences.push(format!("The owner, {owner}, was bypassed: {}", bypass.explanation()));
+        }
+        sentences
     }
 }

@@ -63,6 +63,10 @@ impl Core {
         let in_swarm = limits.max_swarm_peers_per_host as usize;
         let seed = hash.hash(b"hosts");
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
+        let mut outcomes = Outcomes::new(clock.clone(), traces, hash, partitions);
+        if let Some(routes) = &routes {
+            outcomes = outcomes.with_ownership(routes.clone());
+        }
         let common = Arc::new(OwnerContext {
             hash,
             partitions,
@@ -75,7 +79,7 @@ impl Core {
             replication: routes
                 .clone()
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
-            outcomes: Arc::new(Outcomes::new(clock.clone(), traces, hash, partitions)),
+            outcomes: Arc::new(outcomes),
             events: settings.events.enabled.then(Arc::default),
         });
 

@@ -102,6 +102,43 @@ impl ReplySource {
     }
 }
 
+/// Why an announce was answered by another node than its owner, recorded as `tidings.bypass`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bypass {
+    Unreachable,
+    Suspected,
+    Behind,
+    Overdue,
+    Failed,
+}
+
+impl Bypass {
+    /// All variants, in declaration order.
+    pub const ALL: [Self; 5] = [Self::Unreachable, Self::Suspected, Self::Behind, Self::Overdue, Self::Failed];
+
+    /// Returns the value of the attribute.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::Suspected => "suspected",
+            Self::Behind => "behind",
+            Self::Overdue => "overdue",
+            Self::Failed => "failed",
+        }
+    }
+
+    /// Returns the reason as a clause about the owner.
+    pub const fn explanation(self) -> &'static str {
+        match self {
+            Self::Unreachable => "it could not be reached",
+            Self::Suspected => "its replies have often been late",
+            Self::Behind => "an earlier request to it was overdue",
+            Self::Overdue => "its reply was overdue, and another holder was faster",
+            Self::Failed => "the request to it failed",
+        }
+    }
+}
+
 /// Timestamps (uptimes) of an announce batch, from which tail-sampled spans are reconstructed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchTimes {
@@ -127,6 +164,8 @@ pub struct RequestTrace {
     /// Declared before `root` so that children are dropped, and thus exported, before their parent.
     steps: Steps,
     root: OpenSpan,
+    /// Why the owner is not asked, or not alone. It is recorded only if another holder replies.
+    pub bypass: Option<Bypass>,
 }
 
 impl RequestTrace {
@@ -175,7 +214,7 @@ impl RequestTrace {
     }
 
     pub(super) fn of(root: OpenSpan) -> Self {
-        Self { calls: Vec::new(), steps: Steps::children_of(&root), root }
+        Self { calls: Vec::new(), steps: Steps::children_of(&root), root, bypass: None }
     }
 
     pub fn context(&self) -> TraceContext {
@@ -203,6 +242,12 @@ impl RequestTrace {
         self.root.set(key::EVENT, summary.event);
         self.root.set(key::NUM_WANT, i64::from(summary.num_want));
         self.root.set(key::PARTITION, i64::from(summary.partition));
+    }
+
+    /// Records that this node is the owner, as a standalone node always is.
+    pub fn owned_here(&mut self) {
+        let node = self.root.inner.options.node.clone();
+        self.root.set(key::OWNER, node);
     }
 
     /// Records the steps that precede the dispatch of a request.
@@ -240,6 +285,13 @@ impl RequestTrace {
         self.root.set(key::SOURCE, from.label());
         if from == ReplySource::Cache {
             self.root.set(key::STALE, true);
+        }
+    }
+
+    /// Records that the reply has come from another holder than the owner.
+    pub fn answered_by_other_holder(&mut self) {
+        if let Some(bypass) = self.bypass {
+            self.root.set(key::BYPASS, bypass.label());
         }
     }
 

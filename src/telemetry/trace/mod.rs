@@ -25,7 +25,9 @@ mod span_ext;
 mod tests;
 mod traces;
 
-pub use announce::{AnnounceSummary, BatchTimes, Caller, ReplySource, RequestTrace, Transport, Wait, info_hash_prefix};
+pub use announce::{
+    AnnounceSummary, BatchTimes, Bypass, Caller, ReplySource, RequestTrace, Transport, Wait, info_hash_prefix,
+};
 pub use context::{NO_PARENT, Parent, TRACEPARENT, TraceContext};
 pub use error_type::ErrorType;
 pub use export::TraceExport;

@@ -51,7 +51,7 @@ fn request_summary(spans: &[NodeSpan], tree: &Tree) -> String {
             None => lines.push(format!("  {attribute}")),
         }
     }
-    let explanations = tree.rows.iter().filter_map(|row| spans[row.span].explanation());
+    let explanations = tree.rows.iter().flat_map(|row| spans[row.span].explanations());
     lines.into_iter().chain(explanations.map(|text| format!("  {text}"))).map(|line| line + "\n").collect()
 }
 

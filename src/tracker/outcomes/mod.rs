@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tidings_common::clock::Clock;
 use tidings_protocol::{Announce, Family, Source};
-use tidings_swarm::{KeyedHash, PartitionCount};
+use tidings_swarm::{KeyedHash, Partition, PartitionCount};
 use tidings_telemetry::exemplars::{BucketExemplars, Exemplar, Exemplars};
 use tidings_telemetry::histogram::Histogram;
 use tidings_telemetry::outcome::{Action, Outcome, Reason};
@@ -38,12 +38,20 @@ type ByReason = [AtomicU64; Reason::ALL.len()];
 /// Indexed by transport, address family, action and reason.
 type ByKind = ByOrigin<[ByReason; Action::ALL.len()]>;
 
+/// Knows which node owns each partition of a cluster.
+pub trait Ownership: Send + Sync {
+    /// Records in the trace of an announce which node owns its partition, and why that node would be bypassed now.
+    fn describe(&self, partition: Partition, trace: &mut RequestTrace);
+}
+
 /// Outcomes and latencies since node startup, shared by all threads.
 pub struct Outcomes {
     clock: Arc<dyn Clock>,
     traces: Traces,
     hash: KeyedHash,
     partitions: PartitionCount,
+    /// `None` on a standalone node.
+    ownership: Option<Arc<dyn Ownership>>,
     requests: ByKind,
     /// Warnings about the requests of this node's clients.
     warnings: ByKind,
@@ -98,6 +106,7 @@ impl Outcomes {
             traces,
             hash,
             partitions,
+            ownership: None,
             requests: by_kind(),
             warnings: by_kind(),
             forwarded_warnings: by_reason(),
@@ -110,6 +119,11 @@ impl Outcomes {
             unreplicated: AtomicU64::new(0),
             cached_replies: AtomicU64::new(0),
         }
+    }
+
+    /// Makes traces name the owners of a cluster, instead of this node.
+    pub fn with_ownership(self, ownership: Arc<dyn Ownership>) -> Self {
+        Self { ownership: Some(ownership), ..self }
     }
 
     pub fn clock(&self) -> &dyn Clock {
@@ -260,7 +274,15 @@ impl Outcomes {
 
     fn describe(&self, trace: &mut RequestTrace, request: &Request, times: BatchTimes) {
         if let Some(announce) = &request.announce {
-            trace.describe(&self.summary(announce));
+            let summary = self.summary(announce);
+            trace.describe(&summary);
+            // WebRTC swarms have other owners, which the span of their RPC names.
+            if request.caller.is_some_and(|caller| caller.transport != Transport::WebSocket) {
+                match &self.ownership {
+                    Some(ownership) => ownership.describe(Partition(summary.partition), trace),
+                    None => trace.owned_here(),
+                }
+            }
         }
         trace.admitted(times);
     }

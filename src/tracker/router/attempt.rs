@@ -14,7 +14,7 @@ use tidings_common::clock::Now;
 use tidings_protocol::{Event, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{ErrorType, ReplySource, RequestTrace, Tail, TraceContext};
+use tidings_telemetry::trace::{Bypass, ErrorType, ReplySource, RequestTrace, Tail, TraceContext};
 
 use super::budget::{Budget, allowance};
 use super::forward::{Forwarding, Ticket};
@@ -302,6 +302,9 @@ impl Attempt {
             let Some(request) = &mut slots[entry.ticket.slot].request else { continue };
             if let Some((trace, span)) = self.span(&mut entry, request, Some(Tail::Failed)) {
                 trace.fail_call(span, error);
+                if entry.ticket.source == Source::Owner {
+                    trace.bypass = Some(Bypass::Failed);
+                }
             }
             let next = if entry.has_successor { None } else { self.next_holder(request, &routes) };
             match next {
@@ -344,7 +347,11 @@ impl Completion for Attempt {
                 continue;
             }
             // Starts a trace, in which this attempt stays open.
-            self.span(entry, request, Some(Tail::Slow));
+            if let Some((trace, _)) = self.span(entry, request, Some(Tail::Slow))
+                && entry.ticket.source == Source::Owner
+            {
+                trace.bypass = Some(Bypass::Overdue);
+            }
             entry.has_successor = true;
             slot.is_hedged = true;
             slot.tickets += 1;

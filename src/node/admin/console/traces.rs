@@ -83,7 +83,7 @@ pub(super) fn detail(found: &Result<TraceReport, String>) -> Markup {
         @if report.dropped_spans > 0 {
             p.note { "The trace is too large. Spans dropped: " (count(report.dropped_spans as u64)) "." }
         }
-        @for explanation in report.spans.iter().filter_map(NodeSpan::explanation) { p.note { (explanation) "." } }
+        @for explanation in report.spans.iter().flat_map(NodeSpan::explanations) { p.note { (explanation) "." } }
         @for tree in &joined.trees {
             @if tree.trace != report.trace {
                 h2 { (linked(tree, &report.spans)) }

@@ -103,6 +103,9 @@ impl AnnounceRequest {
         let family = announce.peer.family();
         if let Some(trace) = trace.get() {
             trace.answered(answer.peers.len() / family.stride(), answer.from);
+            if source != Source::Owner {
+                trace.answered_by_other_holder();
+            }
         }
         match reply_to {
             AnnounceReplyTo::Udp(client) => {

@@ -8,8 +8,11 @@ use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
 use tidings_config::Replicate;
 use tidings_protocol::Source;
 use tidings_swarm::Partition;
+use tidings_telemetry::trace::names::key;
+use tidings_telemetry::trace::{Bypass, RequestTrace};
 
 use super::queue::DeltaQueue;
+use crate::outcomes::Ownership;
 
 /// The current routes. Load once per batch.
 pub type SharedRoutes = Arc<ArcSwap<Routes>>;
@@ -120,5 +123,34 @@ impl Routes {
             }
         }
         best
+    }
+}
+
+impl Ownership for ArcSwap<Routes> {
+    fn describe(&self, partition: Partition, trace: &mut RequestTrace) {
+        let routes = self.load();
+        let table = &routes.table;
+        let Some(&owner) = table.candidates(partition).first() else { return };
+        trace.root().set(key::OWNER, table.node(owner).id.to_string());
+        if let Some(&placed) = table.assigned(partition).first()
+            && placed != owner
+        {
+            let reason = if !table.node(placed).alive {
+                "down"
+            } else if table.is_demoted(placed, partition) {
+                "demoted"
+            } else {
+                "not_serving"
+            };
+            trace.root().set(key::FAILOVER_FROM, table.node(placed).id.to_string());
+            trace.root().set(key::FAILOVER_REASON, reason);
+        }
+        trace.bypass = match routes.health(owner, partition) {
+            _ if owner == table.me() => None,
+            Health::Prompt => None,
+            Health::Behind => Some(Bypass::Behind),
+            Health::Suspected => Some(Bypass::Suspected),
+            Health::Unreachable => Some(Bypass::Unreachable),
+        };
     }
 }
