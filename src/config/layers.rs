@@ -10,6 +10,7 @@ use toml::{Spanned, Value};
 
 use super::error::{Error, Origin, Problem};
 use super::reference::{SECTIONS, Section, default_of, example_of};
+use super::sample_ratio::AUTO;
 use super::service_links::is_service_link;
 use super::suggest;
 
@@ -114,8 +115,9 @@ fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
 
 /// Parses a flag or variable as TOML. Strings need no quotes, so `node.id=7` and `announce.interval=15m` work.
 fn parse_value(section: &str, key: &str, text: &str) -> Value {
+    let takes_string = default_of(section, key).as_str().is_some_and(|default| default != AUTO);
     match text.parse::<Value>() {
-        Ok(value) if value.is_str() || !default_of(section, key).is_str() => value,
+        Ok(value) if value.is_str() || !takes_string => value,
         _ => Value::String(text.into()),
     }
 }

@@ -14,6 +14,7 @@ mod origins;
 mod private;
 mod range;
 mod reference;
+mod sample_ratio;
 mod service_links;
 mod settings;
 mod size;
@@ -28,6 +29,7 @@ pub use load::{load, load_text};
 pub use origins::AllowedOrigins;
 pub use private::{DonorBenefits, Donors, Private, Unit3d};
 pub use reference::{COMMON_SETTINGS, KeyDocs, SECTIONS, Section, common_file, default_file};
+pub use sample_ratio::SampleRatio;
 pub use service_links::service_links;
 pub use settings::{
     AccessMode, Ack, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,

@@ -10,6 +10,7 @@ use super::error::{Error, Origin, Problem};
 use super::layers::{self, Assignment};
 use super::range::{Range, Unit};
 use super::reference::{DEFAULTS, default_of, example_of};
+use super::sample_ratio::AUTO;
 use super::settings::Settings;
 
 /// Maximum length of a duration or size, in bytes.
@@ -85,7 +86,7 @@ fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Proble
             return Err(invalid("too long"));
         }
     }
-    if !value.same_type(default) {
+    if !value.same_type(default) && default.as_str() != Some(AUTO) {
         return Err(Problem::WrongType {
             key: name,
             expected: kind(default),

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 
 use super::events::Events;
 use super::private::{Private, Unit3d};
+use super::sample_ratio::SampleRatio;
 use super::{off, size};
 
 /// Peers per reply if the client does not send `numwant`.
@@ -718,8 +719,11 @@ pub struct Telemetry {
     /// announces. `"0B"` disables the buffer and, unless `otlp_endpoint` is set, all tracing.
     #[serde(with = "size")]
     pub trace_buffer_size: usize,
-    /// Fraction of announces sampled on arrival (head sampling), from 0.0 to 1.0.
-    pub sample_ratio: f64,
+    /// Fraction of announces sampled on arrival (head sampling), from 0.0 to 1.0. `"auto"` samples one in 10,000, but
+    /// also a node's first announce and then at least one every ten seconds.
+    ///
+    /// Example: `0.01`
+    pub sample_ratio: SampleRatio,
     /// Latency at which an announce counts as slow. Slow and failed announces are traced retroactively (tail sampling),
     /// in less detail and at most ten per second.
     #[serde(with = "humantime_serde")]
@@ -737,7 +741,7 @@ impl Default for Telemetry {
         Self {
             otlp_endpoint: None,
             trace_buffer_size: 8 << 20,
-            sample_ratio: 1e-4,
+            sample_ratio: SampleRatio::Auto,
             slow_threshold: Duration::from_millis(250),
             trusted_probes: vec![IpAddr::from(Ipv4Addr::LOCALHOST).into(), IpAddr::from(Ipv6Addr::LOCALHOST).into()],
         }

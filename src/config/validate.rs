@@ -7,6 +7,7 @@ use humantime::format_duration;
 
 use super::error::ValidationError;
 use super::range::RANGES;
+use super::sample_ratio::SampleRatio;
 use super::settings::{AccessMode, LATENCY_BOUNDS, Replicate, Settings};
 
 /// Queued replies store their socket index in one byte.
@@ -349,7 +350,7 @@ impl Settings {
     }
 
     fn check_telemetry(&self) -> Result<(), ValidationError> {
-        let ratio = self.telemetry.sample_ratio;
+        let SampleRatio::Fixed(ratio) = self.telemetry.sample_ratio else { return Ok(()) };
         ensure!(
             (0.0..=1.0).contains(&ratio),
             ["telemetry.sample_ratio"],

@@ -113,8 +113,9 @@ fn rejects_invalid_durations_and_sizes() {
 #[test]
 fn ratios_accept_integers() {
     let ratio = |flag: &str| load_all(None, &[], &[flag]).map(|settings| settings.telemetry.sample_ratio);
-    assert_eq!(ratio("telemetry.sample_ratio=1"), Ok(1.0));
-    assert_eq!(ratio("telemetry.sample_ratio=0.25"), Ok(0.25));
+    assert_eq!(ratio("telemetry.sample_ratio=1"), Ok(crate::SampleRatio::Fixed(1.0)));
+    assert_eq!(ratio("telemetry.sample_ratio=auto"), Ok(crate::SampleRatio::Auto));
+    assert_eq!(ratio("telemetry.sample_ratio=0.25"), Ok(crate::SampleRatio::Fixed(0.25)));
     assert!(ratio("telemetry.sample_ratio=2").unwrap_err().contains("0.0 (none) to 1.0"));
     assert!(ratio("telemetry.sample_ratio=all").unwrap_err().contains("takes a number"));
 }

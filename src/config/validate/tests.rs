@@ -257,11 +257,11 @@ fn unusual_settings_produce_warnings() {
 #[test]
 fn validates_sample_ratio_and_endpoint() {
     for ratio in [-0.1, 1.1, f64::NAN] {
-        let rejected = rejected(|it| it.telemetry.sample_ratio = ratio);
+        let rejected = rejected(|it| it.telemetry.sample_ratio = crate::SampleRatio::Fixed(ratio));
         assert!(rejected.contains("telemetry.sample_ratio cannot be"), "{rejected}");
     }
     for ratio in [0.0, 1e-4, 1.0] {
-        accepted(|it| it.telemetry.sample_ratio = ratio);
+        accepted(|it| it.telemetry.sample_ratio = crate::SampleRatio::Fixed(ratio));
     }
     // A bad endpoint is a warning at startup, never an outage.
     for endpoint in ["https://collector:4317", "http://[::1]:4317", "collector:4317", "http://"] {

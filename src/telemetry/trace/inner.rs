@@ -11,7 +11,7 @@ use tidings_common::clock::Clock;
 
 use super::options::TraceOptions;
 use super::queue::Queue;
-use super::sample::Limiter;
+use super::sample::{Limiter, LowerBound};
 use crate::outcome::Reason;
 use crate::pseudonyms::Pseudonyms;
 
@@ -26,6 +26,9 @@ pub(super) struct Inner {
     pub(super) anchor: AtomicU64,
     /// Uptime of the last wall clock reading, in seconds.
     pub(super) anchored: AtomicU64,
+    /// The probability with which head sampling selects an announce.
+    pub(super) ratio: f64,
+    pub(super) lower_bound: LowerBound,
     /// Bounds the traces of slow and failed announces.
     pub(super) limiter: Limiter,
     /// Bounds the traces of refusals and warnings, by reason, so that a flood of one kind hides no other.

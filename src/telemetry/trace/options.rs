@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tidings_config::Settings;
+use tidings_config::{SampleRatio, Settings};
 
 use super::collector::Collector;
 
@@ -30,8 +30,8 @@ pub struct TraceOptions {
     pub(super) collector: Option<Collector>,
     /// Capacity of the trace buffer in bytes; 0 disables it.
     pub buffer_size: usize,
-    /// Head sampling ratio, from 0 to 1.
-    pub ratio: f64,
+    /// Which announces head sampling selects.
+    pub ratio: SampleRatio,
     /// Whether a trusted probe's `sampled` flag overrides head sampling.
     pub follow_parent: bool,
     /// Latency threshold for tail sampling.
@@ -118,20 +118,17 @@ impl TraceOptions {
                 Some(ratio) if (0.0..=1.0).contains(&ratio) => ratio,
                 // The SDK would fall back to sampling everything, which could overload a tracker.
                 _ => {
-                    let kept = self.ratio;
-                    return self.advice.push(format!(
-                        "{SAMPLER_ARG} is not a ratio from 0 to 1; using telemetry.sample_ratio ({kept})"
-                    ));
+                    let advice = format!("{SAMPLER_ARG} is not a ratio from 0 to 1; using telemetry.sample_ratio");
+                    return self.advice.push(advice);
                 }
             },
             _ => {
-                let kept = self.ratio;
-                return self.advice.push(format!(
-                    "{SAMPLER}: unsupported sampler {sampler:?}; using telemetry.sample_ratio ({kept})"
-                ));
+                let advice = format!("{SAMPLER}: unsupported sampler {sampler:?}; using telemetry.sample_ratio");
+                return self.advice.push(advice);
             }
         };
-        (self.ratio, self.follow_parent) = (ratio, follow_parent);
+        self.ratio = SampleRatio::Fixed(ratio);
+        self.follow_parent = follow_parent;
     }
 }
 
@@ -171,10 +168,13 @@ mod tests {
     fn environment_overrides_settings() {
         let mut settings = Settings::default();
         settings.telemetry.otlp_endpoint = Some("http://file:4317".into());
-        settings.telemetry.sample_ratio = 0.5;
+        settings.telemetry.sample_ratio = SampleRatio::Fixed(0.5);
         let of_file = TraceOptions::new(&settings, |_| None).unwrap();
         let endpoint = of_file.collector.as_ref().map(|it| &*it.url);
-        assert_eq!((endpoint, of_file.ratio, of_file.follow_parent), (Some("http://file:4317"), 0.5, true));
+        assert_eq!(
+            (endpoint, of_file.ratio, of_file.follow_parent),
+            (Some("http://file:4317"), SampleRatio::Fixed(0.5), true)
+        );
         let both = [ENDPOINT, ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:4317")];
         assert_eq!(options(&both).unwrap().collector.unwrap().url, "http://traces:4317");
         assert_eq!(options(&[ENDPOINT, (QUEUE.0, "77")]).unwrap().queue, 77);
@@ -193,11 +193,15 @@ mod tests {
             ("parentbased_always_off", "", 0.0, true),
         ] {
             let it = options(&[ENDPOINT, (SAMPLER, sampler), (SAMPLER_ARG, argument)]).unwrap();
-            assert_eq!((it.ratio, it.follow_parent, it.advice.len()), (ratio, follow_parent, 0), "{sampler}");
+            assert_eq!(
+                (it.ratio, it.follow_parent, it.advice.len()),
+                (SampleRatio::Fixed(ratio), follow_parent, 0),
+                "{sampler}"
+            );
         }
         for (sampler, argument) in [("jaeger_remote", ""), ("traceidratio", ""), ("parentbased_traceidratio", "1.5")] {
             let it = options(&[ENDPOINT, (SAMPLER, sampler), (SAMPLER_ARG, argument)]).unwrap();
-            assert_eq!((it.ratio, it.advice.len()), (1e-4, 1), "{sampler}");
+            assert_eq!((it.ratio, it.advice.len()), (SampleRatio::Auto, 1), "{sampler}");
         }
     }
 

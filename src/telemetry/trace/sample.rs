@@ -1,4 +1,4 @@
-//! The head sampler and the rate limiter for tail sampling.
+//! The head samplers, and the rate limiter for tail sampling.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,6 +48,33 @@ impl Countdown {
         // Uniform in (0, 1].
         let uniform = (((self.random)() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         (uniform.ln() / (-self.ratio).ln_1p()) as u64
+    }
+}
+
+/// Samples the first request and then one per [`Self::INTERVAL`], like the lower bound of Jaeger's guaranteed-throughput
+/// sampler. A ratio that suits a busy node would trace next to nothing on a quiet one.
+#[derive(Debug)]
+pub(super) struct LowerBound {
+    /// The uptime from which the next request is sampled, in seconds.
+    due: AtomicU64,
+}
+
+impl LowerBound {
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    pub(super) fn new(is_enabled: bool) -> Self {
+        Self { due: AtomicU64::new(if is_enabled { 0 } else { u64::MAX }) }
+    }
+
+    #[inline]
+    pub(super) fn is_due(&self, uptime: Duration) -> bool {
+        uptime.as_secs() >= self.due.load(Relaxed)
+    }
+
+    /// Returns whether a request at `uptime` is sampled, and if so starts the next interval.
+    pub(super) fn take(&self, uptime: Duration) -> bool {
+        let next = |due| (uptime.as_secs() >= due).then(|| (uptime + Self::INTERVAL).as_secs());
+        self.due.fetch_update(Relaxed, Relaxed, next).is_ok()
     }
 }
 
@@ -105,6 +132,13 @@ mod tests {
         assert!(soon.hit());
         let mut late = Countdown::new(0.01, || 0);
         assert_eq!((0..10_000).position(|_| late.hit()), Some(3655));
+    }
+
+    #[test]
+    fn lower_bound_samples_the_first_request_and_six_a_minute() {
+        let sampled = |bound: LowerBound| (3..60).filter(|at| bound.take(Duration::from_secs(*at))).collect::<Vec<_>>();
+        assert_eq!(sampled(LowerBound::new(true)), [3, 13, 23, 33, 43, 53]);
+        assert!(sampled(LowerBound::new(false)).is_empty());
     }
 
     #[test]

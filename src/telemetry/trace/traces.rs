@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use opentelemetry::trace::{SpanKind, TraceId};
 use tidings_common::clock::Clock;
+use tidings_config::SampleRatio;
 
 use super::announce::{Caller, RequestTrace};
 use super::buffer::TraceBuffer;
@@ -18,11 +19,13 @@ use super::names::{key, span};
 use super::options::TraceOptions;
 use super::queue::{Queue, SpanCounts};
 use super::report::{TraceFilter, TraceParts, TraceSummary};
-use super::sample::{Countdown, Limiter};
+use super::sample::{Countdown, Limiter, LowerBound};
 use super::span::OpenSpan;
 use crate::outcome::{Action, Outcome, Reason};
 use crate::pseudonyms::Pseudonyms;
 
+/// The ratio of [`SampleRatio::Auto`].
+const AUTO_RATIO: f64 = 1e-4;
 /// Maximum traces per second for each reason of refusal or warning.
 const TRACES_PER_REASON: u32 = 2;
 
@@ -83,6 +86,11 @@ impl Traces {
     ) -> Self {
         let inner = Inner {
             queue,
+            ratio: match options.ratio {
+                SampleRatio::Auto => AUTO_RATIO,
+                SampleRatio::Fixed(ratio) => ratio,
+            },
+            lower_bound: LowerBound::new(options.ratio == SampleRatio::Auto),
             limiter: Limiter::new(options.slow_per_second),
             reason_limiters: Reason::ALL.map(|_| Limiter::new(TRACES_PER_REASON)),
             options,
@@ -106,16 +114,27 @@ impl Traces {
     pub fn countdown(&self) -> Countdown {
         match &self.0 {
             None => Countdown::never(),
-            Some(inner) => Countdown::new(inner.options.ratio, inner.random),
+            Some(inner) => Countdown::new(inner.ratio, inner.random),
         }
     }
 
     /// Makes a stateless head sampling decision, for callers that cannot keep a [`Countdown`].
     pub fn sample(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| {
-            let ratio = inner.options.ratio;
+            let ratio = inner.ratio;
             ratio >= 1.0 || (ratio > 0.0 && ((inner.random)() as f64) < ratio * 2f64.powi(64))
         })
+    }
+
+    /// Returns whether an announce that arrives at `uptime` is needed for the minimum rate of traces.
+    #[inline]
+    pub fn is_sample_due(&self, uptime: Duration) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.lower_bound.is_due(uptime))
+    }
+
+    /// Like [`Self::is_sample_due`], but true for only one caller, which must trace its announce.
+    pub fn take_due_sample(&self, uptime: Duration) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.lower_bound.take(uptime))
     }
 
     /// Returns whether `telemetry.trusted_probes` lists any network.

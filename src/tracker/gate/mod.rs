@@ -170,10 +170,15 @@ impl<'a> Gate<'a> {
         refusal
     }
 
-    /// Returns the trace of an admitted request, if it is `chosen`, asked for, or has a warning.
+    /// Returns the trace of an admitted request, if it is `chosen`, asked for, has a warning, or is the first announce
+    /// in a while.
     pub(crate) fn start_trace(&self, request: &Request, sender: &Sender<'_>, chosen: bool) -> TraceSlot {
         let mut trace = match request.action {
-            Action::Announce | Action::Scrape => self.sample(request, sender, chosen),
+            Action::Announce => {
+                let is_due = !request.is_health_check() && self.outcomes.traces().take_due_sample(self.received);
+                self.sample(request, sender, chosen || is_due)
+            }
+            Action::Scrape => self.sample(request, sender, chosen),
             Action::Connect => TraceSlot::Unsampled,
             Action::Handshake | Action::Offer | Action::Answer | Action::Other => return TraceSlot::Unsampled,
         };

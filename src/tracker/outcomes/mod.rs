@@ -239,7 +239,8 @@ impl Outcomes {
         let start =
             |chosen, parent| self.traces.start_request(*action, chosen, parent, times.received, caller.as_ref());
         let watch = self.watches.matching(request);
-        let trace = start(chosen && !request.is_health_check(), parent).or_else(|| start(watch.is_some(), None));
+        let chosen = chosen && !request.is_health_check();
+        let trace = start(chosen, parent).or_else(|| start(watch.is_some(), None));
         let Some(mut trace) = trace else { return TraceSlot::Unsampled };
         if let Some(watch) = watch {
             trace.root().set(key::WATCH, format!("{watch:016x}"));

@@ -55,7 +55,7 @@ impl Request {
     }
 
     /// Whether this is one of the node's own checks, or that of a load balancer or prober.
-    pub(super) fn is_health_check(&self) -> bool {
+    pub(crate) fn is_health_check(&self) -> bool {
         self.announce.is_some_and(|announce| health_check::is_probe(&announce.info_hash))
     }
 

@@ -17,7 +17,7 @@ use super::{HASH, announce, get, get_json, node, request, settings};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_match_openapi_document() {
     let mut settings = settings();
-    settings.telemetry.sample_ratio = 1.0;
+    settings.telemetry.sample_ratio = tidings_config::SampleRatio::Fixed(1.0);
     let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
     let node = Node::start(settings, Arc::new(SystemClock::start()), export.as_ref()).await.unwrap();
     let admin = node.addrs().admin.unwrap();

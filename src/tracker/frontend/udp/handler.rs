@@ -34,7 +34,8 @@ pub(super) struct Handler<'a> {
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
     has_probes: bool,
-    has_watches: bool,
+    /// A watch is active, or the minimum rate of traces calls for another.
+    seeks_trace: bool,
     gateway: Option<IpAddr>,
 }
 
@@ -92,7 +93,7 @@ impl<'a> Handler<'a> {
             now,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
-            has_watches: context.outcomes.watches.any(now.uptime),
+            seeks_trace: context.outcomes.watches.any(now.uptime) || context.traces.is_sample_due(now.uptime),
             gateway: context.outcomes.gateway(),
         }
     }
@@ -203,7 +204,7 @@ impl<'a> Handler<'a> {
             return error(Action::Announce, refusal, transaction_id, datagram.len());
         }
         let chosen = countdown.hit();
-        let may_be_traced = chosen || self.has_watches || self.may_have_parent(request) || self.gateway == Some(ip);
+        let may_be_traced = chosen || self.seeks_trace || self.may_have_parent(request) || self.gateway == Some(ip);
         let trace = if may_be_traced {
             self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen)
         } else {
