@@ -84,6 +84,17 @@ impl Tree {
     }
 }
 
+impl Joined {
+    /// Removes the linked traces, and returns how many there were. `spans` must be the slice passed to [`join`].
+    pub fn hide_linked(&mut self, spans: &[NodeSpan]) -> usize {
+        let linked = self.trees.len().saturating_sub(1);
+        self.trees.truncate(1);
+        let rows = || self.trees.iter().flat_map(|tree| &tree.rows);
+        self.corrections.retain(|node, _| rows().any(|row| spans[row.span].node == *node));
+        linked
+    }
+}
+
 /// Builds a tree for each trace in `spans`, with the trace whose id is `main` first.
 pub fn join(spans: &[NodeSpan], main: &str) -> Joined {
     let traces: BTreeSet<&str> = spans.iter().map(|span| span.record.trace.as_str()).collect();

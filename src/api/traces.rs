@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::key;
-use tidings_telemetry::trace::{Bypass, SpanRecord, TraceSummary};
+use tidings_telemetry::trace::{Bypass, SpanRecord, TraceReason, TraceSummary};
 use utoipa::ToSchema;
 
 /// Response of `GET /api/v1/traces`.
@@ -27,6 +27,29 @@ pub struct ListedTrace {
     /// Summary of the part on `node`, with the span count of all nodes.
     #[serde(flatten)]
     pub trace: TraceSummary,
+}
+
+impl TracesReport {
+    /// Explains an empty list.
+    pub const NONE_FOUND: &str = "No matching traces. Nodes trace slow, failed and refused requests, and by default a few \
+        other announces a minute (telemetry.sample_ratio). `tidings trace announce HASH` sends a traced announce.";
+}
+
+impl ListedTrace {
+    /// Returns the nodes that the trace has crossed, beginning with the one that has received the request.
+    pub fn path(&self) -> String {
+        let others = self.nodes.iter().filter(|node| **node != self.node);
+        let nodes: Vec<&str> = [&self.node].into_iter().chain(others).map(String::as_str).collect();
+        nodes.join(" → ")
+    }
+
+    /// Returns why the trace was kept. A request that has succeeded after a failed attempt is `recovered`.
+    pub fn trigger(&self) -> &'static str {
+        match self.trace.reason {
+            TraceReason::Failed if self.trace.status == "ok" => "recovered",
+            reason => reason.as_str(),
+        }
+    }
 }
 
 /// Response of `GET /api/v1/traces/{id}`.

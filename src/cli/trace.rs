@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use serde_json::json;
-use tidings_api::{ClientError, StatusCode, TraceReport, trace_tree};
+use tidings_api::{ClientError, StatusCode, TraceReport, TracesReport, trace_tree};
 use tidings_common::files;
 use tidings_telemetry::trace::parse_trace_id;
 use tidings_tools::failure::Failure;
@@ -89,6 +89,9 @@ impl Kinds {
 struct Common {
     #[command(flatten)]
     node: AdminArgs,
+    /// Also show the traces that link to this one, such as its replication
+    #[arg(long, global = true)]
+    linked: bool,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -177,7 +180,7 @@ impl Args {
             return print_json(&report);
         }
         let listed = &report.traces;
-        let mut text = if listed.is_empty() { "No matching traces.\n".into() } else { table(listed, true) };
+        let mut text = if listed.is_empty() { format!("{}\n", TracesReport::NONE_FOUND) } else { table(listed, true) };
         text += &notes(&report.missing, &report.retention_disabled);
         print(&text)?;
         Ok(())
@@ -218,7 +221,7 @@ impl Args {
 
 fn show_trace(common: &Common, report: &TraceReport) -> Result<(), Failure> {
     let TraceReport { trace, spans, dropped_spans, missing, retention_disabled } = report;
-    let joined = trace_tree::join(spans, trace);
+    let mut joined = trace_tree::join(spans, trace);
     if let Some(file) = &common.export {
         let mut text = serde_json::to_vec(&otlp::export(spans)).context("cannot write OTLP JSON")?;
         text.push(b'\n');
@@ -231,7 +234,11 @@ fn show_trace(common: &Common, report: &TraceReport) -> Result<(), Failure> {
         json["clock_corrections_nanos"] = json!(corrections);
         return print_json(&json);
     }
+    let hidden = if common.linked { 0 } else { joined.hide_linked(spans) };
     let mut text = waterfall::text(spans, &joined);
+    if hidden > 0 {
+        text += &format!("\nAdd --linked to see {}.\n", counted(hidden, "linked trace", "linked traces"));
+    }
     if *dropped_spans > 0 {
         text += &format!("\nThe trace is too large. Spans dropped: {dropped_spans}.\n");
     }

@@ -10,16 +10,16 @@ use super::waterfall::millis;
 use crate::output::aligned_columns;
 
 fn cells(listed: &ListedTrace) -> [String; 8] {
-    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, reason, detail, .. } = &listed.trace;
+    let TraceSummary { id, root, start_unix_nanos, duration_nanos, status, detail, .. } = &listed.trace;
     let started = SystemTime::UNIX_EPOCH + Duration::from_nanos(*start_unix_nanos);
     [
         humantime::format_rfc3339_millis(started).to_string(),
         id.clone(),
         root.clone(),
-        listed.node.clone(),
+        listed.path(),
         millis((*duration_nanos).into()),
         status.clone(),
-        reason.as_str().to_owned(),
+        listed.trigger().to_owned(),
         detail.clone(),
     ]
 }
@@ -31,10 +31,10 @@ pub fn table(listed: &[ListedTrace], with_header: bool) -> String {
         "STARTED                 ",
         "TRACE                           ",
         "ROOT    ",
-        "NODE  ",
+        "NODES      ",
         "   DURATION",
         "STATUS",
-        "TRIGGER",
+        "TRIGGER  ",
         "DETAIL",
     ];
     let rows: Vec<_> = listed.iter().map(cells).collect();
@@ -96,7 +96,10 @@ mod tests {
     fn prints_one_line_per_trace() {
         let text = table(&listed(&[("a", TraceReason::Probe)]), true);
         let lines: Vec<_> = text.lines().collect();
-        assert!(lines[0].starts_with("STARTED") && lines[1].contains("eu-1       1.500 ms  ok      probe"), "{text}");
+        assert!(
+            lines[0].starts_with("STARTED") && lines[1].contains("eu-1            1.500 ms  ok      probe"),
+            "{text}"
+        );
         assert_eq!(lines.len(), 2);
     }
 

@@ -24,7 +24,9 @@ const TEXTS: [(&str, &str); 17] = [
     ("link", "warn-page"),
 ];
 /// Foreground and background pairs used for graphics.
-const SHAPES: [(&str, &str); 10] = [
+const SHAPES: [(&str, &str); 12] = [
+    ("teal", "card"),
+    ("violet", "card"),
     ("bad", "page"),
     ("owned", "card"),
     ("held", "card"),

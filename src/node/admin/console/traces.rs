@@ -10,6 +10,10 @@ use super::format::{count, table_head, time};
 const TIMELINE_WIDTH: i128 = 1000;
 /// Keeps very short spans visible.
 const MIN_BAR_WIDTH: i128 = 4;
+/// The time axis has a label at each end of these parts.
+const AXIS_PARTS: i128 = 4;
+/// The number of colours for nodes in `console.css`.
+const NODE_COLOURS: usize = 6;
 
 /// Labels and query strings of the filters.
 const FILTERS: [(&str, &str); 5] = [
@@ -34,7 +38,7 @@ pub(super) fn list(query: &str, found: Result<&TracesReport, String>) -> Markup 
             Ok(report) => {
                 (coverage_notes(&report.missing, &report.retention_disabled))
                 @if report.traces.is_empty() {
-                    p { "No matching traces. Slow, failed and refused requests are traced, and others at telemetry.sample_ratio." }
+                    p { (TracesReport::NONE_FOUND) }
                 } @else {
                     (table(&report.traces))
                 }
@@ -47,23 +51,24 @@ pub(super) fn table(traces: &[ListedTrace]) -> Markup {
     html! {
         table.cards {
             caption.skip { "Traces, newest first" }
-            (table_head(&["Started", "Trace", "Root", "Node", "Duration", "Status", "Trigger", "Detail"]))
+            (table_head(&["Started", "Trace", "Root", "Nodes", "Duration", "Status", "Trigger", "Detail"]))
             tbody { @for trace in traces { (row(trace)) } }
         }
     }
 }
 
-fn row(ListedTrace { node, nodes, trace }: &ListedTrace) -> Markup {
+fn row(listed: &ListedTrace) -> Markup {
+    let trace = &listed.trace;
     let short = trace.id.get(..8).unwrap_or(&trace.id);
     html! {
         tr {
             th scope="row" { (time(trace.start_unix_nanos / 1_000_000)) }
             td data-label="Trace" { a #{ "t" (trace.id) } href={ "/console/traces/" (trace.id) } { code { (short) } } }
             td data-label="Root" { (trace.root) }
-            td data-label="Node" { (node) @if nodes.len() > 1 { " and " (nodes.len() - 1) " more" } }
+            td.nowrap data-label="Nodes" { (listed.path()) }
             td data-label="Duration" { (millis(trace.duration_nanos.into())) }
             td data-label="Status" class=[(trace.status != "ok").then_some("bad")] { (trace.status) }
-            td data-label="Trigger" { (trace.reason.as_str()) }
+            td data-label="Trigger" { (listed.trigger()) }
             td data-label="Detail" { (trace.detail) }
         }
     }
@@ -77,6 +82,7 @@ pub(super) fn detail(found: &Result<TraceReport, String>) -> Markup {
     };
     let joined = trace_tree::join(&report.spans, &report.trace);
     let origin = joined.trees.first().and_then(|tree| tree.rows.first()).map_or(0, |row| row.start);
+    let nodes = nodes_in_order(&joined.trees, &report.spans);
     html! {
         h1 { "Trace " code { (report.trace) } }
         (coverage_notes(&report.missing, &report.retention_disabled))
@@ -85,10 +91,12 @@ pub(super) fn detail(found: &Result<TraceReport, String>) -> Markup {
         }
         @for explanation in report.spans.iter().flat_map(NodeSpan::explanations) { p.note { (explanation) "." } }
         @for tree in &joined.trees {
-            @if tree.trace != report.trace {
-                h2 { (linked(tree, &report.spans)) }
+            @let waterfall = waterfall(tree, &report.spans, origin, &nodes);
+            @if tree.trace == report.trace {
+                (waterfall)
+            } @else {
+                details { summary { (linked(tree, &report.spans)) } (waterfall) }
             }
-            (waterfall(tree, &report.spans, origin))
         }
         @for (node, shift) in &joined.corrections {
             p.muted {
@@ -108,20 +116,44 @@ fn linked(tree: &Tree, spans: &[NodeSpan]) -> String {
     }
 }
 
-fn waterfall(tree: &Tree, spans: &[NodeSpan], origin: i128) -> Markup {
-    let range = tree.range();
+/// Returns each node once, in the order of its first span. The position selects its colour.
+fn nodes_in_order<'a>(trees: &[Tree], spans: &'a [NodeSpan]) -> Vec<&'a str> {
+    let mut nodes = Vec::new();
+    for row in trees.iter().flat_map(|tree| &tree.rows) {
+        let node = spans[row.span].node.as_str();
+        if !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
+    nodes
+}
+
+fn waterfall(tree: &Tree, spans: &[NodeSpan], origin: i128, nodes: &[&str]) -> Markup {
+    let (first, last) = tree.range();
+    let colour = |node: &str| nodes.iter().position(|it| *it == node).unwrap_or_default() % NODE_COLOURS;
     html! {
         table.waterfall {
-            (table_head(&["Span", "Node", "Start", "Duration", "Timeline"]))
+            thead {
+                tr {
+                    @for name in ["Span", "Node", "Start", "Duration"] { th scope="col" { (name) } }
+                    th.bar scope="col" aria-label="Timeline" {
+                        div.ticks {
+                            @for part in 0..=AXIS_PARTS {
+                                span { (format!("{:.1} ms", (first - origin + (last - first) * part / AXIS_PARTS) as f64 / 1e6)) }
+                            }
+                        }
+                    }
+                }
+            }
             tbody {
                 @for row in &tree.rows {
                     @let span = &spans[row.span];
-                    tr {
+                    tr class={ "node" (colour(&span.node)) } {
                         th scope="row" { ("\u{a0}".repeat(row.depth * 2)) (span.record.name) }
-                        td { (span.node) }
+                        td.node { (span.node) }
                         td.start { (millis(row.start - origin)) }
                         td { (millis(row.duration)) }
-                        td.bar { (bar(row, range, span.record.error.is_some())) (remarks(span, row)) }
+                        td.bar { (bar(row, (first, last), span.record.error.is_some())) (remarks(span, row)) }
                     }
                 }
             }
@@ -135,7 +167,11 @@ fn bar(row: &Row, (first, last): (i128, i128), failed: bool) -> Markup {
     let width = (row.duration * TIMELINE_WIDTH / whole).clamp(MIN_BAR_WIDTH, TIMELINE_WIDTH - from);
     html! {
         svg viewBox={ "0 0 " (TIMELINE_WIDTH) " 12" } preserveAspectRatio="none" aria-hidden="true" {
-            rect.(if failed { "failed" } else { "owned" }) x=(from) y="1" width=(width) height="10" {}
+            @for part in 0..=AXIS_PARTS {
+                @let x = TIMELINE_WIDTH * part / AXIS_PARTS;
+                line.grid x1=(x) x2=(x) y1="0" y2="12" {}
+            }
+            rect.failed[failed] x=(from) y="1" width=(width) height="10" {}
         }
     }
 }

@@ -24,6 +24,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout for a whole pull.
 const PULL_TIMEOUT: Duration = Duration::from_secs(600);
+/// A joining node pulls hundreds of partitions in the same way, so only every so many are traced.
+const TRACED_PARTITION_STRIDE: u16 = 32;
 
 pub(crate) struct PullJob {
     pub kind: PullKind,
@@ -79,7 +81,7 @@ impl PullJob {
 
     /// Returns the span of a handoff. Comparisons usually find nothing, so only their repairs are traced.
     fn span(&self) -> Span {
-        if self.kind != PullKind::Handoff {
+        if self.kind != PullKind::Handoff || !self.local.partition.0.is_multiple_of(TRACED_PARTITION_STRIDE) {
             return Span::none();
         }
         tracing::info_span!(
