@@ -155,7 +155,11 @@ impl Exchange {
         let latency = now.saturating_sub(received);
         let source = self.source();
         let family = Family::of(self.caller.ip);
-        self.outcomes.served(self.caller.transport, family, source, latency, 1);
+        if self.request.is_health_check() {
+            self.outcomes.served_health_checks(self.caller.transport, family, 1);
+        } else {
+            self.outcomes.served(self.caller.transport, family, source, latency, 1);
+        }
 
         // The owner of a WebRTC swarm may be in another region, which is no fault.
         let is_distant = self.caller.transport == Transport::WebSocket && source == Source::RemoteRegion;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
-use tidings_protocol::{Announce, Family, Source};
+use tidings_protocol::{Announce, Family, Source, health_check};
 use tidings_swarm::{KeyedHash, Partition, PartitionCount};
 use tidings_telemetry::exemplars::{BucketExemplars, Exemplar, Exemplars};
 use tidings_telemetry::histogram::Histogram;
@@ -76,13 +76,20 @@ pub struct Outcomes {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     counts: [[u32; Source::ALL.len()]; 2],
+    /// Counted apart, by family.
+    health_checks: [u32; 2],
     non_empty: bool,
 }
 
 impl Tally {
     #[inline]
-    pub fn add(&mut self, family: Family, source: Source) {
-        self.counts[family as usize][source as usize] += 1;
+    pub fn add(&mut self, announce: &Announce, source: Source) {
+        let family = announce.peer.family() as usize;
+        if health_check::is_probe(&announce.info_hash) {
+            self.health_checks[family] += 1;
+        } else {
+            self.counts[family][source as usize] += 1;
+        }
         self.non_empty = true;
     }
 
@@ -169,9 +176,17 @@ impl Outcomes {
         self.durations(transport, family, source).record(latency, count);
     }
 
+    /// Counts the announces of health checks. They are no clients, so rates, latencies and SLOs leave them out.
+    pub(crate) fn served_health_checks(&self, transport: Transport, family: Family, count: u64) {
+        self.count(transport, family, Action::Other, Reason::Served, count);
+    }
+
     /// Counts the replies of a UDP batch.
     pub(crate) fn served_batch(&self, batch: &Tally, latency: Duration) {
         for family in [Family::V4, Family::V6] {
+            if let count @ 1.. = batch.health_checks[family as usize] {
+                self.served_health_checks(Transport::Udp, family, count.into());
+            }
             for (source, count) in Source::ALL.into_iter().zip(batch.counts[family as usize]) {
                 if count > 0 {
                     self.served(Transport::Udp, family, source, latency, count.into());

@@ -316,7 +316,7 @@ impl OwnerState {
                     let head = |counts, out: &mut _| udp::write_announce(out, client.transaction_id, interval, &counts);
                     refused_by = self.apply(request, now, random, out, head).refused_by;
                 });
-                out.tally.add(request.announce.peer.family(), request.source);
+                out.tally.add(&request.announce, request.source);
                 if let Some(limit) = refused_by {
                     warn_unstored(request, limit, times, outcomes);
                     if let Some(mut trace) = request.trace.take() {
@@ -335,7 +335,9 @@ impl OwnerState {
             }
             let (counts, peers, from) = match cached.get(at) {
                 Some(Some(reply)) => {
-                    outcomes.cached_replies.fetch_add(1, Relaxed);
+                    if !health_check::is_probe(&request.announce.info_hash) {
+                        outcomes.cached_replies.fetch_add(1, Relaxed);
+                    }
                     (reply.counts, &reply.peers, ReplySource::Cache)
                 }
                 _ => (counts, &peers, ReplySource::Local),

@@ -114,7 +114,7 @@ impl AnnounceRequest {
                     udp::write_announce(out, client.transaction_id, answer.interval, &answer.counts);
                     out.extend_from_slice(answer.peers);
                 });
-                out.tally.add(family, source);
+                out.tally.add(&announce, source);
                 if let Some(mut trace) = trace.take() {
                     trace.conclude(served_from(source));
                     out.traced = Some(Exemplar { family, source, trace: trace.context() });
