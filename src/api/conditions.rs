@@ -67,9 +67,6 @@ impl Severity {
 }
 
 impl Condition {
-    /// Precedes the host's unusual counters at the end of `cause`.
-    pub const HOST_NOTE: &str = ". Unusual on its host: ";
-
     /// Returns whether this is the condition `demoted` about `node`.
     pub fn is_demotion_of(&self, node: &str) -> bool {
         self.name == "demoted" && self.subject == node
@@ -119,10 +116,9 @@ impl Condition {
         ConditionId { name: self.name.clone(), subject: self.subject.clone() }
     }
 
-    /// Returns `cause` without the subject's IDs and the host's counters, to compare what is said about different nodes.
+    /// Returns `cause` without the subject's IDs, to compare what is said about different nodes.
     pub fn wording(&self) -> String {
-        let observed = self.cause.split(Self::HOST_NOTE).next().unwrap_or_default();
-        self.subjects().fold(observed.to_owned(), |text, subject| text.replace(subject, ""))
+        self.subjects().fold(self.cause.clone(), |text, subject| text.replace(subject, ""))
     }
 
     /// Returns the nodes or the region in the subject: two ids for a link, and otherwise one.

@@ -66,7 +66,7 @@ impl Outcome {
 pub enum Harm {
     /// The client was served as it should be.
     None,
-    /// Scanners and stray traffic cause it all the time, so it matters only if it takes the place of served requests.
+    /// Scanners and stray traffic cause it all the time, so it raises no condition.
     Noise,
     /// A rule, a limit or a network set-up has applied, which the operator may intend.
     Policy,

@@ -5,13 +5,10 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use foldhash::quality::RandomState;
 use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Now};
 use tidings_swarm::{Busiest, SAMPLED};
 use tidings_telemetry::pseudonyms::{Pseudonym, Pseudonyms};
-
-use crate::outcomes::HostCounts;
 
 /// Client software by peer id prefix (BEP 20).
 const PROGRAMS: [([u8; 3], &str); 21] = [
@@ -44,23 +41,13 @@ pub struct ClientStats {
     names: Pseudonyms,
     random: fn() -> u64,
     busiest: Mutex<Busiest<Pseudonym>>,
-    /// Unlike pseudonyms, its hashes do not change at midnight.
-    hasher: RandomState,
-    sources: Mutex<HostCounts>,
     programs: [AtomicU64; PROGRAMS.len() + 1],
 }
 
 impl ClientStats {
     /// `random` picks the samples.
     pub fn new(names: Pseudonyms, random: fn() -> u64) -> Self {
-        Self {
-            names,
-            random,
-            busiest: Mutex::default(),
-            hasher: RandomState::default(),
-            sources: Mutex::default(),
-            programs: Default::default(),
-        }
+        Self { names, random, busiest: Mutex::default(), programs: Default::default() }
     }
 
     /// The pseudonyms under which the busiest clients are listed.
@@ -78,7 +65,6 @@ impl ClientStats {
     /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.
     pub fn count(&self, client: IpAddr, peer_id: Option<&[u8; 20]>, now: Now) {
         self.busiest.lock().count(self.names.name(client, now), now.uptime);
-        self.sources.lock().add(&self.hasher, client);
         if let Some(peer_id) = peer_id {
             self.programs[program(peer_id)].fetch_add(SAMPLED as u64, Relaxed);
         }
@@ -88,11 +74,6 @@ impl ClientStats {
     /// on its requests per second.
     pub fn busiest(&self, now: Now, limit: usize) -> Vec<(Pseudonym, f64)> {
         self.busiest.lock().list(now.uptime, limit)
-    }
-
-    /// Returns the sampled requests since the last call, by host.
-    pub fn take_sources(&self) -> HostCounts {
-        std::mem::take(&mut self.sources.lock())
     }
 
     /// Estimated announces since startup, by client software.

@@ -27,12 +27,6 @@ impl Default for HostCounts {
 }
 
 impl HostCounts {
-    /// Counts a request of the host of `ip`. Counts can be combined if they use the same `hasher`.
-    pub(crate) fn add(&mut self, hasher: &RandomState, ip: IpAddr) {
-        let count = &mut self.0[bucket(hasher, ip)];
-        *count = count.saturating_add(1);
-    }
-
     /// Adds the occurrences of another period.
     pub fn extend(&mut self, other: &Self) {
         for (sum, count) in self.0.iter_mut().zip(other.0) {

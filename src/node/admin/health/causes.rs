@@ -5,11 +5,9 @@
 
 use std::cmp::Reverse;
 
-use tidings_api::{Condition, NodeRow, ReportStatus, Severity};
-use tidings_telemetry::outcome::Reason;
+use tidings_api::{Condition, NodeRow, Severity};
 
 use super::kind::{Kind, Stage};
-use crate::setup::CONNECTION_ID_KEYS;
 
 /// Links effects to their causes, and returns each cause followed by its effects. `conditions` has no duplicates.
 pub(super) fn explain(conditions: Vec<Condition>, nodes: &[NodeRow]) -> Vec<Condition> {
@@ -21,21 +19,13 @@ pub(super) fn explain(conditions: Vec<Condition>, nodes: &[NodeRow]) -> Vec<Cond
         let severity = |cause: usize| entries[roots[cause]].condition.severity;
         let causes = (0..index).filter(|at| {
             let cause = &entries[*at];
-            let is_plausible = cause.can_lead_to(effect)
-                && cause.concerns(effect, nodes)
-                && cause.is_grave_enough(severity(*at), effect, &entries, nodes)
-                && !cause.is_harmless_elsewhere(&entries);
-            is_plausible || cause.invalidates_connection_ids(effect)
+            cause.can_lead_to(effect) && cause.concerns(effect, nodes) && cause.is_grave_enough(severity(*at), effect)
         });
         let nearest = causes.min_by_key(|at| (severity(*at), Reverse(entries[*at].stage)));
         roots.push(nearest.map_or(index, |cause| roots[cause]));
     }
     for (effect, root) in roots.into_iter().enumerate().filter(|(effect, root)| effect != root) {
         entries[effect].condition.caused_by = Some(entries[root].condition.id());
-        if entries[root].is_configuration() && entries[effect].is_harm() && entries[effect].is_telling(&entries, nodes)
-        {
-            entries[root].condition.severity = Severity::Error;
-        }
     }
     Condition::in_causal_order(&entries.into_iter().map(|entry| entry.condition).collect::<Vec<_>>())
 }
@@ -60,32 +50,6 @@ impl Entry {
         matches!(self.stage, Stage::Setup | Stage::Drift)
     }
 
-    /// Whether clients go without service.
-    fn is_harm(&self) -> bool {
-        self.stage == Stage::Clients
-            && (self.condition.severity == Severity::Error || self.kind == Some(Kind::ClientsAffected))
-    }
-
-    /// Whether this effect on clients points at its node: it is an error, or the other nodes report none like it.
-    fn is_telling(&self, all: &[Self], nodes: &[NodeRow]) -> bool {
-        let subject = &self.condition.subject;
-        let has_reference =
-            nodes.iter().any(|node| node.id != *subject && node.report_status == ReportStatus::Reported);
-        let is_shared = all.iter().any(|other| other.kind == self.kind && other.condition.subject != *subject);
-        self.condition.severity == Severity::Error || has_reference && !is_shared
-    }
-
-    /// Whether this is a differing connection ID key and `effect` its result. Clients take their IDs from node to node,
-    /// so that shows on any of them.
-    ///
-    /// Conditions arrive from other nodes, and only their text has the item that differs and the reason.
-    fn invalidates_connection_ids(&self, effect: &Self) -> bool {
-        self.kind == Some(Kind::ConfigDrift)
-            && self.condition.cause.contains(CONNECTION_ID_KEYS)
-            && effect.kind == Some(Kind::ClientsAffected)
-            && effect.condition.cause.contains(Reason::BadConnectionId.label())
-    }
-
     /// Whether a fault of this stage can have such an effect at all.
     fn can_lead_to(&self, effect: &Self) -> bool {
         match effect.stage {
@@ -93,7 +57,6 @@ impl Entry {
             Stage::Drift => self.stage == Stage::Setup,
             // One cut shows on many links.
             Stage::Network => self.stage <= Stage::Network,
-            Stage::Clients => self.stage < Stage::Clients && (self.is_configuration() || !self.is_link()),
             Stage::Admission | Stage::Latency | Stage::Liveness | Stage::Data | Stage::Copies | Stage::Requests => {
                 self.stage < effect.stage && !self.is_configuration()
             }
@@ -121,31 +84,16 @@ impl Entry {
         effect.stage == Stage::Copies && loses_holder && is_in_scope
     }
 
-    /// A warning explains no error, except that a node's configuration explains harm to its clients. `severity` is
-    /// that of the first cause of this entry's chain.
-    fn is_grave_enough(&self, severity: Severity, effect: &Self, all: &[Self], nodes: &[NodeRow]) -> bool {
+    /// A warning explains no error. `severity` is that of the first cause of this entry's chain.
+    fn is_grave_enough(&self, severity: Severity, effect: &Self) -> bool {
         // As warnings, these only give advice, predict a fault, or recall one.
         let is_latent = self.kind == Some(Kind::StartupWarning)
             || matches!(self.stage, Stage::Host | Stage::Component) && self.kind != Some(Kind::CpuStarved);
         match severity {
             Severity::Error => true,
             Severity::Warning if is_latent => false,
-            Severity::Warning if self.is_configuration() && effect.stage == Stage::Clients => {
-                effect.is_telling(all, nodes)
-            }
             Severity::Warning => effect.condition.severity == Severity::Warning,
         }
-    }
-
-    /// Whether another node has the same flaw in its configuration, and serves its clients well.
-    fn is_harmless_elsewhere(&self, all: &[Self]) -> bool {
-        let is_harmed = |node: &str| all.iter().any(|other| other.is_harm() && other.condition.subject == node);
-        let is_twin = |other: &&Self| {
-            other.kind == self.kind
-                && other.condition.subject != self.condition.subject
-                && other.condition.wording() == self.condition.wording()
-        };
-        self.is_configuration() && all.iter().filter(is_twin).any(|twin| !is_harmed(&twin.condition.subject))
     }
 }
 
@@ -251,75 +199,13 @@ mod tests {
         assert_eq!(found, expected);
     }
 
-    fn warning(name: &str, subject: &str) -> Condition {
-        Condition { name: name.into(), ..raised(Kind::TraceExport, Warning, subject) }
-    }
-
     #[test]
-    fn configuration_that_harms_clients_is_an_error() {
+    fn harm_to_clients_is_not_blamed_on_a_difference() {
         let found = groups([
-            warning("clients_affected", "eu-2"),
-            warning("config_drift", "eu-2"),
-            warning("reload_pending", "eu-2"),
-            raised(Kind::RequestsFailing, Error, "eu-3"),
-            warning("config_drift", "eu-1"),
+            raised(Kind::ClientsAffected, Warning, "eu-2"),
+            raised(Kind::ConfigDrift, Warning, "eu-2"),
+            raised(Kind::ReloadPending, Warning, "eu-2"),
         ]);
-        let expected = [
-            "error: reload_pending eu-2, config_drift eu-2, clients_affected eu-2",
-            "error: requests_failing eu-3",
-            "warning: config_drift eu-1",
-        ];
-        assert_eq!(found, expected);
-    }
-
-    #[test]
-    fn warning_that_an_unaffected_node_shares_explains_nothing() {
-        let found = groups([
-            warning("reload_pending", "eu-1"),
-            warning("reload_pending", "eu-2"),
-            warning("clients_affected", "eu-2"),
-        ]);
-        let expected =
-            ["warning: reload_pending eu-1", "warning: reload_pending eu-2", "warning: clients_affected eu-2"];
-        assert_eq!(found, expected);
-    }
-
-    #[test]
-    fn advice_explains_nothing() {
-        let found = groups([warning("startup_warning", "eu-2"), raised(Kind::ClientsAffected, Error, "eu-2")]);
-        assert_eq!(found, ["error: clients_affected eu-2", "warning: startup_warning eu-2"]);
-        let found = groups([raised(Kind::StartupWarning, Error, "eu-2"), warning("clients_affected", "eu-2")]);
-        assert_eq!(found, ["error: startup_warning eu-2, clients_affected eu-2"]);
-    }
-
-    #[test]
-    fn difference_does_not_explain_a_warning_that_other_nodes_have_too() {
-        let with = |severity| {
-            groups([
-                warning("config_drift", "eu-2"),
-                warning("clients_affected", "eu-1"),
-                raised(Kind::ClientsAffected, severity, "eu-2"),
-            ])
-        };
-        let apart = ["warning: config_drift eu-2", "warning: clients_affected eu-1", "warning: clients_affected eu-2"];
-        assert_eq!(with(Warning), apart);
-        assert_eq!(with(Error), ["error: config_drift eu-2, clients_affected eu-2", "warning: clients_affected eu-1"]);
-    }
-
-    #[test]
-    fn differing_key_explains_bad_connection_ids_on_all_nodes() {
-        let saying = |name, subject, cause: &str| Condition { cause: cause.into(), ..warning(name, subject) };
-        let found = groups([
-            warning("reload_pending", "eu-2"),
-            saying("config_drift", "eu-2", CONNECTION_ID_KEYS),
-            saying("clients_affected", "eu-1", "bad_connection_id"),
-            saying("clients_affected", "eu-2", "bad_connection_id"),
-            saying("clients_affected", "us-1", "denied_torrent"),
-        ]);
-        let expected = [
-            "warning: reload_pending eu-2, config_drift eu-2, clients_affected eu-1, clients_affected eu-2",
-            "warning: clients_affected us-1",
-        ];
-        assert_eq!(found, expected);
+        assert_eq!(found, ["warning: reload_pending eu-2, config_drift eu-2", "warning: clients_affected eu-2"]);
     }
 }

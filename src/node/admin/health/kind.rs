@@ -32,8 +32,6 @@ pub(super) enum Stage {
     Drift,
     /// Whether the node completes the requests that it accepts.
     Requests,
-    /// What clients experience, for whatever reason.
-    Clients,
     /// Neither a cause nor an effect of another condition.
     Unrelated,
 }
@@ -107,8 +105,7 @@ kinds! {
     StoreFull, "store_full", Error, Component;
     RequestsFailing, "requests_failing", Error, Requests;
     StaleReplies, "stale_replies", Error, Copies;
-    ClientsAffected, "clients_affected", Warning, Clients;
-    TrafficDropped, "traffic_dropped", Warning, Clients;
+    ClientsAffected, "clients_affected", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;
     SiteDepreferenced, "site_depreferenced", Warning, Requests;

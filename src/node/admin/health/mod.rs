@@ -68,11 +68,10 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     outliers::check(context, &mut raised);
     raised.excuse_recent(&mut context.health.onsets.lock(), context.clock.uptime());
     let mut conditions = raised.finish();
-    let kinds = [Kind::ClientsAffected, Kind::RequestsFailing, Kind::TrafficDropped];
+    let kinds = [Kind::ClientsAffected, Kind::RequestsFailing];
     for condition in conditions.iter_mut().filter(|it| kinds.iter().any(|kind| kind.is(it))) {
         condition.cause = with_values(&condition.cause, &context.settings);
     }
-    outliers::annotate(context, &mut conditions);
     conditions
 }
 

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each node is asked every four polls, so a condition that only one shows is absent from the others.
 const MAX_GAP: Duration = Duration::from_secs(6);
 /// These compare the traffic of the nodes. Here, only a restart is a reason for them.
-const TRAFFIC_CONDITIONS: [&str; 2] = ["clients_affected", "traffic_dropped"];
+const TRAFFIC_CONDITIONS: [&str; 1] = ["clients_affected"];
 
 pub(super) struct Watch<'a> {
     /// The operator's network namespace.

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_api::Severity;
 use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Harm, Outcome, Reason};
 use tidings_telemetry::trace::Transport;
@@ -12,7 +11,6 @@ use tidings_tracker::outcomes::HostCounts;
 
 use super::counts::{Class, Counts, Frequency, Series};
 use super::history::{self, History, steps};
-use super::{Finding, median};
 
 /// Occurrences in a minute, beyond those expected, that chance does not explain.
 const MIN_FAULTS: u64 = 10;
@@ -103,7 +101,7 @@ fn excess(history: &History, transport: Transport, reason: Reason) -> u64 {
 }
 
 /// Describes the suspects that are unusual, worst first. `others` are the last minutes of other nodes.
-pub(super) fn find(me: &str, mut suspects: Vec<Suspect>, history: &History, others: &[Counts]) -> Option<Finding> {
+pub(super) fn find(me: &str, mut suspects: Vec<Suspect>, history: &History, others: &[Counts]) -> Option<String> {
     if suspects.is_empty() {
         return None;
     }
@@ -120,12 +118,7 @@ pub(super) fn find(me: &str, mut suspects: Vec<Suspect>, history: &History, othe
         return None;
     }
     let listed: Vec<_> = unusual.iter().take(MAX_LISTED).map(|(it, evidence)| it.describe(*evidence)).collect();
-    let reasons = unusual.iter().map(|(suspect, _)| suspect.reason).collect();
-    Some(Finding {
-        severity: Severity::Warning,
-        cause: format!("in the last minute at {me}, {}", listed.join(". Also, ")),
-        reasons,
-    })
+    Some(format!("in the last minute at {me}, {}", listed.join(". Also, ")))
 }
 
 impl Suspect {
@@ -188,4 +181,11 @@ impl Suspect {
             reason.explanation()
         )
     }
+}
+
+/// Returns the middle value, or the lower of the middle two.
+fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len().checked_sub(1)? / 2).copied()
 }

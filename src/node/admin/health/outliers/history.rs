@@ -21,17 +21,13 @@ const HOUR: usize = 60 * MINUTE;
 /// What happened between two comparisons.
 #[derive(Debug)]
 pub(super) struct Step {
-    /// Longer than [`STEP`] if the node was paused.
-    pub length: Duration,
     pub counts: Counts,
     /// Kept for a minute.
     pub hosts: BTreeMap<(Transport, Reason), HostCounts>,
-    /// A sample of all requests.
-    pub sources: HostCounts,
 }
 
 impl Step {
-    pub(super) fn new(length: Duration, counts: Counts, affected: &AffectedHosts, sources: HostCounts) -> Self {
+    pub(super) fn new(counts: Counts, affected: &AffectedHosts) -> Self {
         let mut hosts = BTreeMap::new();
         for transport in Transport::ALL {
             for reason in Reason::ALL {
@@ -41,7 +37,7 @@ impl Step {
                 }
             }
         }
-        Self { length, counts, hosts, sources }
+        Self { counts, hosts }
     }
 }
 
@@ -59,7 +55,7 @@ impl History {
     }
 
     /// Returns all steps, newest first.
-    pub(super) fn steps(&self) -> impl ExactSizeIterator<Item = &Step> + Clone {
+    pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
         self.0.iter()
     }
 
@@ -80,14 +76,6 @@ pub(super) fn sum<'a>(steps: impl Iterator<Item = &'a Step>) -> Counts {
     let mut sum = Counts::default();
     for (series, count) in steps.flat_map(|step| step.counts.iter()) {
         sum.add(series, count);
-    }
-    sum
-}
-
-pub(super) fn sources<'a>(steps: impl Iterator<Item = &'a Step>) -> HostCounts {
-    let mut sum = HostCounts::default();
-    for step in steps {
-        sum.extend(&step.sources);
     }
     sum
 }
