@@ -89,11 +89,14 @@ impl Answer {
         format!("Answer of {}: {client} {result}.", self.nodes.join(", "))
     }
 
-    /// Returns a sentence for each reason for withholding peers, for the concentration and for the interval.
+    /// Returns a sentence for each reason for withholding peers, and for an unusual concentration or interval.
     pub fn details(&self) -> Vec<String> {
         let mut details: Vec<String> = self.withheld.iter().map(|it| it.describe(self.seeders)).collect();
-        details.extend(self.concentration.as_ref().map(SwarmConcentration::describe));
-        if let Some(AnswerInterval { min_seconds, max_seconds, explanation, .. }) = &self.interval {
+        let concentration = self.concentration.as_ref().filter(|it| it.stands_out());
+        details.extend(concentration.map(SwarmConcentration::describe));
+        if let Some(AnswerInterval { min_seconds, max_seconds, reason, explanation }) = &self.interval
+            && reason != "normal"
+        {
             details.push(format!("Interval: {min_seconds} to {max_seconds} s: {explanation}."));
         }
         details
@@ -112,6 +115,12 @@ impl WithheldPeers {
 }
 
 impl SwarmConcentration {
+    /// Whether one host or prefix has ten peers or more, and over a tenth of all.
+    fn stands_out(&self) -> bool {
+        let largest = self.host_peers.max(self.prefix_peers);
+        largest >= 10 && largest * 10 > self.peers
+    }
+
     fn describe(&self) -> String {
         let Self { peers, host_peers, prefix_peers, .. } = self;
         let host = match (&self.host_pseudonym, &self.host_address) {

@@ -57,7 +57,7 @@ pub struct ManagerStatus {
     pub assigned: usize,
     /// Number of partitions held by this node.
     pub held: usize,
-    /// Number of partitions with too few copies in this region.
+    /// Number of partitions with fewer copies in this region than its running nodes should hold.
     pub under_replicated: usize,
     /// Inbound handoffs in progress.
     pub transfers: Vec<Transfer>,
@@ -125,7 +125,7 @@ pub struct MemberStatus {
     pub demoted: bool,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,
-    /// Number of partitions that the member holds, including the owned ones.
+    /// Number of partitions that the member holds, including the owned ones; 0 unless it is running.
     pub held: usize,
     /// Age of the oldest delta queued for the member; null for the reporting node.
     pub lag_seconds: Option<f64>,

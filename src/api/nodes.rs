@@ -133,6 +133,11 @@ impl NodeSummary {
         self.swarms + self.webtorrent.as_ref().map_or(0, |webtorrent| webtorrent.swarms)
     }
 
+    /// Returns the number of torrents, including those of the WebRTC swarms that the node owns.
+    pub fn all_torrents(&self) -> u64 {
+        self.torrents + self.webtorrent.as_ref().map_or(0, |webtorrent| webtorrent.swarms)
+    }
+
     /// Returns the number of peers in [`Self::all_swarms`].
     pub fn all_peers(&self) -> u64 {
         self.peers + self.webtorrent.as_ref().map_or(0, |webtorrent| webtorrent.peers)

@@ -2,20 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::anyhow;
-use tidings_api::{
-    BusyClient, ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, Severity, Transfer,
-};
+use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, Transfer};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, counted, print, print_json};
+use tidings_tools::output::{columns, print, print_json};
 use tidings_tools::{changes, health};
 
 use super::admin::AdminArgs;
-
-const BAR_WIDTH: usize = 24;
-/// Minimum requests per second at which the busiest client is shown.
-const BUSY_CLIENT_RATE: f64 = 10.0;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -46,48 +39,29 @@ impl Args {
         } else {
             print(&(table(&status) + &health::unserved(&nodes.unserved()) + &changes::list(&nodes.changes())))?;
         }
-        let causes = status.conditions.iter().filter(|condition| condition.caused_by.is_none());
-        match causes.filter(|cause| cause.severity == Severity::Error).count() {
-            0 => Ok(()),
-            errors => {
-                Err(Failure::Run(anyhow!("the cluster is degraded: {} above", counted(errors, "error", "errors"))))
-            }
-        }
+        health::verdict(&status.conditions)
     }
 }
 
 fn table(status: &ClusterStatus) -> String {
-    let ClusterStatus { node, conditions, busiest_client, cluster, .. } = status;
-    let mut out = match cluster {
-        Some(cluster) => members_table(&cluster.members, &status.clocks) + &placement(status, cluster),
+    let ClusterStatus { node, conditions, clocks, cluster, .. } = status;
+    let members = match cluster {
+        Some(cluster) => members_table(&cluster.members, clocks) + &placement(node, cluster),
         None => format!("{node} is a standalone node.\n"),
     };
-    if let Some(BusyClient { client, requests_per_second }) = busiest_client
-        && *requests_per_second >= BUSY_CLIENT_RATE
-    {
-        out += &format!("Busiest client of {node}: {client}, {requests_per_second:.0} requests/s.\n");
-    }
-    if conditions.is_empty() {
-        out + "No health condition is raised.\n"
-    } else {
-        out + "\n" + &health::list(conditions)
-    }
+    format!("{members}\n{}", health::summary(conditions))
 }
 
-fn placement(ClusterStatus { node, region, .. }: &ClusterStatus, cluster: &ManagerStatus) -> String {
-    let mut out = format!(
-        "\n{}, placement {}; {} under-replicated in {region}.\n",
-        counted(cluster.partitions.into(), "partition", "partitions"),
-        cluster.fingerprint,
-        cluster.under_replicated
-    );
+/// Describes what is unusual about the placement, if anything.
+fn placement(node: &str, cluster: &ManagerStatus) -> String {
+    let mut out = String::new();
     for (region, replicate) in restricted_regions(&cluster.members) {
         let shared = if replicate == Replicate::Counts { "only peer counts" } else { "no peer data" };
         out += &format!("Data residency: {region} shares {shared} with other regions.\n");
     }
-    // A node also holds the partitions that it is handing off.
-    let held = cluster.held.min(cluster.assigned);
-    out += &format!("{node} holds {held} of {}  {}\n", cluster.assigned, bar(held, cluster.assigned));
+    if cluster.held < cluster.assigned {
+        out += &format!("{node} holds {} of its {} partitions.\n", cluster.held, cluster.assigned);
+    }
     for Transfer { partition, from, elapsed_seconds } in &cluster.transfers {
         out += &format!("  partition {partition} from {from} for {elapsed_seconds:.1} s\n");
     }
@@ -130,13 +104,6 @@ fn state(member: &MemberStatus) -> &'static str {
     if member.demoted && member.state == MemberState::Up { "demoted" } else { member.state.as_str() }
 }
 
-fn bar(done: usize, all: usize) -> String {
-    // Zero of zero is complete.
-    let percent = (done * 100).checked_div(all).unwrap_or(100);
-    let full = percent * BAR_WIDTH / 100;
-    format!("[{}{}] {percent}%", "#".repeat(full), ".".repeat(BAR_WIDTH - full))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,9 +144,8 @@ mod tests {
             "2.0 s  -0.2 s",
             "error: conflict (eu-1): the clocks differ.\n  https://example.org/#conflict",
             "2.00 KiB",
-            "3 under-replicated in eu",
             "Data residency: eu shares only peer counts with other regions.",
-            "[############............] 50%",
+            "eu-1 holds 128 of its 256 partitions.",
             "partition 7 from eu-2 for 1.2 s",
             "eu-1 is the only node that holds data.",
         ] {
@@ -189,15 +155,7 @@ mod tests {
 
     #[test]
     fn standalone_node_is_healthy() {
-        let busiest = |rate: f64| serde_json::json!({"client": "keyed-07", "requests_per_second": rate});
-        let status = |rate| {
-            parse(serde_json::json!({
-                "node": "tidings", "region": "local", "conditions": [], "clocks": [],
-                "busiest_client": busiest(rate),
-            }))
-        };
-        assert!(table(&status(812.3)).contains("keyed-07, 812 requests/s"));
-        let status = status(1.0);
-        assert_eq!(table(&status), "tidings is a standalone node.\nNo health condition is raised.\n");
+        let status = parse(serde_json::json!({"node": "tidings", "region": "local", "conditions": [], "clocks": []}));
+        assert_eq!(table(&status), "tidings is a standalone node.\n\nNo health condition is raised.\n");
     }
 }

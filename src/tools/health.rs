@@ -1,6 +1,27 @@
 //! Text for health conditions, shared by `status`, `lookup`, `top` and `doctor`.
 
-use tidings_api::{Condition, ConditionGroup, UnservedRequests};
+use anyhow::anyhow;
+use tidings_api::{Condition, ConditionGroup, Severity, UnservedRequests};
+
+use crate::failure::Failure;
+use crate::output::counted;
+
+/// Decides the exit code of `status` and `doctor`.
+///
+/// # Errors
+/// If a condition is an error.
+pub fn verdict(conditions: &[Condition]) -> Result<(), Failure> {
+    let causes = conditions.iter().filter(|condition| condition.caused_by.is_none());
+    match causes.filter(|cause| cause.severity == Severity::Error).count() {
+        0 => Ok(()),
+        errors => Err(anyhow!("the cluster is degraded: {} above", counted(errors, "error", "errors")).into()),
+    }
+}
+
+/// Lists the conditions, or says that there are none.
+pub fn summary(conditions: &[Condition]) -> String {
+    if conditions.is_empty() { "No health condition is raised.\n".into() } else { list(conditions) }
+}
 
 /// Formats a condition on one line.
 fn line(condition: &Condition) -> String {
@@ -8,7 +29,7 @@ fn line(condition: &Condition) -> String {
 }
 
 /// Lists the causes, each followed by its runbook link and its effects. Similar ones without effects share an entry.
-pub fn list(conditions: &[Condition]) -> String {
+pub(crate) fn list(conditions: &[Condition]) -> String {
     let groups = Condition::groups(conditions);
     let alone = fold(groups.iter().filter(|group| group.effects.is_empty()).map(|group| group.cause));
     let mut out = String::new();
@@ -39,7 +60,7 @@ pub(crate) fn brief(conditions: &[Condition]) -> Vec<String> {
 }
 
 /// Returns a line for each effect. Similar ones share a line.
-pub(crate) fn effects(group: &ConditionGroup<'_>) -> Vec<String> {
+fn effects(group: &ConditionGroup<'_>) -> Vec<String> {
     fold(group.effects.iter().copied()).iter().map(Similar::line).collect()
 }
 
@@ -82,8 +103,6 @@ pub fn unserved(requests: &[UnservedRequests]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidings_api::Severity;
-
     use super::*;
 
     fn condition(name: &str, subject: &str, cause: Option<&Condition>) -> Condition {

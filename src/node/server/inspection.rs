@@ -106,7 +106,6 @@ pub(super) async fn run(context: Arc<Context>, keys: Option<Keys>) {
         findings.differences = differing.filter(comparison.differences.clone(), now);
         findings.pending = pending.filter(findings.pending, now);
         findings.restarting = restarts.looping(now);
-        findings.member_changes = restarts.changes(&context.settings.node.id, now);
         context.setup.findings.store(Arc::new(findings));
         match &mut members {
             Some(members) => observe_members(&context, members, &mut restarts).await,

@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_api::RecentChange;
 
 pub(crate) use self::certificate::Chain;
 pub use self::comparison::{Difference, NodeFacts, compare};
@@ -62,6 +61,4 @@ pub(crate) struct Findings {
     pub is_certificate_invalid: bool,
     /// The members that keep restarting, with their numbers of recent restarts.
     pub restarting: Vec<(String, usize)>,
-    /// The restarts and stops of other members in the last hour.
-    pub member_changes: Vec<RecentChange>,
 }

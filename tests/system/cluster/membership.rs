@@ -277,7 +277,7 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
     wait_until("us-1 returns all peers", || announce(&cluster, "us-1", 2) == 20);
     assert_diagnosed(&cluster, "us-1", "no other node connects to this node at TCP 10.77.2.1:7072");
     assert!(doctor(&cluster, "us-1").1.contains("us-1 is not ready"));
-    assert_diagnosed(&cluster, "eu-1", "us-1 is gossiping, but does not respond at TCP 10.77.2.1:7072");
+    assert_diagnosed(&cluster, "eu-1", "gossip lists us-1 as alive, but it does not respond at TCP 10.77.2.1:7072");
     wait_for_readiness(&cluster, "eu-1", true);
 
     // A port that is closed to only some nodes may be their fault.

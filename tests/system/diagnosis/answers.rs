@@ -72,7 +72,6 @@ fn one_host_is_most_of_a_swarm() {
     let pair = format!("lookup {LEECHER} {hash}");
     let text = wait_for_line(&site, "eu-2", &pair, &["its IPv4 leecher on port 6881 gets 7 of 196 peers"]);
     assert_line(&text, &["1 withheld: itself"]);
-    assert_line(&text, &["Interval: 1620 to 1980 s", "announce.interval"]);
     assert_eq!(Peer::leecher(LEECHER).announce(&site, "eu-2", &HASH).len(), 7);
 
     assert_eq!(run(&site, "eu-1", &format!("acl add blocked-networks {crowd}/32 --reason test")).0, 0);

@@ -38,7 +38,7 @@ fn paused_node() {
     }
     assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 40), [Seen::Served; 40]);
 
-    fault.is_named(&site, "eu-1", "status", &["error", "(eu-2)", "paused"]);
+    fault.is_named(&site, "eu-1", "status", &["error", "(eu-2)", "sends nothing"]);
     let trace = waterfall(&site, "eu-1", "trace --failed", &["Announces", "eu-2", "timeout"]);
     assert_line(&trace, &["tidings.Rpc/Announces", "failed: timeout", "server.address=eu-2"]);
     fault.blames_only(&site, "eu-3", &["eu-2"]);
@@ -132,7 +132,10 @@ fn dead_node_is_missed_until_it_is_removed() {
     sleep(Duration::from_secs(2));
     site.signal("eu-2", Signal::KILL);
     let mut fault = Fault::planted("dead node");
-    fault.is_named(&site, "eu-1", "status", &["node_down (eu-2)", "not running"]);
+    fault.is_named(&site, "eu-1", "status", &["node_down (eu-2)", "refuses connections"]);
+    let status = wait_for_line(&site, "eu-1", "status", &["eu-2 ", " down "]);
+    let row = status.lines().find(|line| line.starts_with("eu-2 ")).unwrap();
+    assert_eq!(row.split_whitespace().collect::<Vec<_>>()[3..5], ["0", "0"], "it owns and holds nothing");
     assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 20), [Seen::Served; 20]);
 
     // Gossip forgets a node after 15 minutes, or at a restart.
@@ -143,7 +146,7 @@ fn dead_node_is_missed_until_it_is_removed() {
         site.launch("eu-1", &first);
     }
     let status = wait_for_line(&site, "eu-1", "status", &["error: single_copy", "256 partitions, on eu-1"]);
-    assert_line(&status, &["error: node_down (eu-2)", "whether it is running"]);
+    assert_line(&status, &["error: node_down (eu-2)", "hears nothing"]);
     assert_eq!(site.metric("eu-1", "tidings_cluster_members", &["down"]), 1.0);
     assert_eq!(site.metric("eu-1", "tidings_condition", &["node_down", "eu-2"]), 1.0);
     fault.blames_only(&site, "eu-1", &["eu-2"]);

@@ -73,7 +73,6 @@ fn changes(context: &Context) -> Vec<RecentChange> {
     for list in AclName::ALL {
         changes.extend(acl_change(list, &context.tables.acls.get(list).history(), now));
     }
-    changes.extend_from_slice(&context.setup.findings.load().member_changes);
     changes
 }
 

@@ -4,13 +4,10 @@ use maud::{Markup, html};
 use tidings_api::{SwarmsReport, WebTorrentSummary};
 
 use super::format::{count, number, table_head};
-use super::lookup;
-use crate::admin::api::lookup::LookupQuery;
 
 pub(super) fn content(busiest: &SwarmsReport) -> Markup {
     html! {
         h1 { "Swarms" }
-        (lookup::form(&LookupQuery::default()))
         (busiest_swarms(busiest))
         @if let Some(summary) = &busiest.webtorrent { (webtorrent(summary)) }
     }

@@ -46,7 +46,6 @@ struct Other {
     region: String,
     address: String,
     state: MemberState,
-    /// Known only for a node that is down.
     is_gateway: bool,
     /// This node has had no link to its current incarnation, as just after a start of either.
     is_unproven: bool,
@@ -114,6 +113,7 @@ enum Standing {
 impl Facts {
     pub(super) fn gather(context: &Context, view: &ClusterView, is_starved: bool) -> Self {
         let now = context.clock.uptime();
+        let proven = view.status.proven.load();
         let other = |member: MemberStatus| {
             let id = NodeId::from(member.id.as_str());
             let link = view.links.link(&id);
@@ -130,7 +130,7 @@ impl Facts {
                 is_starved: view.clocks.is_starved(&id, now),
                 round_trip: connected.map(|link| link.median_round_trip()),
                 // Those that gossip has forgotten are on the roster, which has no gateways.
-                is_gateway: member.held == 0 && member.incarnation != 0,
+                is_gateway: proven.get(&id).is_some_and(|member| member.weight == 0),
                 is_unproven: link.as_ref().is_none_or(|link| !link.is_proven()),
                 is_rejected: members::is_rejected(context, &member),
                 exit: Exit::of(context, view, &id),
@@ -217,8 +217,11 @@ impl Facts {
             && *state != MemberState::Left
             && *failure != Some(ConnectFailure::Refused)
         {
-            let condition =
-                raised.about(Kind::CpuStarved, id, format!("{id} says that it is starved of CPU, or was paused"));
+            let condition = raised.about(
+                Kind::CpuStarved,
+                id,
+                format!("{id} reports that it could not run for most of the last seconds"),
+            );
             condition.severity = if is_failing { Severity::Error } else { Severity::Warning };
             return;
         }
@@ -232,16 +235,10 @@ impl Facts {
             _ if other.exit == Exit::Stopped => {
                 format!("it was stopped; if it will not return, run `tidings cluster remove {id}`")
             }
-            Some(ConnectFailure::Refused) => format!("its host refuses connections to {address}, so it is not running"),
-            Some(ConnectFailure::Silent) => {
-                format!("its host accepts connections to {address}, but the process is paused or frozen")
-            }
-            Some(ConnectFailure::NoAnswer) => {
-                format!("{me} gets no answer from {address}, so the host is off or the network is cut")
-            }
-            None if *state == MemberState::Down => {
-                format!("{me} hears nothing from {address}; check on that host whether it is running")
-            }
+            Some(ConnectFailure::Refused) => format!("{address} refuses connections from {me}"),
+            Some(ConnectFailure::Silent) => format!("{address} accepts connections from {me}, but sends nothing"),
+            Some(ConnectFailure::NoAnswer) => format!("{me} gets no answer from {address}"),
+            None if *state == MemberState::Down => format!("{me} hears nothing from {address}"),
             None => format!("requests from {me} to {address} time out"),
         };
         if *state == MemberState::Down {
@@ -256,7 +253,7 @@ impl Facts {
         }
     }
 
-    /// Several hosts rarely fail at once, so a region that is silent as a whole is probably cut off.
+    /// Reports a region that is silent as a whole as one fault.
     fn check_regions(&self, raised: &mut Raised<'_>) {
         let expected = || self.others.iter().filter(|other| other.state != MemberState::Left);
         let regions: BTreeSet<&str> = expected().map(|other| other.region.as_str()).collect();
@@ -269,11 +266,9 @@ impl Facts {
         for region in regions {
             let count = nodes(region).count();
             if count > 1 && nodes(region).all(Other::is_cut_off) {
-                let cause = format!(
-                    "region {region} is unreachable from region {own}: none of its {count} nodes answers {}, so the \
-                     link between the regions is probably down; they may still be serving their own clients",
-                    raised.me
-                );
+                let me = raised.me;
+                let cause =
+                    format!("region {region} is unreachable from region {own}: none of its {count} nodes answers {me}");
                 let grace = nodes(region).map(Other::grace).min().unwrap_or_default();
                 raised.transient(Kind::NetworkFault, region, cause, grace);
             }

@@ -52,8 +52,7 @@ fn missing_reports(me: &str, nodes: &[NodeRow], conditions: &[Condition]) -> Vec
         ..kind.condition(me, subject.into(), cause)
     };
     if unexplained.len() > 1 && unexplained.len() * 2 > others().count() {
-        let cause =
-            format!("the reports of {} do not reach {me} in time: check its link and MTU", unexplained.join(", "));
+        let cause = format!("the reports of {} do not reach {me} in time", unexplained.join(", "));
         return vec![warning(Kind::NetworkFault, me, cause)];
     }
     let cause = |id| format!("{id} did not send its report in time, so its own conditions are unknown");

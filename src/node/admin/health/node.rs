@@ -32,11 +32,7 @@ pub(super) fn check_cpu(&Load { delayed, is_stalled, .. }: &Load, raised: &mut R
         }
         return is_stalled;
     }
-    let cause = format!(
-        "{} could not run for {:.0} % of the last seconds: it is starved of CPU, or was paused",
-        raised.me,
-        delayed * 100.0
-    );
+    let cause = format!("{} could not run for {:.0} % of the last seconds", raised.me, delayed * 100.0);
     raised.own(Kind::CpuStarved, cause).severity =
         if delayed < STARVED_ERROR { Severity::Warning } else { Severity::Error };
     true

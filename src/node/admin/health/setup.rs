@@ -38,10 +38,7 @@ pub(super) fn check(findings: &Findings, raised: &mut Raised<'_>) {
         }
     }
     for (node, restarts) in &findings.restarting {
-        let cause = format!(
-            "{node} has restarted {restarts} times in five minutes: look for a crash in its log, an OOM kill in the \
-             kernel's, or a failing liveness probe"
-        );
+        let cause = format!("{node} has restarted {restarts} times in five minutes without announcing a stop");
         raised.about(Kind::CrashLoop, node, cause);
     }
 }

@@ -52,7 +52,7 @@ enum Fault {
     #[error("the link to {node} at TCP {addr} is rejected: {reason}")]
     Rejected { node: NodeId, addr: SocketAddr, reason: String },
     #[error(
-        "{node} is gossiping, but does not respond at TCP {addr}: check firewalls, the path MTU, and its \
+        "gossip lists {node} as alive, but it does not respond at TCP {addr}: check firewalls, the path MTU, and its \
          cluster.advertise_host and cluster.advertise_rpc_port"
     )]
     NoOutbound { node: NodeId, addr: SocketAddr },

@@ -86,7 +86,7 @@ pub(super) fn member_statuses(routes: &Routes, members: &Members, owned: &[usize
             incarnation: node.incarnation,
             demoted: table.demotion(at).is_some(),
             owned: owned.get(at.index()).copied().unwrap_or_default(),
-            held: member.map_or(0, |member| member.held.len()),
+            held: member.filter(|_| node.alive).map_or(0, |member| member.held.len()),
             lag_seconds: queue.map(|queue| queue.lag.as_secs_f64()),
             queued_bytes: queue.map_or(0, |queue| queue.bytes),
             dropped_records: queue.map_or(0, |queue| queue.dropped),
