@@ -9,6 +9,10 @@ pub const RUNBOOK: &str = "http://127.0.0.1:7070/runbook";
 /// Where the Debian package installs `docs/guide`.
 pub const INSTALLED_GUIDES: &str = "/usr/share/doc/tidings/guide";
 
+/// Fewer bad events than this do not put an objective at risk, whatever their share. On a quiet or new cluster, a
+/// handful of requests would otherwise exceed any ratio.
+pub const MIN_BAD_EVENTS: u64 = 100;
+
 /// A service-level objective, measured from node metrics.
 #[derive(Clone, Debug)]
 pub struct Objective {

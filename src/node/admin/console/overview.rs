@@ -111,17 +111,21 @@ fn objectives(report: &NodesReport, slo: &Slo) -> Markup {
     let sums = slo::objectives(slo).map(|objective| {
         let matching = counted.iter().filter(|count| count.slo == objective.id);
         let [bad, total] = matching.fold([0, 0], |[bad, total], count| [bad + count.bad, total + count.total]);
-        (objective, (total > 0).then(|| 1.0 - bad as f64 / total as f64))
+        let ratio = (total >= slo::MIN_BAD_EVENTS).then(|| 1.0 - bad as f64 / total as f64);
+        let class = match ratio {
+            Some(ratio) if ratio >= objective.target => "good",
+            Some(_) if bad >= slo::MIN_BAD_EVENTS => "bad",
+            _ => "muted",
+        };
+        (objective, ratio, class)
     });
     html! {
         h2 { "SLOs (last 10 minutes)" }
         dl.tiles {
-            @for (objective, ratio) in &sums {
+            @for (objective, ratio, class) in &sums {
                 div {
                     dt { (objective.description) }
-                    dd class=[ratio.map(|ratio| if ratio >= objective.target { "good" } else { "bad" })] {
-                        (ratio.map_or("–".into(), percent))
-                    }
+                    dd class=(class) { (ratio.map_or("–".into(), percent)) }
                 }
             }
         }

@@ -185,7 +185,7 @@ fn replication() -> Vec<Alert> {
         Alert::page(
             "TidingsStaleReplies",
             "5m",
-            "sum by (instance) (rate(tidings_stale_replies_total[5m])) > 0",
+            "sum by (instance) (rate(tidings_stale_replies_total[2m])) > 0",
             [
                 "{{ $labels.instance }} is serving announces from the stale cache",
                 "Some partitions have no reachable holder. Clients get outdated peer lists.",
