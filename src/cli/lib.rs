@@ -103,7 +103,7 @@ Examples:
   tidings status                                         show the cluster
   tidings probe                                          test every node over every transport
   tidings probe --target udp://HOST:6969                 test a tracker
-  tidings doctor                                         report configuration problems
+  tidings doctor                                         get advice on this host's settings
   tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes
   tidings cluster backup FILE                            back up a running node
   tidings lookup HASH                                    find out why a torrent gets no peers

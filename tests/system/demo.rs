@@ -270,7 +270,7 @@ fn suggested_commands_work() {
     let (admin, path) = after("Console: http://").split_once('/').unwrap();
     let doctor = demo.run(&["doctor", "--admin", admin, "--json"]);
     let report: Value = serde_json::from_slice(&doctor.stdout).unwrap();
-    assert!(!report["findings"].to_string().contains("cannot reach"), "{report}");
+    assert!(report["conditions"].is_array(), "{report}");
 
     let (kill, _) = after("In another terminal: tidings ").split_once(',').unwrap();
     assert!(demo.run(&Vec::from_iter(kill.split(' '))).status.success());

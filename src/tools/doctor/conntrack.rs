@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use tidings_config::Settings;
 
 use super::host::number;
-use super::report::{Check, Report, Severity};
+use super::report::{Check, Report};
 
 /// A separate table, because reloading cluster-configs/nftables.conf replaces the table defined there.
 const TABLE: &str = "inet tidings_untracked";
@@ -50,28 +50,25 @@ impl Conntrack {
         let Self { entries, max, .. } = self;
         let fill = entries * 100 / max.max(&1);
         if fill >= 70 {
-            let severity = if fill >= 90 { Severity::Error } else { Severity::Warning };
             let problem = format!("the conntrack table is {fill} % full ({entries} of {max})");
             let effect = "When it is full, packets from new clients are dropped, visible only in the kernel log.";
-            let finding = report.add(Check::Conntrack, severity, problem, effect, "enlarge it, on the host".into());
+            let finding = report.advise(Check::Conntrack, problem, effect, "enlarge it, on the host".into());
             finding.fixed_by(format!("sysctl -w net.netfilter.nf_conntrack_max={}", (max * 4).max(1 << 20)));
         }
         for port in exemptable {
             let problem = format!("connection tracking is enabled for UDP port {port}");
             let effect = "Each client occupies an entry for at least 30 s, and a full table drops new clients.";
-            report.warning(Check::Conntrack, problem, effect, "exempt the port from tracking".into()).fixed_by(
-                format!(
-                    "nft 'table {TABLE} {{ \
+            report.advise(Check::Conntrack, problem, effect, "exempt the port from tracking".into()).fixed_by(format!(
+                "nft 'table {TABLE} {{ \
                  chain prerouting {{ type filter hook prerouting priority raw; udp dport {port} notrack; }}; \
                  chain output {{ type filter hook output priority raw; udp sport {port} notrack; }}; }}'"
-                ),
-            );
+            ));
         }
     }
 }
 
 fn report_broken_exemption(rules: &str, port: u16, report: &mut Report) {
-    let finding = report.error(
+    let finding = report.advise(
         Check::Conntrack,
         format!("UDP port {port} has a notrack rule, but a DNAT or `ct state new` rule needs it to be tracked"),
         "Untracked datagrams match neither kind of rule, so the UDP clients that depend on it get no reply.",

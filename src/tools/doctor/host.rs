@@ -11,9 +11,6 @@ use tidings_tracker::net::{bind, is_clock_synchronised};
 use super::conntrack::Conntrack;
 use super::report::{Check, Report};
 
-/// Under load, a receive buffer smaller than this overflows while its thread waits to be scheduled.
-const MIN_RECEIVE_BUFFER: u64 = 1 << 20;
-
 /// Fields are `None` if the value could not be determined.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostFacts {
@@ -49,7 +46,7 @@ impl HostFacts {
             None => report.skip(Check::Clock, "cannot read the clock synchronisation status"),
             Some(true) => {}
             Some(false) => {
-                report.warning(
+                report.advise(
                     Check::Clock,
                     "the system clock is not synchronised".into(),
                     "The cluster rejects this node at 60 s of drift, and certificate validation may fail.",
@@ -66,7 +63,7 @@ impl HostFacts {
             Some(limit) => {
                 if fit_connections(&mut settings.clone(), Some(limit)).is_some() {
                     let connections = settings.limits.max_http_connections;
-                    report.warning(
+                    report.advise(
                         Check::Descriptors,
                         format!("the open file limit ({limit}) is too low for {connections} HTTP connections"),
                         "The node lowers limits.max_http_connections, so it evicts and rejects connections sooner.",
@@ -93,11 +90,7 @@ impl HostFacts {
         let effect = "The kernel drops datagrams during bursts, and clients wait 15 s before retrying.";
         let action =
             format!("sysctl -w net.core.rmem_max={requested}, persist it in /etc/sysctl.d/tidings.conf, then restart");
-        if granted < MIN_RECEIVE_BUFFER {
-            report.error(Check::ReceiveBuffer, problem, effect, action);
-        } else {
-            report.warning(Check::ReceiveBuffer, problem, effect, action);
-        }
+        report.advise(Check::ReceiveBuffer, problem, effect, action);
     }
 }
 

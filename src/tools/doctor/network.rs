@@ -20,8 +20,6 @@ const RP_FILTER_STRICT: u8 = 1;
 pub(crate) struct NetworkFacts {
     /// Interfaces that are up, excluding loopback.
     pub interfaces: Vec<Interface>,
-    /// Whether the kernel supports IPv6.
-    pub has_ipv6: bool,
     /// Public IPv6 addresses of this host.
     pub ipv6_addresses: Vec<Ipv6Addr>,
     /// Whether there is a default route for IPv6.
@@ -42,7 +40,6 @@ impl NetworkFacts {
         let routes = fs::read_to_string("/proc/net/ipv6_route").unwrap_or_default();
         Self {
             interfaces: interfaces(),
-            has_ipv6: inet6.is_some(),
             ipv6_addresses: inet6.as_deref().map(addresses).unwrap_or_default(),
             ipv6_route: routes.lines().any(is_default_route),
         }
@@ -60,7 +57,7 @@ impl NetworkFacts {
             let Some(mtu) = *mtu else { continue };
             if mtu < MIN_IPV6_MTU {
                 report
-                    .error(
+                    .advise(
                         Check::Mtu,
                         format!("{name} has an MTU of {mtu}"),
                         "IPv6 does not work below 1280 bytes, and UDP replies are fragmented or lost.",
@@ -68,7 +65,7 @@ impl NetworkFacts {
                     )
                     .fixed_by(format!("ip link set dev {name} mtu {MIN_IPV6_MTU}"));
             } else if (mtu as usize) < largest && !settings.announce.udp_listen.is_empty() {
-                report.warning(
+                report.advise(
                     Check::Mtu,
                     format!("{name} has an MTU of {mtu}, but UDP replies need up to {largest} bytes"),
                     "Large replies are fragmented, and clients on networks that drop fragments get no peers.",
@@ -83,7 +80,7 @@ impl NetworkFacts {
         if !strict.is_empty() && self.interfaces.len() > 1 {
             let names: Vec<_> = strict.iter().map(|it| it.name.as_str()).collect();
             report
-                .warning(
+                .advise(
                     Check::ReversePath,
                     format!(
                         "reverse-path filtering is strict on {}, and this host has several interfaces",
@@ -99,20 +96,10 @@ impl NetworkFacts {
     fn check_ipv6(&self, announce: &Announce, report: &mut Report) {
         let listeners: Vec<&SocketAddr> = announce.udp_listen.iter().chain(&announce.http_listen).collect();
         let listens = listeners.iter().any(|addr| addr.is_ipv6());
-        let defaults = Announce::default();
-        let explicit = announce.udp_listen != defaults.udp_listen || announce.http_listen != defaults.http_listen;
-        if listens && explicit && !self.has_ipv6 {
-            report.error(
-                Check::Ipv6,
-                "IPv6 listen addresses are configured, but the kernel has no IPv6 support".into(),
-                "The node cannot start.",
-                "sysctl -w net.ipv6.conf.all.disable_ipv6=0, boot without ipv6.disable=1, or use IPv4 only".into(),
-            );
-        }
         // A loopback-only node is a test setup.
         let public = listeners.iter().any(|addr| !addr.ip().is_loopback());
         if let (Some(address), true, false, true) = (self.ipv6_addresses.first(), self.ipv6_route, listens, public) {
-            report.warning(
+            report.advise(
                 Check::Ipv6,
                 format!("this host has IPv6 connectivity ({address}), but the node listens on IPv4 only"),
                 "IPv6-only clients cannot reach the tracker, and IPv6 peers cannot find each other.",

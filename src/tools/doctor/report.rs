@@ -1,13 +1,10 @@
-//! Findings and their text format.
+//! Advice and its text format.
 
-use clap::ValueEnum;
-use serde::Serialize;
-pub(crate) use tidings_api::Severity;
+use serde::{Serialize, Serializer};
 
-/// A check's name in `--skip` and in the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Check {
+/// What a piece of advice is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
     ReceiveBuffer,
     Descriptors,
     Conntrack,
@@ -15,21 +12,32 @@ pub enum Check {
     Mtu,
     ReversePath,
     Ipv6,
-    Ports,
-    Keys,
-    Certificates,
-    Membership,
-    Health,
-    Readiness,
-    DataDirectory,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+impl Check {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::ReceiveBuffer => "receive-buffer",
+            Self::Descriptors => "descriptors",
+            Self::Conntrack => "conntrack",
+            Self::Clock => "clock",
+            Self::Mtu => "mtu",
+            Self::ReversePath => "reverse-path",
+            Self::Ipv6 => "ipv6",
+        }
+    }
+}
+
+impl Serialize for Check {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Advice {
     pub check: Check,
-    pub severity: Severity,
     pub problem: String,
-    /// For a health condition, a line for each condition that it causes, if any.
     pub effect: String,
     /// The suggested fix, in words.
     pub action: String,
@@ -37,89 +45,48 @@ pub struct Finding {
     pub command: Option<String>,
 }
 
-impl Finding {
+impl Advice {
     pub(crate) fn fixed_by(&mut self, command: String) {
         self.command = Some(command);
     }
 }
 
-/// A check that was skipped in whole or in part.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Skipped {
-    pub check: Check,
-    pub reason: String,
+/// A check that could not run, in whole or in part.
+#[derive(Debug, Serialize)]
+struct Skipped {
+    check: Check,
+    reason: &'static str,
 }
 
+/// The result of inspecting a host.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    pub findings: Vec<Finding>,
-    pub skipped: Vec<Skipped>,
+    pub(crate) advice: Vec<Advice>,
+    skipped: Vec<Skipped>,
 }
 
 impl Report {
-    pub(crate) fn error(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Finding {
-        self.add(check, Severity::Error, problem, effect, action)
+    pub(crate) fn advise(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Advice {
+        self.advice.push_mut(Advice { check, problem, effect: effect.to_owned(), action, command: None })
     }
 
-    pub(crate) fn warning(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Finding {
-        self.add(check, Severity::Warning, problem, effect, action)
+    pub(crate) fn skip(&mut self, check: Check, reason: &'static str) {
+        self.skipped.push(Skipped { check, reason });
     }
 
-    pub(crate) fn add(
-        &mut self,
-        check: Check,
-        severity: Severity,
-        problem: String,
-        effect: &str,
-        action: String,
-    ) -> &mut Finding {
-        self.findings.push_mut(Finding { check, severity, problem, effect: effect.to_owned(), action, command: None })
-    }
-
-    pub(crate) fn skip(&mut self, check: Check, reason: impl Into<String>) {
-        self.skipped.push(Skipped { check, reason: reason.into() });
-    }
-
-    /// Removes the excluded checks and sorts the findings by severity.
-    pub fn finish(&mut self, excluded: &[Check]) {
-        self.findings.retain(|finding| !excluded.contains(&finding.check));
-        self.skipped.retain(|skipped| !excluded.contains(&skipped.check));
-        self.findings.sort_by_key(|finding| (finding.severity, finding.check));
-        self.skipped
-            .extend(excluded.iter().map(|check| Skipped { check: *check, reason: "excluded by --skip".into() }));
-        self.skipped.sort_by_key(|skipped| skipped.check);
-    }
-
-    pub fn errors(&self) -> usize {
-        self.findings.iter().filter(|finding| finding.severity == Severity::Error).count()
-    }
-
+    /// Returns the advice and the skipped checks, each part followed by a blank line.
     pub fn text(&self) -> String {
         let mut out = String::new();
-        for Finding { check, severity, problem, effect, action, command } in &self.findings {
-            out += &format!("{:<9}{}: {problem}.\n", severity.as_str(), name(*check));
-            for effect in effect.lines() {
-                out += &format!("         effect: {effect}\n");
-            }
-            out += &format!("         action: {action}\n");
+        for Advice { check, problem, effect, action, command } in &self.advice {
+            out += &format!("advice: {}: {problem}.\n  effect: {effect}\n  action: {action}\n", check.name());
             if let Some(command) = command {
-                out += &format!("         $ {command}\n");
+                out += &format!("  $ {command}\n");
             }
+            out += "\n";
         }
-        if self.findings.is_empty() {
-            out += "No problems found.\n";
-        }
-        if !self.skipped.is_empty() {
-            out += "\nNot checked:\n";
-            let width = self.skipped.iter().map(|skipped| name(skipped.check).len()).max().unwrap_or_default();
-            for Skipped { check, reason } in &self.skipped {
-                out += &format!("  {:<width$}  {reason}\n", name(*check));
-            }
+        for Skipped { check, reason } in &self.skipped {
+            out += &format!("not checked: {}: {reason}.\n\n", check.name());
         }
         out
     }
-}
-
-fn name(check: Check) -> String {
-    check.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }

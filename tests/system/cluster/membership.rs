@@ -49,7 +49,7 @@ fn run(cluster: &Cluster, node: &str, arguments: &str, file: &Path) -> (Option<i
 }
 
 fn doctor(cluster: &Cluster, node: &str) -> (Option<i32>, String) {
-    run(cluster, node, "doctor --skip clock --config", &cluster.config(node))
+    run(cluster, node, "doctor --config", &cluster.config(node))
 }
 
 fn wait_for_readiness(cluster: &Cluster, node: &str, ready: bool) {
@@ -65,7 +65,7 @@ fn assert_diagnosed(cluster: &Cluster, node: &str, cause: &str) {
     for (path, text) in [("/readyz", "\"network_fault\""), ("/api/v1/nodes", cause)] {
         wait_until(&format!("{path} has {text:?}"), || cluster.get(node, path).is_some_and(|it| it.contains(text)));
     }
-    for command in ["status --config", "doctor --skip clock --config"] {
+    for command in ["status --config", "doctor --config"] {
         wait_for_ok(&format!("{command} fails with {cause:?}"), || {
             let (code, output) = run(cluster, node, command, &cluster.config(node));
             if code == Some(1) && output.contains(cause) { Ok(()) } else { Err(output) }
@@ -141,10 +141,8 @@ fn forms_when_own_name_maps_to_loopback() {
         let log = cluster.log(node);
         assert!(log.contains("/etc/hosts") && !log.contains("key files"), "{log}");
     }
-    for command in ["config check", "doctor --config"] {
-        let (_, output) = check(&cluster, "eu-1", command, &first);
-        assert!(output.contains("/etc/hosts; advertising 10.77.1.1"), "{output}");
-    }
+    let (_, output) = check(&cluster, "eu-1", "config check", &first);
+    assert!(output.contains("/etc/hosts; advertising 10.77.1.1"), "{output}");
     assert!(without_route.0 == Some(2) && without_route.1.contains("correct /etc/hosts"), "{without_route:?}");
 
     for local in
@@ -276,7 +274,7 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
     announce(&cluster, "eu-1", 1);
     wait_until("us-1 returns all peers", || announce(&cluster, "us-1", 2) == 20);
     assert_diagnosed(&cluster, "us-1", "no other node connects to this node at TCP 10.77.2.1:7072");
-    assert!(doctor(&cluster, "us-1").1.contains("us-1 is not ready"));
+    wait_for_readiness(&cluster, "us-1", false);
     assert_diagnosed(&cluster, "eu-1", "gossip lists us-1 as alive, but it does not respond at TCP 10.77.2.1:7072");
     wait_for_readiness(&cluster, "eu-1", true);
 
