@@ -65,8 +65,8 @@ impl Args {
         let traces = TraceOptions::new(&settings, variable).map(TraceExport::start).transpose();
         let traces = traces.context("cannot start the thread for traces")?;
         logs.install(traces.as_ref());
-        let file =
-            config::file(self.config.as_deref()).and_then(|path| SettingsFile::new(path, self.set, settings.clone()));
+        let file = config::file_to_watch(self.config.as_deref())
+            .and_then(|path| SettingsFile::new(path, self.set, settings.clone()));
         serve(settings, file, traces)
     }
 }

@@ -19,6 +19,11 @@ pub fn file(explicit: Option<&Path>) -> Option<PathBuf> {
     }
 }
 
+/// Returns the file that the next start would read, even if that is a [`DEFAULT_FILE`] that does not exist yet.
+pub fn file_to_watch(explicit: Option<&Path>) -> Option<PathBuf> {
+    file(explicit).or_else(|| std::env::var_os(VARIABLE).is_none().then(|| DEFAULT_FILE.into()))
+}
+
 /// Loads the settings from [`file()`], the environment and `flags`.
 pub fn load_node(explicit: Option<&Path>, flags: &[String]) -> Result<Settings, Error> {
     crate::load(file(explicit).as_deref(), std::env::vars_os(), flags)

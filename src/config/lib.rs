@@ -24,7 +24,7 @@ mod validate;
 pub use bounds::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
-pub use file::{DEFAULT_FILE, file, load_node};
+pub use file::{DEFAULT_FILE, file, file_to_watch, load_node};
 pub use load::{load, load_text};
 pub use origins::AllowedOrigins;
 pub use private::{DonorBenefits, Donors, Private, Unit3d};

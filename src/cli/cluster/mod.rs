@@ -37,7 +37,10 @@ const KEYS_DIR: &str = "keys";
 const OFF: &str = "off";
 const JOIN_ATTEMPTS: u32 = 4;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-const START_HINT: &str = "Start the node with `systemctl enable --now tidings`, or `docker compose up -d`.";
+/// A node that is already running keeps its old settings, so these commands also restart one.
+const START_HINT: &str = "Start the node, or restart it if it is running, with one of:\n  \
+    systemctl enable tidings && systemctl restart tidings\n  \
+    docker compose up -d --force-recreate";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -98,7 +101,7 @@ enum Command {
     /// Create a cluster on this host, and print a command for joining it
     ///
     /// Writes the settings file and creates the cluster's CA. The node on this host becomes the issuer: it admits new
-    /// nodes and renews their certificates.
+    /// nodes and renews their certificates. To correct its address, repeat the command with --advertise.
     Init {
         #[command(flatten)]
         node: NodeArgs,
@@ -221,14 +224,23 @@ impl Args {
         let text = match self.command {
             Command::Init { node, config, force } => {
                 let file = config.path();
-                init(&node.keep_address(&file)?, &file, force)?
+                if !force && node.changes_address(&file)? && node::existing(&file)?.cluster.join_listen.is_some() {
+                    readvertise(&node, &file)? + &invitation(&node::existing(&file)?)?
+                } else {
+                    init(&node.keep_address(&file)?, &file, force)?
+                }
             }
             Command::Join { node, config, token, token_file, force, merge } => {
                 let file = config.path();
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
-                let token = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
+                let token: JoinToken = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
                 let origin = if merge { Origin::Any } else { Origin::SameSite };
-                join(&node.keep_address(&file)?, &file, &token, force, origin)?
+                let is_member = node::existing(&file)?.cluster.issuer.as_ref() == Some(&token.address);
+                if !force && is_member && node.changes_address(&file)? && node::has_keys(&file)? {
+                    readvertise(&node, &file)?
+                } else {
+                    join(&node.keep_address(&file)?, &file, &token, force, origin)?
+                }
             }
             Command::Bootstrap { node, config, secret_file, seeds } => {
                 bootstrap(&node, &config.path(), &read(&secret_file)?, seeds)?
@@ -301,8 +313,23 @@ fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
     }
     let ids = [settings.node.id.clone()];
     setup.write(|| pki::init(&dir, &ids, settings.cluster.certificate_validity).map(drop))?;
-    let command = token::create(settings, token::DEFAULT_TTL, None)?.instructions();
-    Ok(format!("{}Back up {}: it holds the cluster's CA.\n{START_HINT}\n\n{command}", setup.summary(), dir.display()))
+    let backup = format!("Back up {}: it holds the cluster's CA.", dir.display());
+    Ok(format!("{}{}{backup}\n{START_HINT}\n{}", setup.summary(), node.nat_hint(&host), invitation(settings)?))
+}
+
+/// Creates a join token, and returns the instructions for using it after a blank line.
+fn invitation(settings: &Settings) -> Result<String, Failure> {
+    Ok(format!("\n{}", token::create(settings, token::DEFAULT_TTL, None)?.instructions()))
+}
+
+/// Changes the address of a host that is in a cluster, and keeps its keys.
+fn readvertise(node: &NodeArgs, file: &Path) -> Result<String, Failure> {
+    let setup = node.setup(file, &node.advertise_host(None)?, Vec::new())?;
+    if setup.settings.node.id != node::existing(file)?.node.id {
+        return Err(Failure::Settings(anyhow!("this host is already in a cluster, so its node ID cannot change")));
+    }
+    setup.write(|| Ok(()))?;
+    Ok(format!("{}{START_HINT}\n", setup.summary()))
 }
 
 fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> Result<String, Failure> {
@@ -339,6 +366,12 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
             Ok(joined) => break joined,
             // The issuer may still be starting.
             Err(ClientError::Unreachable { .. }) if attempts.next().is_some() => thread::sleep(JOIN_RETRY_INTERVAL),
+            Err(error @ ClientError::Unreachable { .. }) if node::is_private_host(&token.address) => {
+                return Err(Failure::Run(anyhow!(
+                    "{error}. That address is private: if the issuer is behind NAT, run `tidings cluster init \
+                     --advertise PUBLIC_ADDRESS` on its host, restart its node, and join with the new token"
+                )));
+            }
             Err(error @ ClientError::Unreachable { .. }) => return Err(Failure::Run(error.into())),
             Err(error) => return Err(Failure::Settings(error.into())),
         }
@@ -346,7 +379,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     let is_shared = |it: &String| it.split_once('=').is_some_and(|(name, _)| CLUSTER_WIDE_SETTINGS.contains(&name));
     assignments.extend(enrollment.settings.into_iter().filter(is_shared));
     assignments.push(assignment("cluster.seeds", enrollment.seeds));
-    let setup = node.setup(file, &node.advertise_host(Some(local_ip))?, assignments)?;
+    let host = node.advertise_host(Some(local_ip))?;
+    let setup = node.setup(file, &host, assignments)?;
     // Before the keys, with which the node can start.
     node::make_data_dir(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
     with_label(&data_dir, |mut data| {
@@ -355,7 +389,9 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         data.assign(enrollment.site)
     })?;
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
-    Ok(format!("{}{START_HINT}\n", setup.summary()))
+    // If the issuer's address is private too, the two hosts have just been seen to share a network.
+    let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };
+    Ok(format!("{}{nat_hint}{START_HINT}\n", setup.summary()))
 }
 
 /// Runs `action` on the label of a data directory, as the directory's owner.

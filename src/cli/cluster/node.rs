@@ -11,9 +11,10 @@ use rustix::process::geteuid;
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
 use tidings_config::{self as config, Settings};
-use tidings_node::server::default_route_ip;
 use tidings_pki::{self as pki, PkiError};
+use tidings_protocol::is_private;
 use tidings_tools::failure::Failure;
+use tidings_tracker::net::families::default_route_ip;
 use toml_edit::DocumentMut;
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
@@ -62,11 +63,23 @@ pub(super) fn existing(file: &Path) -> Result<Settings, Failure> {
     Ok(config::load(Some(file).filter(|file| file.exists()), [], &[])?)
 }
 
-/// Fails if the host has the keys of a cluster, unless `force` is set. Settings without keys are left by a new disk.
-pub(super) fn check_unconfigured(file: &Path, force: bool) -> Result<(), Failure> {
+/// Whether the host has the keys of a cluster. Settings without keys are left by a new disk.
+pub(super) fn has_keys(file: &Path) -> Result<bool, Failure> {
     let cluster = existing(file)?.cluster;
     let has_lost_keys = cluster.keys_dir.is_some_and(|dir| dir.join(CERT).try_exists().is_ok_and(|exists| !exists));
-    if force || cluster.gossip_listen.is_none() || has_lost_keys {
+    Ok(cluster.gossip_listen.is_some() && !has_lost_keys)
+}
+
+/// Whether `address`, with or without a port, is an IP address that other networks cannot reach. Loopback is left
+/// out, because it is only chosen for trials on one machine.
+pub(super) fn is_private_host(address: &str) -> bool {
+    let ip = address.parse().or_else(|_| address.parse().map(|addr: SocketAddr| addr.ip()));
+    ip.is_ok_and(|ip| is_private(ip) && !ip.is_loopback())
+}
+
+/// Fails if the host has the keys of a cluster, unless `force` is set.
+pub(super) fn check_unconfigured(file: &Path, force: bool) -> Result<(), Failure> {
+    if force || !has_keys(file)? {
         return Ok(());
     }
     Err(Failure::Settings(anyhow!(
@@ -94,13 +107,30 @@ impl NodeArgs {
         Ok(self)
     }
 
+    /// Whether `--advertise` differs from the address in the settings file.
+    pub(super) fn changes_address(&self, file: &Path) -> Result<bool, Failure> {
+        Ok(self.advertise.is_some() && self.advertise != existing(file)?.cluster.advertise_host)
+    }
+
+    /// Returns a line of advice if `host` was not chosen by the operator and is private, and otherwise nothing.
+    pub(super) fn nat_hint(&self, host: &str) -> String {
+        if self.advertise.is_some() || !is_private_host(host) {
+            return String::new();
+        }
+        format!(
+            "{host} is a private address. If this host is behind NAT, as on most clouds, repeat this command with \
+             --advertise PUBLIC_ADDRESS.\n"
+        )
+    }
+
     /// `local_ip` is this host's address on the route to the issuer, if known.
     pub(super) fn advertise_host(&self, local_ip: Option<IpAddr>) -> Result<String, Failure> {
         let host = self.advertise.clone().or_else(|| Some(local_ip.or_else(default_route_ip)?.to_string()));
         host.ok_or_else(|| Failure::Settings(anyhow!("this host has no default route; specify --advertise")))
     }
 
-    /// Rejects a loopback `--advertise` address unless the `issuer`, given as `HOST:PORT`, is on this host too.
+    /// Rejects a loopback `--advertise` address unless the `issuer`, given as `HOST:PORT`, is on this host too, and an
+    /// address of the other family.
     pub(super) fn check_reachable_from(&self, issuer: &str) -> Result<(), Failure> {
         let is_loopback = |host: &str| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
@@ -109,6 +139,15 @@ impl NodeArgs {
         if is_remote && self.advertise.as_deref().is_some_and(is_loopback) {
             return Err(Failure::Settings(anyhow!(
                 "the node at {issuer} cannot reach a loopback address; change --advertise"
+            )));
+        }
+        if let Ok(issuer) = issuer.parse::<SocketAddr>()
+            && let Some(Ok(own)) = self.advertise.as_deref().map(str::parse::<IpAddr>)
+            && own.is_ipv4() != issuer.is_ipv4()
+        {
+            return Err(Failure::Settings(anyhow!(
+                "--advertise {own} and the issuer at {issuer} are in different address families; all nodes of a \
+                 cluster must use the same"
             )));
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Requests to the issuer.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -16,6 +16,7 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, Di
 use tidings_cluster::key_dir::{CA, CERT, KEY};
 use tidings_common::site::Requirement;
 use tidings_pki::{ISSUER_NAME, Pin, pin};
+use tidings_tracker::net::families::{default_route_ip, source_ip};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -27,6 +28,11 @@ use super::token::JoinToken;
 pub enum ClientError {
     #[error("cannot reach the issuer at {address} ({error}); check that its node is running and the port is open")]
     Unreachable { address: String, error: io::Error },
+    #[error(
+        "the issuer at {address} uses {family}, but this host has no {family} route; all nodes of a cluster must use the \
+         same address family, so give this host an {family} address"
+    )]
+    Family { address: String, family: &'static str },
     #[error("the server at {0} is not this token's issuer: it is another service or cluster, or the CA was replaced")]
     WrongAuthority(String),
     #[error("TLS handshake with the issuer at {address} failed: {error}")]
@@ -88,9 +94,19 @@ async fn exchange(
         }
         Ok(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => ClientError::Version(address),
         Ok(error) => ClientError::Handshake { address, error },
-        Err(error) => ClientError::Unreachable { address, error },
+        Err(error) => match missing_family(&address) {
+            Some(family) => ClientError::Family { address, family },
+            None => ClientError::Unreachable { address, error },
+        },
     })?;
     Ok((reply.map_err(ClientError::Refused)?, local))
+}
+
+/// Returns the family of `address` if this host can reach only the other one.
+fn missing_family(address: &str) -> Option<&'static str> {
+    let issuer: SocketAddr = address.parse().ok()?;
+    let is_missing = source_ip(issuer.ip()).is_none() && default_route_ip()?.is_ipv4() != issuer.is_ipv4();
+    is_missing.then_some(if issuer.is_ipv4() { "IPv4" } else { "IPv6" })
 }
 
 fn tls_config(pins: Vec<Pin>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {

@@ -54,9 +54,7 @@ use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
 
 use self::cluster::Keys;
-pub use self::cluster::{
-    AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource, default_route_ip,
-};
+pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource};
 pub use self::core::Core;
 pub(crate) use self::error::ReloadError;
 pub use self::error::StartError;

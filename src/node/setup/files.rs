@@ -150,6 +150,8 @@ fn paths(settings: &Settings, applied: Applied) -> Vec<(String, PathBuf)> {
 /// The file from which a node has its settings.
 pub struct SettingsFile {
     path: PathBuf,
+    /// Whether the file existed when the node started.
+    was_loaded: bool,
     flags: Vec<String>,
     loaded: Settings,
     /// The version at the last successful reading, if any.
@@ -159,9 +161,18 @@ pub struct SettingsFile {
 }
 
 impl SettingsFile {
-    /// `loaded` is the result of `path`, the environment and `flags`. Returns `None` unless `path` is a regular file.
+    /// `loaded` is the result of `path`, the environment and `flags`. The file need not exist yet, as before
+    /// `tidings cluster join`. Returns `None` if `path` is something else than a regular file, such as a pipe.
     pub fn new(path: PathBuf, flags: Vec<String>, loaded: Settings) -> Option<Self> {
-        path.is_file().then(|| Self { path, flags, loaded, version: None, changed: Vec::new() })
+        let was_loaded = path.is_file();
+        (was_loaded || !path.exists()).then(|| Self {
+            path,
+            was_loaded,
+            flags,
+            loaded,
+            version: None,
+            changed: Vec::new(),
+        })
     }
 
     /// Compares settings rather than bytes, so that comments and overridden values do not count.
@@ -169,6 +180,7 @@ impl SettingsFile {
         let path = self.path.display();
         let version = match FileVersion::of(&self.path) {
             Ok(version) => version,
+            Err(_) if !self.was_loaded => return None,
             Err(error) => return Some(format!("{path} can no longer be read: {error}")),
         };
         if self.version != Some(version) {
@@ -183,7 +195,7 @@ impl SettingsFile {
             self.version = Some(version);
         }
         let changed = self.changed.join(", ");
-        (!changed.is_empty()).then(|| format!("{path} has changed {changed} since it was loaded: restart the node"))
+        (!changed.is_empty()).then(|| format!("{path} has changed {changed} since the node started: restart the node"))
     }
 }
 

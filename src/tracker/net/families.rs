@@ -38,10 +38,21 @@ pub const fn loopback(ipv4: bool) -> IpAddr {
     if ipv4 { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { IpAddr::V6(Ipv6Addr::LOCALHOST) }
 }
 
-/// The source address of the default route in the family of `wildcard`. Connecting a UDP socket sends nothing.
-pub fn default_source_ip(wildcard: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((wildcard.ip(), 0)).ok()?;
-    socket.connect((if wildcard.is_ipv4() { REMOTE_V4 } else { REMOTE_V6 }, 9)).ok()?;
+/// Returns the local address of the default route in the family of `addr`.
+pub fn default_source_ip(addr: SocketAddr) -> Option<IpAddr> {
+    source_ip(if addr.is_ipv4() { REMOTE_V4 } else { REMOTE_V6 })
+}
+
+/// Returns the local address of the default route, preferring IPv4.
+pub fn default_route_ip() -> Option<IpAddr> {
+    [REMOTE_V4, REMOTE_V6].into_iter().find_map(source_ip)
+}
+
+/// Returns the local address of the route to `to`. Connecting a UDP socket sends nothing.
+pub fn source_ip(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((to, 1)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 

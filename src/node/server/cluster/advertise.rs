@@ -1,7 +1,7 @@
 //! Chooses the addresses that a node advertises to other nodes.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use tidings_cluster::Membership;
 use tidings_cluster::link::Links;
 use tidings_config::Settings;
+use tidings_tracker::net::families::{default_source_ip, source_ip};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
@@ -19,9 +20,6 @@ use super::error::ClusterError;
 const SEED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between lookups of the node's own name while no other node connects to it.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
-// Documentation addresses (RFC 5737, RFC 3849), which match only the default route.
-const ELSEWHERE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
-const ELSEWHERE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
 
 /// The addresses at which other nodes reach this one.
 #[derive(Debug)]
@@ -55,8 +53,10 @@ impl AdvertisedAddrs {
             let found = found.map_err(|error| ClusterError::Advertise { name: name.clone(), error })?;
             let is_deliberate = name == "localhost" || name.parse::<IpAddr>().is_ok() || gossip.ip().is_loopback();
             if found.is_loopback() && !is_deliberate {
-                let elsewhere = if gossip.is_ipv4() { ELSEWHERE_V4 } else { ELSEWHERE_V6 };
-                let source = source_ip(remote_seed(&cluster.seeds, gossip).await.unwrap_or(elsewhere));
+                let source = match remote_seed(&cluster.seeds, gossip).await {
+                    Some(seed) => source_ip(seed),
+                    None => default_source_ip(gossip),
+                };
                 for ip in ips.iter_mut().filter(|ip| ip.is_unspecified()) {
                     *ip = source.ok_or_else(|| ClusterError::LoopbackName { name: name.clone(), ip: found })?;
                 }
@@ -131,17 +131,4 @@ async fn remote_seed(seeds: &[String], listen: SocketAddr) -> Option<IpAddr> {
         }
     };
     timeout(SEED_LOOKUP_TIMEOUT, first).await.ok()?
-}
-
-/// Returns the local address of the default route, preferring IPv4.
-pub fn default_route_ip() -> Option<IpAddr> {
-    [ELSEWHERE_V4, ELSEWHERE_V6].into_iter().find_map(source_ip)
-}
-
-/// Returns the local address of the route to `to`. Connecting a UDP socket sends nothing.
-fn source_ip(to: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((to, 1)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-pub use advertise::{AdvertisedAddrs, default_route_ip};
+pub use advertise::AdvertisedAddrs;
 use arc_swap::ArcSwap;
 pub use error::ClusterError;
 pub use identity::Identity;
