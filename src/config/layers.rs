@@ -22,8 +22,8 @@ pub(super) struct Assignment {
     pub(super) origin: Origin,
 }
 
-/// `TIDINGS_*` variables that are not settings.
-const OTHER_VARIABLES: [&str; 3] = ["TIDINGS_CONFIG", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
+/// `TIDINGS_*` variables that are not settings. `TIDINGS_IMAGE` belongs to the Compose file for production.
+const OTHER_VARIABLES: [&str; 4] = ["TIDINGS_CONFIG", "TIDINGS_IMAGE", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {

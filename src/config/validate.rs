@@ -34,6 +34,8 @@ impl Settings {
     pub fn validate(&self) -> Result<(), ValidationError> {
         RANGES.iter().try_for_each(|range| range.check(self))?;
         self.check_node()?;
+        // Before the weaker rule for standalone nodes, so that the first error names a value that works.
+        self.check_cluster_ttl()?;
         self.check_announce()?;
         self.check_files()?;
         self.check_admin()?;
@@ -51,6 +53,17 @@ impl Settings {
         if !(300..=10_800).contains(&self.announce.interval_secs()) {
             let interval = format_duration(self.announce.interval);
             advice.push(format!("announce.interval is {interval}, but clients expect 5m to 3h"));
+        }
+        for (key, addrs) in [("udp_listen", &self.announce.udp_listen), ("http_listen", &self.announce.http_listen)] {
+            // Other trackers serve both families through this address.
+            if let Some(wildcard) = addrs.iter().find(|addr| addr.ip().is_unspecified())
+                && addrs.iter().all(SocketAddr::is_ipv6)
+            {
+                let port = wildcard.port();
+                advice.push(format!(
+                    "announce.{key} serves no IPv4 clients: add \"0.0.0.0:{port}\" beside \"{wildcard}\""
+                ));
+            }
         }
         if self.acl.mode == AccessMode::Off && self.acl.torrents_file.is_some() {
             advice.push("acl.torrents_file has no effect while acl.mode is \"off\"".into());
@@ -286,8 +299,7 @@ impl Settings {
                 "cluster.seeds cannot contain {seed:?}: expected host:port, such as 10.0.0.2:7071"
             );
         }
-        self.check_issuer()?;
-        self.check_cluster_ttl()
+        self.check_issuer()
     }
 
     fn check_issuer(&self) -> Result<(), ValidationError> {
@@ -344,7 +356,8 @@ impl Settings {
             self.cluster.gossip_listen.is_none() || u32::from(peer_ttl) * 3 / 4 >= interval + interval / 10,
             ["announce.peer_ttl", "announce.interval"],
             "announce.peer_ttl ({peer_ttl}s) is too short for a cluster, where renewals replicate up to a quarter of \
-             the TTL late: announce.interval ({interval}s) requires at least {min_ttl}s"
+             the TTL late: announce.interval ({interval}s) requires at least {min_ttl}s. All nodes must have the \
+             same TTL, so stop all of them before you change it"
         );
         Ok(())
     }

@@ -65,6 +65,13 @@ pub enum Difference {
     Clock { millis: i64 },
 }
 
+impl Difference {
+    /// Whether this is a setting that a rolling restart cannot change, because the other nodes refuse the first.
+    const fn needs_full_stop(self) -> bool {
+        matches!(self, Self::Partitions { .. } | Self::Replicas { .. } | Self::PeerTtl { .. } | Self::Private)
+    }
+}
+
 impl Conflict {
     /// Whether this node must stop even if it is serving, which is the case only if an older node has its id.
     /// Non-members and gossip failures never stop a node.
@@ -173,6 +180,9 @@ impl fmt::Display for Disagreement {
                 millis.unsigned_abs() as f64 / 1000.0,
                 side(millis)
             )?,
+        }
+        if self.difference.needs_full_stop() {
+            f.write_str("; to change it, stop all nodes first")?;
         }
         match agree {
             0 => Ok(()),
