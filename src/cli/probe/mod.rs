@@ -13,12 +13,14 @@ use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
+use tidings_config::Settings;
 use tidings_probe::{Exporter, Limits, Nodes, Round, Spec, Survey, client_config};
 use tidings_protocol::Family;
 use tidings_protocol::client::TrackerUrl;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{Reader, print};
 use tidings_tools::runtime::{block_on, shutdown_token};
+use tidings_tracker::net::families;
 use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -52,8 +54,8 @@ Examples:
   Measure replication between two regions:
     tidings probe --target udp://eu.example.org:6969 --target udp://us.example.org:6969 --replication 2s
 
-  Container health check, which is silent on success and does not measure loss:
-    tidings probe --target udp://127.0.0.1:6969 --health --quiet
+  Check the node on this host, at the first listener in its settings, as the image's health check does:
+    tidings probe --health --quiet
 
   Repeat every 30 seconds, printing one JSON object per line:
     tidings probe --target udp://tracker.example.org:6969 --interval 30s --json
@@ -138,10 +140,22 @@ enum Command {
     Torrent(TorrentArgs),
 }
 
+/// Returns the URL of the first listener of the node on this host.
+fn local_url(Settings { announce, .. }: &Settings) -> Option<String> {
+    let first = |addrs: &[SocketAddr]| addrs.iter().copied().find_map(families::connect_addr);
+    match first(&announce.udp_listen) {
+        Some(addr) => Some(format!("udp://{addr}")),
+        None => Some(format!("http://{}/announce", first(&announce.http_listen)?)),
+    }
+}
+
 impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
         if let Some(Command::Torrent(torrent)) = &self.command {
             return torrent.run();
+        }
+        if self.health && self.is_survey() && self.node.admin.is_none() {
+            self.target.extend(local_url(&tidings_config::load_node(self.node.config.as_deref(), &[])?));
         }
         let spec = self.spec().map_err(Failure::Settings)?;
         if self.is_survey() {

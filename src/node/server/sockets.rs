@@ -15,7 +15,7 @@ use crate::admin::Addrs;
 
 /// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {transport} {addr}: {}", reason(error, key))]
+#[error("cannot listen on {transport} {addr}: {}", reason(error, key, addr.port()))]
 pub struct BindError {
     /// `UDP` or `TCP`.
     pub transport: &'static str,
@@ -25,14 +25,17 @@ pub struct BindError {
     pub error: io::Error,
 }
 
-fn reason(error: &io::Error, key: &str) -> String {
+fn reason(error: &io::Error, key: &str, port: u16) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             format!("the port is in use; stop the other program or choose another port in {key}")
         }
         io::ErrorKind::AddrNotAvailable => format!("this host has no such address; change {key}"),
         _ if families::is_missing(error) => format!("this host lacks its address family; change {key}"),
-        io::ErrorKind::PermissionDenied => format!("ports below 1024 need privileges; choose another port in {key}"),
+        io::ErrorKind::PermissionDenied => format!(
+            "ports below 1024 need privileges; choose another port in {key}, or allow this one on the host with \
+             `sysctl -w net.ipv4.ip_unprivileged_port_start={port}`"
+        ),
         _ => format!("{error}; change {key}"),
     }
 }
