@@ -1,4 +1,5 @@
-# Builds an image that contains only the static binaries and their licences, and a keepalived image for docker-compose.yml.
+# Builds an image that contains only the static binaries and their licences, and a keepalived image for
+# deploy/docker/floating-address.yml.
 #
 #   docker build -t tidings .
 #

@@ -2,7 +2,7 @@
 #
 #   docker compose run --rm tidings cluster init --region eu                  # on the first host
 #   docker compose run --rm tidings cluster join --region us --token TOKEN    # on the others
-#   docker compose up -d
+#   docker compose up -d --force-recreate
 #
 # Set TIDINGS_IMAGE, in the environment or in .env, to use another image.
 services:

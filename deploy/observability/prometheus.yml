@@ -1,4 +1,4 @@
-# Prometheus configuration for the docker-compose.yml cluster. See docs/guide/monitoring.md.
+# Prometheus configuration for deploy/docker/monitoring.yml. See docs/guide/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 30s

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_config::Settings;
 use tidings_testkit::cluster::readiness;
-use tidings_testkit::figures::is_full_scale;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::wait::{wait_for_ok, wait_until};
@@ -17,21 +15,23 @@ use tidings_testkit::wait::{wait_for_ok, wait_until};
 use super::engine::{self, Compose, LABEL, docker};
 
 pub const NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
-/// Region names in network order.
 pub const REGIONS: [&str; 3] = ["eu", "us", "ap"];
+pub const FLOATING_ADDRESS: &str = "deploy/docker/floating-address.yml";
 
 /// A running Compose project. Dropping it removes its containers, networks and volumes.
 pub struct Cluster {
-    /// Compose project name, which also prefixes container and network names.
+    /// Compose project name.
     pub name: String,
     pub image: String,
     /// Time from `docker-compose up -d` until all nodes were healthy.
     pub healthy_after: Duration,
     pub compose: Compose,
+    /// The files that are applied on top of `docker-compose.yml`.
+    overlays: Vec<String>,
     /// Directory of the Compose override file.
     settings: TempDir,
     /// Offset that separates subnets and ports from other test processes.
-    number: u32,
+    number: u16,
     _exclusive: MutexGuard<'static, ()>,
 }
 
@@ -52,53 +52,65 @@ impl Cluster {
             image,
             healthy_after: Duration::ZERO,
             compose,
+            overlays: Vec::new(),
             settings: TempDir::new().unwrap(),
-            number: std::process::id() % 100,
+            number: (std::process::id() % 100) as u16,
             _exclusive: exclusive,
         }
     }
 
     /// Starts the cluster with additional environment variables on every node, and without the simulated clients.
     pub fn start_with(compose: Compose, environment: &[(&str, &str)]) -> Self {
-        let mut cluster = Self::new(compose, engine::image());
+        Self::new(compose, engine::image()).up(environment)
+    }
+
+    /// Starts the cluster with a floating address in each region.
+    pub fn start_floating() -> Self {
+        let mut cluster = Self::new(Compose::v2().expect("Compose v2 is not installed"), engine::image());
+        cluster.overlays.push(FLOATING_ADDRESS.into());
+        cluster.up(&[])
+    }
+
+    fn up(mut self, environment: &[(&str, &str)]) -> Self {
         // All peers of a load share one address, and the default limit at this memory size is 84,000 per host.
-        let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000, \
-                         TIDINGS_TELEMETRY__SAMPLE_RATIO: '0.0001'";
-        let mut extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
-        // The time bounds hold for the default, which the Compose file raises.
-        if is_full_scale() {
-            extra += &format!(", TIDINGS_CLUSTER__HEDGE_DELAY: {:?}", Settings::default().cluster.hedge_delay);
-        }
-        let nodes = NODES.map(|node| format!("  {node}: {{environment: {{{variables}{extra}}}}}\n"));
+        let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000";
+        let extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
+        let nodes = NODES.map(|node| format!("  {node}: {{mem_limit: 512m, environment: {{{variables}{extra}}}}}\n"));
         let text = format!("services:\n  clients: {{profiles: [unused]}}\n{}", nodes.concat());
-        fs::write(cluster.settings.path().join("override.yml"), text).unwrap();
-        // These profiles' images may be unavailable, but every Compose version must accept their definitions.
-        cluster.compose(&["--profile", "observability", "--profile", "events", "config", "--quiet"]);
+        self.overlays.push(self.write("override.yml", &text));
         let start = Instant::now();
-        cluster.compose(&["up", "-d"]);
-        wait_until("all nodes are healthy", || cluster.health().iter().all(|health| health == "healthy"));
-        cluster.healthy_after = start.elapsed();
-        cluster.wait_ready();
-        cluster
+        self.compose(&["up", "-d"]);
+        wait_until("all nodes are healthy", || NODES.iter().all(|node| self.is_healthy(node)));
+        self.healthy_after = start.elapsed();
+        self.wait_ready();
+        self
+    }
+
+    /// Writes a temporary file, and returns its path.
+    pub fn write(&self, name: &str, text: &str) -> String {
+        let path = self.settings.path().join(name);
+        fs::write(&path, text).unwrap();
+        path.display().to_string()
     }
 
     /// Runs Docker Compose for this cluster.
     pub fn compose(&self, arguments: &[&str]) -> String {
         let mut command = self.compose.command(env!("CARGO_MANIFEST_DIR").as_ref());
-        command.args(["--file", "docker-compose.yml", "--file"]);
-        command.arg(self.settings.path().join("override.yml")).args(arguments);
-        engine::output(command.envs(self.variables()))
+        command.args(["--file", "docker-compose.yml"]);
+        for overlay in &self.overlays {
+            command.args(["--file", overlay]);
+        }
+        engine::output(command.args(arguments).envs(self.variables()))
     }
 
     /// Returns the variables that separate this project from others.
-    pub fn variables(&self) -> [(&'static str, String); 6] {
+    pub fn variables(&self) -> [(&'static str, String); 5] {
         [
             ("COMPOSE_PROJECT_NAME", self.name.clone()),
             ("CLUSTER_IMAGE", self.image.clone()),
-            ("CLUSTER_NAME", self.name.clone()),
             ("CLUSTER_NET", self.net()),
-            ("CLUSTER_PORTS", (100 + self.number).to_string()),
-            ("CLUSTER_ADMIN_PORTS", (200 + self.number).to_string()),
+            ("TRACKER_PORT", self.published().port().to_string()),
+            ("CONSOLE_PORT", self.console().port().to_string()),
         ]
     }
 
@@ -106,47 +118,52 @@ impl Cluster {
         format!("10.{}", 100 + self.number)
     }
 
-    /// Returns an address in network 0 (the backbone) or 1 to 3 (the regions).
-    pub fn ip(&self, network: u8, host: u8) -> Ipv4Addr {
-        format!("{}.{network}.{host}", self.net()).parse().unwrap()
+    /// Returns the host address at which the frontends of eu-1 are published.
+    pub fn published(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, 16_900 + self.number).into()
     }
 
-    /// Returns a node's backbone address.
-    pub fn backbone(&self, node: &str) -> Ipv4Addr {
-        self.ip(0, host(node))
+    /// Returns the host address at which the console of eu-1 is published.
+    pub fn console(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, 17_000 + self.number).into()
     }
 
-    /// Returns the host address at which a node's frontends are published.
-    pub fn published(&self, node: &str) -> SocketAddr {
-        format!("127.0.0.1:{}{}", 100 + self.number, host(node)).parse().unwrap()
+    /// Returns the ID of a service's container.
+    pub fn container(&self, service: &str) -> String {
+        let project = format!("label=com.docker.compose.project={}", self.name);
+        let service = format!("label=com.docker.compose.service={service}");
+        docker(&["ps", "--all", "--quiet", "--filter", &project, "--filter", &service])
     }
 
-    /// Returns the host address at which a node's console is published.
-    pub fn console(&self, node: &str) -> SocketAddr {
-        format!("127.0.0.1:{}{}", 200 + self.number, host(node)).parse().unwrap()
+    /// Returns a field of a service's container, given as a Go template.
+    pub fn inspect(&self, service: &str, format: &str) -> String {
+        docker(&["inspect", "--format", format, &self.container(service)])
     }
 
-    /// Returns a node's container name.
-    pub fn container(&self, node: &str) -> String {
-        format!("{}-{node}", self.name)
+    /// Returns the address of a running node, which can change when it starts.
+    pub fn ip(&self, node: &str) -> Option<Ipv4Addr> {
+        let is_floating = self.overlays.iter().any(|overlay| overlay == FLOATING_ADDRESS);
+        let service = if is_floating { format!("{node}-keepalived") } else { node.to_owned() };
+        self.inspect(&service, "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}").parse().ok()
     }
 
-    /// Returns the name of the container that runs a node's keepalived and owns its network namespace.
-    pub fn keepalived(&self, node: &str) -> String {
-        format!("{}-keepalived", self.container(node))
+    /// Returns the address of a running node's frontends.
+    pub fn announce(&self, node: &str) -> SocketAddr {
+        (self.ip(node).unwrap(), 6969).into()
     }
 
     /// Returns a region's floating announce address.
     pub fn floating(&self, region: &str) -> SocketAddr {
-        let network = host(&format!("{region}-0")) / 10;
-        SocketAddr::new(self.ip(network, network * 10).into(), 6969)
+        let number = 1 + REGIONS.iter().position(|name| *name == region).unwrap();
+        format!("{}.0.{number}0:6969", self.net()).parse().unwrap()
     }
 
     /// Waits until exactly one node holds the floating address of a region, and returns it.
     pub fn holder(&self, region: &str) -> &'static str {
         let pattern = format!("/ {}$/p", self.floating(region).ip());
         let holds = |node: &&str| {
-            !docker(&["exec", &self.keepalived(node), "sed", "-n", &pattern, "/proc/net/fib_trie"]).is_empty()
+            let keepalived = self.container(&format!("{node}-keepalived"));
+            !docker(&["exec", &keepalived, "sed", "-n", &pattern, "/proc/net/fib_trie"]).is_empty()
         };
         wait_for_ok(&format!("one node holds the address of {region}"), || {
             let holders: Vec<_> = NODES.into_iter().filter(|node| node.starts_with(region)).filter(holds).collect();
@@ -154,9 +171,9 @@ impl Cluster {
         })
     }
 
-    /// Returns the Docker network name for a region or `backbone`.
-    pub fn network(&self, network: &str) -> String {
-        format!("{}-{network}", self.name)
+    /// Returns the name of the cluster's Docker network.
+    pub fn network(&self) -> String {
+        format!("{}_default", self.name)
     }
 
     /// Returns the label that marks additional resources for cleanup.
@@ -164,12 +181,8 @@ impl Cluster {
         format!("{LABEL}={}", self.name)
     }
 
-    /// Returns Docker's health status of each node.
-    fn health(&self) -> Vec<String> {
-        let names = NODES.map(|node| self.container(node));
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let format = ["inspect", "--format", "{{.State.Health.Status}}"];
-        docker(&[&format[..], &names[..]].concat()).lines().map(str::to_owned).collect()
+    fn is_healthy(&self, node: &str) -> bool {
+        self.inspect(node, "{{.State.Health.Status}}") == "healthy"
     }
 
     /// Waits until every node sees all others up and holds its assigned partitions.
@@ -184,9 +197,9 @@ impl Cluster {
         serde_json::from_str(&self.get(node, "/api/v1/cluster")?).ok()
     }
 
-    /// Returns the body of an admin API response, fetched over the backbone.
-    fn get(&self, node: &str, path: &str) -> Option<String> {
-        let addr = SocketAddr::new(self.backbone(node).into(), 7070);
+    /// Returns the body of an admin API response.
+    pub fn get(&self, node: &str, path: &str) -> Option<String> {
+        let addr = SocketAddr::new(self.ip(node)?.into(), 7070);
         Some(http::send(addr, &format!("GET {path}"), "").ok()?.text())
     }
 
@@ -223,13 +236,6 @@ impl Cluster {
     pub fn down(&self) {
         self.compose(&["down", "-v", "--remove-orphans", "--timeout", "60"]);
     }
-}
-
-/// Returns the last octet of a node's addresses.
-fn host(node: &str) -> u8 {
-    let (region, number) = node.split_once('-').unwrap();
-    let region = 1 + REGIONS.iter().position(|name| *name == region).unwrap();
-    format!("{region}{number}").parse().unwrap()
 }
 
 impl Drop for Cluster {

@@ -3,21 +3,13 @@
 use std::time::Duration;
 
 use tidings_testkit::figures::Figures;
-use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::wait::wait_for;
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, docker, try_docker};
 
 /// Complete contents of the image.
-const FILES: [&str; 21] = [
-    "all-keys/",
-    "all-keys/ap-1/",
-    "all-keys/ap-2/",
-    "all-keys/eu-1/",
-    "all-keys/eu-2/",
-    "all-keys/eu-3/",
-    "all-keys/us-1/",
-    "all-keys/us-2/",
+const FILES: [&str; 13] = [
     "data/",
     "keys/",
     "licences/",
@@ -75,18 +67,26 @@ fn compose_v2_starts_and_removes_cluster() {
     lifecycle(&Cluster::start_with(Compose::v2().expect("Compose v2 is not installed"), &[]));
 }
 
-/// Checks startup, key isolation, replication and teardown.
+/// Checks the overlays, startup, key renewal, replication and teardown.
 fn lifecycle(cluster: &Cluster) {
     let mut figures = Figures::default();
+    // Their images may be unavailable, but every Compose version must accept their definitions.
+    cluster.compose(&[
+        "--file",
+        "deploy/docker/monitoring.yml",
+        "--file",
+        "deploy/docker/kafka.yml",
+        "config",
+        "--quiet",
+    ]);
     check_startup(cluster, &mut figures);
     let exec = |args: &[&str]| docker(&[&["exec", &cluster.container("us-2"), "/usr/bin/tidings"], args].concat());
     // Without flags: the admin address comes from the container's settings.
     let command = ["exec", &cluster.container("us-2"), "/usr/bin/tidings", "status"];
     let status = wait_for("status reports no error", || try_docker(&command));
     assert!(NODES.iter().all(|node| status.contains(node)), "{status}");
-    check_key_isolation(cluster);
+    check_key_renewal(cluster);
     exec(&["probe", "--target", "udp://eu-1:6969", "--target", "udp://ap-2:6969"]);
-    check_network_loss(cluster);
     check_teardown(cluster, &mut figures);
     figures.assert_passed();
 }
@@ -104,37 +104,17 @@ fn check_startup(cluster: &Cluster, figures: &mut Figures) {
     assert!(keys.contains("nothing changed"), "{keys}");
 }
 
-/// Checks that a node mounts only its own keys, not the CA key, and sees renewals by the `keys` service.
-fn check_key_isolation(cluster: &Cluster) {
-    let archived = |node: &str, path: &str, tar: &str| {
-        let line = format!("docker cp {}:{path} - | tar {tar}", cluster.container(node));
+/// Checks that the nodes see renewals by the `keys` service.
+fn check_key_renewal(cluster: &Cluster) {
+    let certificate = |node: &str| {
+        let line = format!("docker cp {}:/keys/{node}/node.pem - | tar --extract --to-stdout", cluster.container(node));
         engine::output(engine::command(60, "sh").args(["-c", &line]))
     };
-    for node in NODES {
-        let names = ["inspect", "--format", "{{range .Mounts}}{{.Name}} {{end}}", &cluster.container(node)];
-        let names = docker(&names);
-        let mut volumes: Vec<&str> = names.split_whitespace().collect();
-        volumes.sort_unstable();
-        assert_eq!(volumes, ["", "-keys"].map(|end| format!("{}_{node}{end}", cluster.name)));
-        let files = archived(node, "/keys", "--list");
-        let mut files: Vec<&str> = files.lines().filter_map(|file| file.strip_prefix("keys/")).collect();
-        files.sort_unstable();
-        assert_eq!(files, ["", "ca.pem", "gossip.keys", "node.key", "node.pem", "read-token", "secret"], "{node}");
-    }
-    let certificates = || ["ap-1", "ap-2"].map(|node| archived(node, "/keys/node.pem", "--extract --to-stdout"));
+    let certificates = || ["ap-1", "ap-2"].map(certificate);
     let before = certificates();
-    cluster.compose(&["run", "--rm", "-T", "keys", "cluster", "keys", "renew", "/all-keys", "--node", "ap-2"]);
+    cluster.compose(&["run", "--rm", "-T", "keys", "cluster", "keys", "renew", "/keys", "--node", "ap-2"]);
     let after = certificates();
     assert!(after[0] == before[0] && after[1] != before[1], "only the certificate of ap-2 must change");
-}
-
-/// Checks that a node follows its keepalived container into the network namespace that a restart gives it.
-fn check_network_loss(cluster: &Cluster) {
-    let started_at = || docker(&["inspect", "--format", "{{.State.StartedAt}}", &cluster.container("eu-2")]);
-    let before = started_at();
-    docker(&["restart", "--time", "0", &cluster.keepalived("eu-2")]);
-    wait_until("eu-2 restarts", || started_at() != before);
-    cluster.wait_ready();
 }
 
 fn check_teardown(cluster: &Cluster, figures: &mut Figures) {

@@ -100,8 +100,8 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
         "load --json --min-known 0 --mode open --rate {rate} --duration {seconds}s --peers {peers} --swarms {swarms} \
          --sources 16 --distribution uniform --stops 0.3 --scrapes 0 --seed {seed} {wait} {after}s"
     );
-    let local = spec.at.iter().filter(|node| node.starts_with(region));
-    for node in local {
+    // The load resolves each name once. A node that restarts alone gets its address back.
+    for node in spec.at.iter().filter(|node| node.starts_with(region)) {
         args += &format!(" --target udp://{node}:6969");
     }
     for node in spec.verify_at.iter() {
@@ -111,14 +111,10 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
         args += " --failover";
     }
     let label = cluster.label();
-    let home = cluster.network(region);
+    let home = cluster.network();
     let create = ["create", "--name", &name, "--label", &label, "--network", &home, "--no-healthcheck", "--read-only"];
     let args: Vec<&str> = ["--cap-drop", "ALL", cluster.image.as_str()].into_iter().chain(args.split(' ')).collect();
     docker(&[&create[..], &args[..]].concat());
-    // Only verification uses the other networks. Clients announce from their address in their own region.
-    for other in REGIONS.iter().filter(|other| **other != region) {
-        docker(&["network", "connect", &cluster.network(other), &name]);
-    }
     name
 }
 

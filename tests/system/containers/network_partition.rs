@@ -1,4 +1,4 @@
-//! A region is disconnected from the backbone under load.
+//! A region is cut off from the other nodes under load.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster::{Cluster, NODES};
-use super::engine::docker;
+use super::engine;
 use super::load::{self, LoadSpec, Loads};
 
-/// Without the backbone, these nodes cannot even reach each other.
+/// While they are cut off, these nodes cannot even reach each other.
 const ISOLATED: [&str; 2] = ["eu-1", "eu-2"];
 const MAX_CONVERGENCE_TIME: Duration = Duration::from_secs(30);
 
@@ -30,9 +30,7 @@ fn isolated_region_serves_and_catches_up() {
     };
     let mut loads = Loads::start(cluster, &spec);
     cluster.wait_for_peers(ISOLATED[0], choose(1000, 10_000));
-    for node in ISOLATED {
-        docker(&["network", "disconnect", &cluster.network("backbone"), &cluster.keepalived(node)]);
-    }
+    change_firewalls(cluster, "--append");
     let disconnected = Instant::now();
     wait_until("the other nodes see the region down", || is_down(cluster));
     sleep(Duration::from_secs(seconds).saturating_sub(disconnected.elapsed()));
@@ -40,11 +38,7 @@ fn isolated_region_serves_and_catches_up() {
         // Before the repair, so that later announces cannot make up for what it misses.
         loads.end();
     }
-    for node in ISOLATED {
-        let ip = cluster.backbone(node).to_string();
-        let container = cluster.keepalived(node);
-        docker(&["network", "connect", "--ip", &ip, &cluster.network("backbone"), &container]);
-    }
+    change_firewalls(cluster, "--delete");
     let healed = Instant::now();
     let all = || NODES.map(|node| cluster.totals(node));
     println!("totals after reconnecting: {:?}", all());
@@ -52,10 +46,24 @@ fn isolated_region_serves_and_catches_up() {
     wait_until("all copies are equal", || are_equal(&all()));
     let elapsed = healed.elapsed();
     let mut figures = Figures::default();
-    load::check(&mut figures, &format!("{seconds} s without the backbone"), &loads.finish(), 0, None);
+    load::check(&mut figures, &format!("{seconds} s cut off"), &loads.finish(), 0, None);
     figures.within("convergence after reconnecting", elapsed, MAX_CONVERGENCE_TIME);
     cluster.wait_ready();
     figures.assert_passed();
+}
+
+/// Adds or deletes the rules that drop the gossip and the RPCs of the isolated nodes, but not their clients' requests.
+fn change_firewalls(cluster: &Cluster, change: &str) {
+    for node in ISOLATED {
+        let pid = cluster.inspect(node, "{{.State.Pid}}");
+        for chain in ["INPUT", "OUTPUT"] {
+            for protocol in ["udp", "tcp"] {
+                let rule = format!("{change} {chain} -p {protocol} -m multiport --ports 7071,7072 -j DROP");
+                let mut iptables = engine::command(60, "nsenter");
+                engine::output(iptables.args(["--target", &pid, "--net", "iptables"]).args(rule.split(' ')));
+            }
+        }
+    }
 }
 
 /// Returns whether us-1 has detected the failure of both isolated nodes.

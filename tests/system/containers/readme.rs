@@ -1,15 +1,17 @@
 //! The Compose commands of the README, run literally against the unmodified `docker-compose.yml`.
 
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::TempDir;
 use tidings_testkit::cluster::readiness;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::load_report::{COOLDOWN, MAX_LOAD_SECS, Report, check_safety};
-use tidings_testkit::readme::{self, Step};
-use tidings_testkit::wait::{wait_for_ok, wait_until};
+use tidings_testkit::readme;
+use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
 use super::cluster::{Cluster, NODES};
 use super::engine::{self, Compose, TOOLS_CONFIG, docker, try_docker};
@@ -19,7 +21,7 @@ const TIMEOUT_SECS: u32 = 1800;
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[test]
-#[ignore = "needs docker, compose-v2"]
+#[ignore = "needs docker, compose-v2, transmission-create, aria2c"]
 fn commands_work_with_existing_images() {
     follow_readme(&Cluster::new(Compose::v2().unwrap(), engine::image()));
 }
@@ -29,41 +31,84 @@ fn commands_work_with_existing_images() {
 #[ignore = "acceptance"]
 fn commands_build_the_images_from_source() {
     let cluster = Cluster::new(Compose::v2().unwrap(), format!("{}-image", engine::project()));
-    let images = [cluster.image.clone(), format!("{}-keepalived", cluster.image)];
-    assert!(images.iter().all(|image| try_docker(&["image", "inspect", image]).is_none()));
+    assert!(try_docker(&["image", "inspect", &cluster.image]).is_none());
     follow_readme(&cluster);
-    docker(&["image", "rm", &images[0], &images[1]]);
+    docker(&["image", "rm", &cluster.image]);
+}
+
+/// The restart and the new node are described in the guide.
+#[test]
+#[ignore = "needs docker, compose-v2"]
+fn cluster_restarts_and_grows_without_losing_peers() {
+    let cluster = &Cluster::new(Compose::v2().unwrap(), engine::image());
+    let mut figures = Figures::default();
+    cluster.compose(&["up", "--wait"]);
+    cluster.wait_ready();
+    check_restart(cluster, &mut figures);
+    check_join(cluster, &mut figures);
+    figures.assert_passed();
 }
 
 fn follow_readme(cluster: &Cluster) {
-    let [up, trace, add_node, down] = &readme::steps("Docker Compose")[..] else { panic!("unexpected commands") };
+    let [up, download @ .., trace, down] = &readme::steps("Docker Compose")[..] else { panic!("unexpected commands") };
     let mut figures = Figures::default();
-    let start = std::time::Instant::now();
-    run(cluster, up);
+    let start = Instant::now();
+    run(cluster, &up.command);
     figures.note(&up.command, format!("{:.0?}", start.elapsed()));
     cluster.wait_ready();
-    for node in NODES {
-        assert_eq!(http::get(cluster.console(node), "/console/").status, 200, "{node}");
-    }
-
+    check_console(cluster);
     check_traces(cluster);
-    wait_until("an announce is listed", || run(cluster, trace).contains(" announce "));
 
-    check_join(cluster, add_node, &mut figures);
+    // The ports of the README are the defaults, which other tests use. The seeder must not outlive the script.
+    let script: String = download.iter().map(|step| format!("{}\n", step.command)).collect();
+    let script = script.replace(":6969/", &format!(":{}/", cluster.published().port()));
+    let files = TempDir::new().unwrap();
+    let script = script.replace("/tmp/", &format!("{}/", files.path().display()));
+    run(cluster, &format!("trap 'kill $(jobs -p)' EXIT\n{script}"));
+    assert_eq!(cluster.inspect("eu-2", "{{.State.Running}}"), "false");
+    wait_until("an announce is listed", || run(cluster, &trace.command).contains(" announce "));
 
-    run(cluster, down);
+    run(cluster, &down.command);
     figures.zero("resources left", engine::resources(&cluster.name).concat().len() as u64);
     figures.assert_passed();
 }
 
-fn run(cluster: &Cluster, step: &Step) -> String {
+fn run(cluster: &Cluster, script: &str) -> String {
     let mut shell = engine::command(TIMEOUT_SECS, "bash");
-    shell.args(["-c", &step.command]).current_dir(env!("CARGO_MANIFEST_DIR")).envs(cluster.variables());
+    shell.args(["-ec", script]).current_dir(env!("CARGO_MANIFEST_DIR")).envs(cluster.variables());
     shell.env("RUST_IMAGE", "tidings-test-rust").env("DEBIAN_IMAGE", "tidings-test-debian");
     if try_docker(&["compose", "version"]).is_none() {
         shell.env("DOCKER_CONFIG", TOOLS_CONFIG);
     }
     engine::output(&mut shell)
+}
+
+/// Checks that the console shows the default ports, and that those of this project stand in for them.
+fn check_console(cluster: &Cluster) {
+    let page = http::get(cluster.console(), "/console/").text();
+    for scheme in ["udp", "http"] {
+        assert!(page.contains(&format!("{scheme}://127.0.0.1:6969/announce")), "{page}");
+    }
+    Client::new(cluster.published()).announce(&leecher(1));
+    assert_eq!(http::scrape(cluster.published(), &[leecher(1).info_hash]), [[0, 0, 1]]);
+    assert_eq!(http::get(cluster.console(), "/runbook").status, 200);
+}
+
+/// Restarts all containers at once, just after the last announce.
+fn check_restart(cluster: &Cluster, figures: &mut Figures) {
+    let info_hashes: Vec<[u8; 20]> = (1..=50).map(|number| [number; 20]).collect();
+    let client = Client::new(cluster.published());
+    for &info_hash in &info_hashes {
+        client.announce(&Announce { info_hash, ..leecher(1) });
+    }
+    let start = Instant::now();
+    cluster.compose(&["restart"]);
+    figures.note("docker compose restart", format!("{:.1?}", start.elapsed()));
+    cluster.wait_ready();
+    for node in NODES {
+        let counts = || http::scrape(cluster.announce(node), &info_hashes);
+        assert_converges(&format!("the peers at {node}"), vec![[0, 0, 1]; info_hashes.len()], counts);
+    }
 }
 
 /// Checks that the simulated clients' announces are traced across nodes, and so is one that an operator sends.
@@ -80,27 +125,25 @@ fn check_traces(cluster: &Cluster) {
             None => Err(format!("none in {report}")),
         }
     });
-    let page = http::get(cluster.console("eu-1"), &format!("/console/traces/{id}")).text();
+    let page = http::get(cluster.console(), &format!("/console/traces/{id}")).text();
     assert!(page.contains("partition.announce"), "{page}");
     let waterfall = exec(&["trace", "announce", &"5eed".repeat(10), "--wait", "30s"]);
     assert!(waterfall.contains("partition.announce"), "{waterfall}");
 }
 
-/// Adds the seventh node under a load that unoptimised nodes can trace in full. No request may fail, and no other
-/// container may restart.
-fn check_join(cluster: &Cluster, add_node: &Step, figures: &mut Figures) {
-    let started_at = |container: &str| docker(&["inspect", "--format", "{{.State.StartedAt}}", container]);
-    let containers = || NODES.map(|node| [cluster.container(node), cluster.keepalived(node)].map(|it| started_at(&it)));
+/// Adds a seventh node under load, by copying a service. No request may fail, and no other node may restart.
+fn check_join(cluster: &Cluster, figures: &mut Figures) {
+    let containers = || NODES.map(|node| cluster.inspect(node, "{{.State.StartedAt}}"));
     let before = containers();
 
-    let name = cluster.container("load");
+    let name = format!("{}-load", cluster.name);
     let args = format!(
         "run --name {name} --label {} --network {} --no-healthcheck {} load --json --min-known 0 --mode open --rate 25 \
          --duration {MAX_LOAD_SECS}s --peers 20000 --swarms 670 --sources 4 --distribution uniform --scrapes 0 --seed 7 \
          --target udp://eu-1:6969 --target udp://eu-2:6969 --verify-at udp://eu-1:6969 --verify-at udp://eu-2:6969 \
          --verify-after 2s --verify-within 30s",
         cluster.label(),
-        cluster.network("eu"),
+        cluster.network(),
         cluster.image
     );
     let swarms = || cluster.totals("eu-1").map_or(0.0, |[swarms, ..]| swarms);
@@ -109,7 +152,11 @@ fn check_join(cluster: &Cluster, add_node: &Step, figures: &mut Figures) {
     let load = load.args(args.split_whitespace()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the load has begun", || swarms() > idle_swarms + 100.0);
 
-    run(cluster, add_node);
+    let file = include_str!("../../../docker-compose.yml");
+    let service = file.split("\n\n").find(|block| block.starts_with("  eu-2:")).unwrap();
+    let file = file.replace(service, &format!("{service}\n{}", service.replace("eu-2", "eu-3")));
+    let file = cluster.write("grown.yml", &file.replace("--node eu-1", "--node eu-3 eu-1"));
+    run(cluster, &format!("docker compose --file {file} --project-directory . up --wait eu-3"));
     for node in NODES.into_iter().chain(["eu-3"]) {
         wait_for_ok(&format!("{node} is ready"), || readiness(cluster.status(node), NODES.len() + 1));
     }

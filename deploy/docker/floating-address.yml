@@ -1,0 +1,82 @@
+# Gives each region of docker-compose.yml an address that moves between its nodes: 10.83.0.10 (eu), 10.83.0.20 (us)
+# and 10.83.0.30 (ap). It needs Compose 2.24 or later. CLUSTER_NET replaces the first two octets.
+#
+#   docker compose -f docker-compose.yml -f deploy/docker/floating-address.yml up -d
+#
+# Each node joins the network namespace of its keepalived container, as in a Kubernetes pod. The other way round,
+# keepalived would be left in a disconnected namespace whenever the node restarts. A node that is left in one exits.
+
+x-node: &node
+  # Gives keepalived time to move the address before the node stops answering.
+  environment: {TIDINGS_NODE__SHUTDOWN_DELAY: 5s}
+
+x-keepalived: &keepalived
+  image: ${CLUSTER_IMAGE:-tidings-trial}-keepalived
+  pull_policy: never
+  entrypoint: [/bin/sh, /entrypoint]
+  volumes:
+    - ./deploy/docker/keepalived-entrypoint:/entrypoint:ro
+    - ./cluster-configs/keepalived.conf:/etc/keepalived.conf:ro
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/run, /tmp]
+  cap_drop: [ALL]
+  # The last three are for running the health checks as an unprivileged user.
+  cap_add: [NET_ADMIN, NET_RAW, SETUID, SETGID, KILL]
+  security_opt: ["no-new-privileges:true"]
+  logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
+
+services:
+  eu-1:
+    <<: *node
+    network_mode: service:eu-1-keepalived
+    ports: !reset []
+  eu-1-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
+    networks: {default: {aliases: [eu-1]}}
+    ports:
+      - ${TRACKER_PORT:-6969}:6969/udp
+      - ${TRACKER_PORT:-6969}:6969/tcp
+      - 127.0.0.1:${CONSOLE_PORT:-7070}:7070
+    # Builds the image for all keepalived services.
+    build: {context: ., target: keepalived, args: [RUST_IMAGE, DEBIAN_IMAGE]}
+
+  eu-2: {<<: *node, network_mode: "service:eu-2-keepalived"}
+  eu-2-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
+    networks: {default: {aliases: [eu-2]}}
+
+  us-1: {<<: *node, network_mode: "service:us-1-keepalived"}
+  us-1-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
+    networks: {default: {aliases: [us-1]}}
+
+  us-2: {<<: *node, network_mode: "service:us-2-keepalived"}
+  us-2-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
+    networks: {default: {aliases: [us-2]}}
+
+  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived"}
+  ap-1-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
+    networks: {default: {aliases: [ap-1]}}
+
+  ap-2: {<<: *node, network_mode: "service:ap-2-keepalived"}
+  ap-2-keepalived:
+    <<: *keepalived
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
+    networks: {default: {aliases: [ap-2]}}
+
+networks:
+  default:
+    ipam:
+      config:
+        # Containers get their addresses from the upper half.
+        - subnet: ${CLUSTER_NET:-10.83}.0.0/24
+          ip_range: ${CLUSTER_NET:-10.83}.0.128/25
+          gateway: ${CLUSTER_NET:-10.83}.0.1
