@@ -304,10 +304,14 @@ fn readme_transcript_runs_literally() {
     assert!(shown.iter().any(|line| line.ends_with("which returned 1 peer.")));
     for line in shown {
         let is_printed = match line.split_whitespace().next() {
-            // Whether the announce is forwarded depends on the demo's random keys.
-            None | Some("…" | "tidings.Rpc/Announces") => true,
+            None | Some("…") => true,
             Some("Announced") => printed.contains(line),
             Some("Clients") => printed.contains(" 0 errors, ") && printed.contains("; 0 of "),
+            // A span must be on the same node, so the announce must have been forwarded to its owner.
+            Some(_) if line.ends_with('|') => {
+                let span = |line: &str| line.split_whitespace().take(2).collect::<Vec<_>>().join(" ");
+                printed.lines().any(|printed| span(printed) == span(line))
+            }
             // The rest of the line has times and IDs.
             Some(word) => printed.lines().any(|line| line.split_whitespace().next() == Some(word)),
         };

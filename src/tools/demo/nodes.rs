@@ -7,6 +7,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 use tidings_api::{ApiClient, Token};
+use tidings_common::files;
 use tidings_pki::ensure;
 
 use super::spawn;
@@ -15,6 +16,10 @@ use crate::failure::Failure;
 
 /// Log lines shown when a node exits unexpectedly.
 const LOG_TAIL_LINES: usize = 3;
+/// Fixed, so that each torrent has the same owners in every demo, as the README's transcript needs.
+const PLACEMENT_KEY: [u8; 16] = *b"tidings demo key";
+/// The file with that key, in the directory of the other keys.
+const SECRET_FILE: &str = "demo.secret";
 
 /// The processes of a demo. They are killed on drop.
 pub(super) struct Nodes {
@@ -47,6 +52,12 @@ impl Nodes {
     pub(super) fn add(&mut self, nodes: &[NodeSpec], all: &[NodeSpec]) -> Result<(), Failure> {
         let ids: Vec<String> = nodes.iter().map(|node| node.id.clone()).collect();
         ensure(&self.keys(), &ids)?;
+        let secret = self.keys().join(SECRET_FILE);
+        if !secret.exists() {
+            let connection_id_key: [u8; 16] = rand::random();
+            files::replace(&secret, hex::encode([PLACEMENT_KEY, connection_id_key].concat()).as_bytes())
+                .with_context(|| format!("cannot write {}", secret.display()))?;
+        }
         for node in nodes {
             let path = self.file(&node.id, "toml");
             let data_dir = self.is_private.then(|| self.file(&node.id, "data"));
@@ -194,6 +205,7 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
     let NodeSpec { id, region, ip, advertised } = node;
     let others = all.iter().filter(|other| other.id != *id);
     let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP_PORT}", other.advertised)).collect();
+    let secret_file = toml::Value::from(keys.join(SECRET_FILE).to_string_lossy().into_owned());
     let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
     format!(
         "[node]\nid = {id:?}\nregion = {region:?}\n{private}\n\
@@ -202,7 +214,7 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
          [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
          [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
          [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\
-         advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\n\
+         advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\nsecret_file = {secret_file}\n\
          ack = \"replica\"\nrebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
          [telemetry]\ntrusted_probes = [\"127.0.0.0/8\"]\n"
     )
