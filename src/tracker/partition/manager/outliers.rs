@@ -25,8 +25,8 @@ const LATE_PERCENT_ELSEWHERE: u8 = 50;
 const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
 /// A forwarded announce waits for a thread about this often, on both nodes and on the replica that confirms it.
 const THREAD_WAKE_UPS: u32 = 8;
-/// The most that slow replies add to the hedge delay: half of the default `cluster.request_timeout`.
-const MAX_SLOWNESS: Duration = Duration::from_millis(125);
+/// The most that slow replies add to the hedge delay, which should stay below the default `cluster.request_timeout`.
+const MAX_SLOWNESS: Duration = Duration::from_millis(200);
 /// A slot is bad for this node if one of its own timers was this late.
 const LOCAL_PAUSE: Duration = Duration::from_millis(25);
 /// Consecutive slots for which this node must be starved to suspect itself. One pause counts as starvation for five.

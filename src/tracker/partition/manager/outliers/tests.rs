@@ -113,7 +113,7 @@ fn hedge_delay_allows_for_slowness_that_the_region_shares() {
     assert_eq!(delay(&[80, 2], 10), 14, "one of two neighbours is slow");
     assert_eq!(delay(&[40], 10), 52, "the sole neighbour is as slow as this node");
     assert_eq!(delay(&[80], 1), 20, "only the sole neighbour is slow");
-    assert_eq!(delay(&[900], 900), 137);
+    assert_eq!(delay(&[900], 900), 212);
 }
 
 #[test]
