@@ -49,7 +49,7 @@ struct StartArgs {
     #[arg(long, value_name = "N", default_value_t = 3)]
     regions: usize,
     /// Total client requests per second
-    #[arg(long, value_name = "N", default_value = "300")]
+    #[arg(long, value_name = "N", default_value = "60")]
     rate: NonZeroU32,
     /// Exit after this time [default: never]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]

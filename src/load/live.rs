@@ -14,7 +14,7 @@ use crate::population::Population;
 use crate::private::{PASSKEY_PLACEHOLDER, Site};
 use crate::progress::Progress;
 use crate::spec::{Arrivals, Mix, Spec, Target, Transport};
-use crate::workload::{Fill, MixedLoad};
+use crate::workload::MixedLoad;
 
 /// The load restarts at this interval, which applies new targets and bounds the per-second timeline.
 const PHASE_DURATION: Duration = Duration::from_secs(10);
@@ -93,18 +93,14 @@ impl LiveLoad {
         self.population.uploaded()
     }
 
-    /// Announces every peer once, then sends the mixed load. Blocks until an error occurs.
+    /// Sends the mixed load, in which each peer starts with its first announce. Blocks until an error occurs.
     ///
     /// # Errors
     /// A socket cannot be opened or bound, or epoll fails.
     pub fn run(&self) -> Result<(), Error> {
-        let mut first = true;
         loop {
             let spec = self.spec.lock().clone();
             let mut engine = Engine::new(&spec, &self.population)?;
-            if std::mem::take(&mut first) {
-                engine.run(|_| Fill::new(&self.population), Pace::All, &self.progress)?;
-            }
             let load = |worker| MixedLoad::new(&self.population, spec.mix, worker);
             engine.run(load, Pace::Open(PHASE_DURATION), &self.progress)?;
         }

@@ -88,7 +88,7 @@ impl Demo {
 
     /// Waits until the initial fill has reached every node.
     fn wait_replicated(&self, peers: u64) {
-        wait_until("all peers are on all nodes", || {
+        wait_until("all nodes have peers", || {
             let status = self.control(&["status"]);
             let nodes = status["cluster"]["nodes"].as_array().unwrap();
             !nodes.is_empty() && nodes.iter().all(|node| node["peers"].as_u64() >= Some(peers))
@@ -144,7 +144,7 @@ fn survives_failures_and_cleans_up() {
     let children = demo.children();
     assert_eq!(children.len(), 4, "{}", demo.output());
 
-    demo.wait_replicated(4000);
+    demo.wait_replicated(500);
     check_round_trips(&demo);
     let killed = demo.act(&["kill", "eu-1"]);
     assert_eq!(killed["action"], "eu-1 was killed.");
@@ -337,7 +337,7 @@ fn sigkill_leaves_no_orphans() {
     let mut demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
     let children = demo.children();
     assert_eq!(children.len(), 2);
-    demo.wait_replicated(2000);
+    demo.wait_replicated(100);
     // Paused nodes must die with the demo too.
     demo.act(&["pause", "eu-2"]);
     demo.signal(Signal::KILL);

@@ -4,15 +4,15 @@
 //! A datagram's source address identifies its sender. For TCP, the kernel picks the source address, so the relay
 //! finds the process that owns the socket in `/proc`.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context;
 use parking_lot::Mutex;
 use procfs::net::TcpNetEntry;
-use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::{Builder, Runtime};
@@ -126,11 +126,13 @@ impl Shared {
         let inode = sockets.iter().find(|it| it.local_address == from && it.remote_address == to)?.inode;
         let processes: Vec<(u32, &'static str)> =
             self.members.lock().iter().filter_map(|member| Some((member.pid?, member.node.region))).collect();
+        // procfs would also open and inspect each descriptor, which costs a fifth of the CPU time while a demo starts.
+        let socket = PathBuf::from(format!("socket:[{inode}]"));
         let has = |pid: u32| {
-            let files = Process::new(pid.cast_signed()).ok()?.fd().ok()?;
-            files.flatten().any(|file| file.target == FDTarget::Socket(inode)).then_some(())
+            let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+            files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
         };
-        processes.into_iter().find(|(pid, _)| has(*pid).is_some()).map(|(_, region)| region)
+        processes.into_iter().find(|(pid, _)| has(*pid)).map(|(_, region)| region)
     }
 }
 
