@@ -51,6 +51,15 @@ fn only_trusted_probes_can_force_tracing() {
 }
 
 #[test]
+fn first_announce_is_traced_by_default_and_names_its_owner() {
+    let receiver = Receiver::start();
+    let tracker = start(&receiver, &["node.id=eu-1"]);
+    Client::new(tracker.udp[0]).announce(&leecher(1));
+    let root = wait_for("a trace", || receiver.spans().into_iter().find(|seen| seen.span.name == "announce"));
+    assert_eq!(root.attribute("tidings.owner").unwrap(), "eu-1");
+}
+
+#[test]
 fn full_sampling_traces_every_announce() {
     let receiver = Receiver::start();
     let tracker = start(&receiver, &["telemetry.sample_ratio=1"]);

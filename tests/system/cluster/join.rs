@@ -180,3 +180,25 @@ fn root_writes_keys_as_the_data_directory_owner() {
     let settings = fs::metadata(host.path("etc/tidings.toml")).unwrap();
     assert_eq!((settings.uid(), settings.mode() & 0o777), (0, 0o644));
 }
+
+/// Behind NAT, the address that a host finds by itself is one that the others cannot reach.
+#[test]
+#[ignore = "slow"]
+fn repeating_the_command_corrects_an_address() {
+    let network = Network::loopback();
+    let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
+    let with_address = |host: &Host<'_>, command: &str, address: &str| {
+        host.setup(command).replace(&format!("--advertise {}", host.ip), &format!("--advertise {address}"))
+    };
+    eu.succeed(&with_address(&eu, "init", "10.0.0.7"));
+    let authority = eu.read("data/authority/ca.key");
+    let token = eu.init("");
+    assert_eq!(eu.read("data/authority/ca.key"), authority);
+
+    let join = format!("join --token {token}");
+    let (code, text) = us.run(&with_address(&us, &join, "2001:db8::7"));
+    assert!(code == 2 && text.contains("different address families"), "{text}");
+    us.succeed(&with_address(&us, &join, "10.0.0.8"));
+    us.join(&token);
+    wait_for_cluster(&[&eu, &us]);
+}

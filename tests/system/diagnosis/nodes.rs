@@ -15,6 +15,7 @@ use tidings_testkit::figures::{choose, is_full_scale};
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::wait::wait_until;
 
 use super::observer::{self, Seen};
 use super::{Fault, assert_line, logs, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
@@ -41,6 +42,7 @@ fn paused_node() {
     fault.is_named(&site, "eu-1", "status", &["error", "(eu-2)", "sends nothing"]);
     let trace = waterfall(&site, "eu-1", "trace --failed", &["Announces", "eu-2", "timeout"]);
     assert_line(&trace, &["tidings.Rpc/Announces", "failed: timeout", "server.address=eu-2"]);
+    assert_line(&trace, &["The owner, eu-2, was bypassed: the request to it failed"]);
     fault.blames_only(&site, "eu-3", &["eu-2"]);
     site.resume("eu-2");
     wait_until_healthy(&site, "eu-1");
@@ -199,6 +201,24 @@ fn rolling_restart_of_a_private_cluster_raises_no_error() {
     }
     restart_without_errors(&mut site, &nodes);
     wait_until_healthy(&site, "eu-1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn health_checks_are_no_clients_and_restarts_are_no_crashes() {
+    let nodes = ["eu-1", "us-1"];
+    let mut site = public(Network::loopback(), &nodes, &[]);
+    restart_without_errors(&mut site, &["us-1"; 3]);
+    for node in nodes {
+        wait_until("a readiness check passes", || {
+            site.get(node, "/readyz").is_some_and(|it| it.contains("\"ready\":true"))
+        });
+        assert_eq!(site.metric(node, "tidings_announce_duration_seconds_count", &[]), 0.0);
+    }
+    // Restarts are counted every two seconds.
+    sleep(Duration::from_secs(3));
+    let (_, status) = run(&site, "eu-1", "status");
+    assert!(!status.contains("crash_loop") && !status.contains("stale_replies"), "{status}");
 }
 
 #[test]

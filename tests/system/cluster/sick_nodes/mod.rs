@@ -2,6 +2,7 @@
 
 mod counting;
 mod demotion;
+mod equals;
 mod hints;
 mod latency;
 mod stall;
