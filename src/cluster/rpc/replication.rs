@@ -8,6 +8,9 @@ use super::message::{Request, ServiceId};
 use super::pull::{PullReply, PullRequest};
 use crate::NodeId;
 
+/// An upper bound for a window in a request and its checksum in the reply.
+const DIGEST_BYTES_PER_WINDOW: usize = 64;
+
 /// A request from a holder of a partition.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub enum ReplicationRequest {
@@ -68,7 +71,9 @@ impl Request for ReplicationRequest {
     fn size_hint(&self) -> usize {
         match self {
             Self::Deltas { records, .. } | Self::Replay { records, .. } | Self::Hint { records, .. } => records.len(),
-            // Any step of a pull may have a large reply.
+            // Most comparisons end here, and must not open a connection each.
+            Self::Pull(_, PullRequest::Digest(windows)) => windows.len() * DIGEST_BYTES_PER_WINDOW,
+            // Any other step of a pull may have a large reply.
             _ => 100_000,
         }
     }
