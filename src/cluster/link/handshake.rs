@@ -21,6 +21,8 @@ use crate::rpc::{self, Frame, FrameError, Hello, Opening, Welcome};
 const MAX_HANDSHAKE_FRAME: usize = 4096;
 /// Maximum length of a rejection reason, in characters.
 const MAX_REASON_CHARS: usize = 300;
+/// Ends the reason for rejecting a link to an earlier incarnation. Reasons travel as text.
+const RESTARTED: &str = "a node has restarted";
 
 /// Reason for rejecting a handshake.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -31,7 +33,7 @@ pub(super) enum Mismatch {
     Duplicate(String),
     #[error("reached node {actual:?}, expected {expected:?}; check the advertised addresses")]
     Name { actual: String, expected: String },
-    #[error("node {node:?} has incarnation {actual}, expected {expected}; a node has restarted")]
+    #[error("node {node:?} has incarnation {actual}, expected {expected}; {RESTARTED}")]
     Incarnation { node: String, actual: u64, expected: u64 },
     #[error("a newer incarnation of {0:?} is connected")]
     Superseded(String),
@@ -107,6 +109,15 @@ impl HandshakeError {
             Self::Closed(CloseReason::Frame(_)) => true,
             Self::Closed(CloseReason::Io(error)) => refusal(error).is_some(),
             Self::Closed(_) | Self::Timeout => false,
+        }
+    }
+
+    /// Whether one of the nodes has restarted, and gossip has yet to tell the other. That needs no operator.
+    pub(super) fn is_restart(&self) -> bool {
+        match self {
+            Self::Mismatch(Mismatch::Incarnation { .. }) => true,
+            Self::Rejected(reason) => reason.ends_with(RESTARTED),
+            _ => false,
         }
     }
 }

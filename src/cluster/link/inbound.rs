@@ -235,7 +235,8 @@ impl Inbound {
 
     fn record_rejection(&self, error: &HandshakeError, address: IpAddr) {
         self.refused.fetch_add(1, Relaxed);
-        if error.is_rejection() && self.shared.unauthenticated_log_limiter.allows(address.to_string()) {
+        let needs_operator = error.is_rejection() && !error.is_restart();
+        if needs_operator && self.shared.unauthenticated_log_limiter.allows(address.to_string()) {
             tracing::warn!(worker = "link", %address, "rejected an inbound link: {error}");
         }
     }

@@ -404,13 +404,8 @@ impl Link {
     fn record_rejection(&self, error: &HandshakeError, shared: &Shared) -> Duration {
         let text = error.to_string();
         let node = &self.target.id;
-        if shared.log_limiter.allows(format!("to {node}")) {
-            // The remote node restarted and gossip has not caught up. No operator action is needed.
-            if matches!(error, HandshakeError::Mismatch(Mismatch::Incarnation { .. })) {
-                tracing::info!(event = "link_refused", worker = "link", %node, "link handshake rejected: {text}");
-            } else {
-                tracing::warn!(event = "link_refused", worker = "link", %node, "link handshake rejected: {text}");
-            }
+        if !error.is_restart() && shared.log_limiter.allows(format!("to {node}")) {
+            tracing::warn!(event = "link_refused", worker = "link", %node, "link handshake rejected: {text}");
         }
         *self.refusal.lock() = Some(text);
         if matches!(error, HandshakeError::Mismatch(Mismatch::Revoked(_))) {

@@ -214,6 +214,7 @@ fn health_checks_are_no_clients_and_restarts_are_no_crashes() {
             site.get(node, "/readyz").is_some_and(|it| it.contains("\"ready\":true"))
         });
         assert_eq!(site.metric(node, "tidings_announce_duration_seconds_count", &[]), 0.0);
+        assert_eq!(site.count_log_lines(node, "WARN tidings_cluster::link"), 0, "{}", site.log(node));
     }
     // Restarts are counted every two seconds.
     sleep(Duration::from_secs(3));
