@@ -38,7 +38,7 @@ pub use self::issuer::{Credentials, ISSUER_NAME, Refusal, current_pin, enroll, i
 use self::node_dirs::SharedFiles;
 pub use self::node_dirs::check_id;
 pub use self::pin::Pin;
-pub use self::renewal::{not_after, renew, renew_due};
+pub use self::renewal::{renew, renew_due};
 pub use self::revocation::{Holder, adopt_revocations, has_issued, holders, revoke, revoke_node};
 pub use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_shared_key};
 pub use self::tokens::{

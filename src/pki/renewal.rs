@@ -36,7 +36,7 @@ pub fn renew_due(dir: &Path, nodes: &[String], validity: Duration) -> Result<Vec
 }
 
 /// Returns the expiry of the first certificate in a PEM file, in seconds since the Unix epoch.
-pub fn not_after(path: &Path) -> anyhow::Result<i64> {
+fn not_after(path: &Path) -> anyhow::Result<i64> {
     let der = CertificateDer::from_pem_file(path)?;
     let (_, parsed) = X509Certificate::from_der(&der)?;
     Ok(parsed.validity().not_after.timestamp())

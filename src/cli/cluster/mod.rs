@@ -7,6 +7,7 @@ mod leave;
 mod node;
 mod token;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,7 +17,7 @@ use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use rcgen::KeyPair;
 use serde_json::json;
-use tidings_cluster::key_dir::READ_TOKEN;
+use tidings_cluster::key_dir::{CA, READ_TOKEN};
 use tidings_common::format::{self, FormatError};
 use tidings_common::site::{DataLabel, Origin, SiteError};
 use tidings_common::volume::Directory;
@@ -101,7 +102,7 @@ enum Command {
     /// Create a cluster on this host, and print a command for joining it
     ///
     /// Writes the settings file and creates the cluster's CA. The node on this host becomes the issuer: it admits new
-    /// nodes and renews their certificates. To correct its address, repeat the command with --advertise.
+    /// nodes and renews their certificates. To correct something, repeat the command with --advertise or --set.
     Init {
         #[command(flatten)]
         node: NodeArgs,
@@ -224,8 +225,11 @@ impl Args {
         let text = match self.command {
             Command::Init { node, config, force } => {
                 let file = config.path();
-                if !force && node.changes_address(&file)? && node::existing(&file)?.cluster.join_listen.is_some() {
-                    readvertise(&node, &file)? + &invitation(&node::existing(&file)?)?
+                let join_listen = node::existing(&file)?.cluster.join_listen;
+                if let Some(listen) = join_listen.filter(|_| !force)
+                    && node.changes_settings(&file)?
+                {
+                    reconfigure_issuer(node, &file, listen)?
                 } else {
                     init(&node.keep_address(&file)?, &file, force)?
                 }
@@ -235,9 +239,10 @@ impl Args {
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
                 let token: JoinToken = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
                 let origin = if merge { Origin::Any } else { Origin::SameSite };
-                let is_member = node::existing(&file)?.cluster.issuer.as_ref() == Some(&token.address);
-                if !force && is_member && node.changes_address(&file)? && node::has_keys(&file)? {
-                    readvertise(&node, &file)?
+                let has_issuer_moved = node::existing(&file)?.cluster.issuer.as_ref() != Some(&token.address);
+                if !force && has_joined(&file, &token)? && (has_issuer_moved || node.changes_settings(&file)?) {
+                    node.check_reachable_from(&token.address)?;
+                    reconfigure(node, &file, vec![assignment("cluster.issuer", &*token.address)])?
                 } else {
                     join(&node.keep_address(&file)?, &file, &token, force, origin)?
                 }
@@ -322,11 +327,41 @@ fn invitation(settings: &Settings) -> Result<String, Failure> {
     Ok(format!("\n{}", token::create(settings, token::DEFAULT_TTL, None)?.instructions()))
 }
 
-/// Changes the address of a host that is in a cluster, and keeps its keys.
-fn readvertise(node: &NodeArgs, file: &Path) -> Result<String, Failure> {
-    let setup = node.setup(file, &node.advertise_host(None)?, Vec::new())?;
-    if setup.settings.node.id != node::existing(file)?.node.id {
-        return Err(Failure::Settings(anyhow!("this host is already in a cluster, so its node ID cannot change")));
+/// Whether this host has joined the cluster of `token`, whose issuer may have changed its address since.
+fn has_joined(file: &Path, token: &JoinToken) -> Result<bool, Failure> {
+    let cluster = node::existing(file)?.cluster;
+    let Some(pem) = cluster.keys_dir.and_then(|dir| fs::read_to_string(dir.join(CA)).ok()) else {
+        return Ok(false);
+    };
+    let trusts_issuer = pki::pin::certificates(&pem).iter().any(|ca| pki::pin::of_certificate(ca) == Some(token.pin));
+    Ok(cluster.issuer.is_some() && trusts_issuer)
+}
+
+/// Like [`reconfigure`], for the issuer, which admits nodes at `listen`. Tokens contain its address, so a new address
+/// comes with a new token.
+fn reconfigure_issuer(node: NodeArgs, file: &Path, listen: SocketAddr) -> Result<String, Failure> {
+    if !node.changes_address(file)? {
+        return reconfigure(node, file, Vec::new());
+    }
+    // A wildcard follows the family of the new address.
+    let wildcard = node::listen("cluster.join_listen", &node.advertise_host(None)?, listen.port());
+    let assignments = if listen.ip().is_unspecified() { vec![wildcard] } else { Vec::new() };
+    let summary = reconfigure(node, file, assignments)?;
+    let advice =
+        "On nodes that have already joined, repeat `tidings cluster join` with the new token, and restart them.";
+    Ok(format!("{summary}{advice}\n{}", invitation(&node::existing(file)?)?))
+}
+
+/// Changes the address or other settings of a host that is in a cluster, and keeps its keys.
+fn reconfigure(node: NodeArgs, file: &Path, assignments: Vec<String>) -> Result<String, Failure> {
+    let node = node.keep_address(file)?;
+    let setup = node.setup(file, &node.advertise_host(None)?, assignments)?;
+    let before = node::existing(file)?.node;
+    let after = &setup.settings.node;
+    if after.id != before.id || after.region != before.region || after.data_dir != before.data_dir {
+        return Err(Failure::Settings(anyhow!(
+            "this host is already in a cluster, so its ID, region and data directory cannot change"
+        )));
     }
     setup.write(|| Ok(()))?;
     Ok(format!("{}{START_HINT}\n", setup.summary()))

@@ -29,7 +29,7 @@ pub(super) struct NodeArgs {
     #[arg(long)]
     id: Option<String>,
     /// Address at which other nodes reach this one [default: the local address of the route to them]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
     advertise: Option<String>,
     /// Directory for keys, peers and access lists [default: /var/lib/tidings]
     #[arg(long, value_name = "DIR")]
@@ -45,6 +45,14 @@ pub(super) struct Setup {
     file: PathBuf,
     data_dir: PathBuf,
     text: String,
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    match text.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Err("other nodes cannot reach a wildcard address"),
+        Err(_) if text.contains(':') => Err("expected a host name or an IP address, without a port or brackets"),
+        _ => Ok(text.to_owned()),
+    }
 }
 
 /// Formats a setting in the syntax of `--set`.
@@ -63,13 +71,6 @@ pub(super) fn existing(file: &Path) -> Result<Settings, Failure> {
     Ok(config::load(Some(file).filter(|file| file.exists()), [], &[])?)
 }
 
-/// Whether the host has the keys of a cluster. Settings without keys are left by a new disk.
-pub(super) fn has_keys(file: &Path) -> Result<bool, Failure> {
-    let cluster = existing(file)?.cluster;
-    let has_lost_keys = cluster.keys_dir.is_some_and(|dir| dir.join(CERT).try_exists().is_ok_and(|exists| !exists));
-    Ok(cluster.gossip_listen.is_some() && !has_lost_keys)
-}
-
 /// Whether `address`, with or without a port, is an IP address that other networks cannot reach. Loopback is left
 /// out, because it is only chosen for trials on one machine.
 pub(super) fn is_private_host(address: &str) -> bool {
@@ -77,9 +78,11 @@ pub(super) fn is_private_host(address: &str) -> bool {
     ip.is_ok_and(|ip| is_private(ip) && !ip.is_loopback())
 }
 
-/// Fails if the host has the keys of a cluster, unless `force` is set.
+/// Fails if the host has the keys of a cluster, unless `force` is set. Settings without keys are left by a new disk.
 pub(super) fn check_unconfigured(file: &Path, force: bool) -> Result<(), Failure> {
-    if force || !has_keys(file)? {
+    let cluster = existing(file)?.cluster;
+    let has_lost_keys = cluster.keys_dir.is_some_and(|dir| dir.join(CERT).try_exists().is_ok_and(|exists| !exists));
+    if force || cluster.gossip_listen.is_none() || has_lost_keys {
         return Ok(());
     }
     Err(Failure::Settings(anyhow!(
@@ -110,6 +113,11 @@ impl NodeArgs {
     /// Whether `--advertise` differs from the address in the settings file.
     pub(super) fn changes_address(&self, file: &Path) -> Result<bool, Failure> {
         Ok(self.advertise.is_some() && self.advertise != existing(file)?.cluster.advertise_host)
+    }
+
+    /// Whether `--advertise` or `--set` differs from the settings file.
+    pub(super) fn changes_settings(&self, file: &Path) -> Result<bool, Failure> {
+        Ok(self.changes_address(file)? || config::load(Some(file), [], &self.set)? != existing(file)?)
     }
 
     /// Returns a line of advice if `host` was not chosen by the operator and is private, and otherwise nothing.

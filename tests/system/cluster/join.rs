@@ -198,7 +198,13 @@ fn repeating_the_command_corrects_an_address() {
     let join = format!("join --token {token}");
     let (code, text) = us.run(&with_address(&us, &join, "2001:db8::7"));
     assert!(code == 2 && text.contains("different address families"), "{text}");
+    for address in ["10.0.0.8:7072", "0.0.0.0"] {
+        let (code, text) = us.run(&with_address(&us, &join, address));
+        assert!(code == 2 && text.contains("--advertise"), "{text}");
+    }
     us.succeed(&with_address(&us, &join, "10.0.0.8"));
+    us.succeed(&format!("{} --set announce.max_numwant=77", with_address(&us, &join, "10.0.0.8")));
+    assert!(us.read("etc/tidings.toml").contains("max_numwant = 77"));
     us.join(&token);
     wait_for_cluster(&[&eu, &us]);
 }
