@@ -38,9 +38,22 @@ impl TracesReport {
 impl ListedTrace {
     /// Returns the nodes that the trace has crossed, beginning with the one that has received the request.
     pub fn path(&self) -> String {
-        let others = self.nodes.iter().filter(|node| **node != self.node);
-        let nodes: Vec<&str> = [&self.node].into_iter().chain(others).map(String::as_str).collect();
+        let mut nodes = vec![self.node.as_str()];
+        for node in self.nodes.iter().map(String::as_str).chain(self.awaited_node()) {
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
         nodes.join(" → ")
+    }
+
+    /// Returns the node whose slow or failed reply explains the trace. It has no spans of a trace that was kept only
+    /// after the fact.
+    pub fn awaited_node(&self) -> Option<&str> {
+        let (span, _) = self.trace.detail.split_once(": ")?;
+        let (name, node) = span.split_once(" at ")?;
+        // The words of a quoted message are not names.
+        (!name.starts_with('"')).then_some(node)
     }
 
     /// Returns why the trace was kept. A request that has succeeded after a failed attempt is `recovered`.

@@ -135,11 +135,7 @@ pub(in crate::admin) async fn gather(context: &Context, query: &TraceQuery) -> T
         replies.iter().filter(|(_, local)| !local.retained).map(|([node, _], _)| node.clone()).collect();
     let mut traces = merge_traces(replies.into_iter().map(|([node, _], local)| (node, local.traces)));
     if let Some(node) = node {
-        // The words of a quoted message are not names.
-        let is_named = |ListedTrace { trace, .. }: &ListedTrace| {
-            !trace.detail.starts_with('"') && trace.detail.split([' ', ':', ',']).any(|word| word == node)
-        };
-        traces.retain(|listed| listed.nodes.contains(node) || is_named(listed));
+        traces.retain(|listed| listed.nodes.contains(node) || listed.awaited_node() == Some(node));
     }
     traces.truncate(filter.limit);
     TracesReport { traces, missing, retention_disabled }
