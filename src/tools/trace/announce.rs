@@ -1,6 +1,6 @@
 //! `tidings trace announce`: sends an announce with a `traceparent` and collects its trace.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -174,10 +174,21 @@ fn tracker_url(addresses: &Addresses, node: &AdminTarget) -> Result<String, Fail
     for (scheme, addrs) in [("udp", &addresses.udp), ("http", &addresses.http)] {
         let Some(addr) = addrs.first() else { continue };
         return Ok(match node.client.host() {
+            // By default, only loopback may ask for traces.
+            Some(host) if addr.ip().is_unspecified() && is_own_address(&host) => {
+                let loopback = if addr.is_ipv4() { "127.0.0.1" } else { "[::1]" };
+                format!("{scheme}://{loopback}:{}", addr.port())
+            }
             // A wildcard listener is reachable on the host of the admin address.
             Some(host) if addr.ip().is_unspecified() => format!("{scheme}://{host}:{}", addr.port()),
             _ => format!("{scheme}://{addr}"),
         });
     }
     Err(Failure::Settings(anyhow!("{} has no announce listener: pass a tracker with --at URL", node.address)))
+}
+
+/// Whether `host` is an IP address of this machine other than loopback.
+fn is_own_address(host: &str) -> bool {
+    let Ok(ip) = host.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
+    !ip.is_loopback() && UdpSocket::bind((ip, 0)).is_ok()
 }
