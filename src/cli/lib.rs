@@ -84,7 +84,7 @@ enum Command {
     Lookup(lookup::Args),
     /// Show recent traces without a collector
     Trace(trace::Args),
-    /// Check this host and its cluster for configuration problems
+    /// Give advice on this host's settings, and list the health conditions
     Doctor(doctor::Args),
     /// Generate alert rules, dashboards, shell completions and man pages
     Generate(generate::Args),

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use tidings_config::Settings;
 
 use super::host::number;
-use super::report::{Check, Report};
+use super::report::Report;
 
 /// A separate table, because reloading cluster-configs/nftables.conf replaces the table defined there.
 const TABLE: &str = "inet tidings_untracked";
@@ -32,9 +32,7 @@ impl Conntrack {
         ports.dedup();
         let mut exemptable = Vec::new();
         match &self.rules {
-            None => {
-                report.skip(Check::Conntrack, "cannot read the firewall rules (requires root and nft or iptables-save)")
-            }
+            None => report.skip("conntrack", "cannot read the firewall rules (requires root and nft or iptables-save)"),
             Some(rules) => {
                 for port in ports {
                     match dependence(rules, port) {
@@ -52,13 +50,13 @@ impl Conntrack {
         if fill >= 70 {
             let problem = format!("the conntrack table is {fill} % full ({entries} of {max})");
             let effect = "When it is full, packets from new clients are dropped, visible only in the kernel log.";
-            let finding = report.advise(Check::Conntrack, problem, effect, "enlarge it, on the host".into());
+            let finding = report.advise("conntrack", problem, effect, "enlarge it, on the host".into());
             finding.fixed_by(format!("sysctl -w net.netfilter.nf_conntrack_max={}", (max * 4).max(1 << 20)));
         }
         for port in exemptable {
             let problem = format!("connection tracking is enabled for UDP port {port}");
             let effect = "Each client occupies an entry for at least 30 s, and a full table drops new clients.";
-            report.advise(Check::Conntrack, problem, effect, "exempt the port from tracking".into()).fixed_by(format!(
+            report.advise("conntrack", problem, effect, "exempt the port from tracking".into()).fixed_by(format!(
                 "nft 'table {TABLE} {{ \
                  chain prerouting {{ type filter hook prerouting priority raw; udp dport {port} notrack; }}; \
                  chain output {{ type filter hook output priority raw; udp sport {port} notrack; }}; }}'"
@@ -69,7 +67,7 @@ impl Conntrack {
 
 fn report_broken_exemption(rules: &str, port: u16, report: &mut Report) {
     let finding = report.advise(
-        Check::Conntrack,
+        "conntrack",
         format!("UDP port {port} has a notrack rule, but a DNAT or `ct state new` rule needs it to be tracked"),
         "Untracked datagrams match neither kind of rule, so the UDP clients that depend on it get no reply.",
         "delete the notrack rules".into(),

@@ -9,7 +9,7 @@ use tidings_tracker::net::bind::UDP_RECEIVE_BUFFER;
 use tidings_tracker::net::{bind, is_clock_synchronised};
 
 use super::conntrack::Conntrack;
-use super::report::{Check, Report};
+use super::report::Report;
 
 /// Fields are `None` if the value could not be determined.
 #[derive(Clone, Debug, Default)]
@@ -39,15 +39,15 @@ impl HostFacts {
     pub(crate) fn check(&self, settings: &Settings, report: &mut Report) {
         self.check_receive_buffer(settings, report);
         match &self.conntrack {
-            None => report.skip(Check::Conntrack, "conntrack is not loaded or not visible"),
+            None => report.skip("conntrack", "conntrack is not loaded or not visible"),
             Some(conntrack) => conntrack.check(settings, report),
         }
         match self.synchronised {
-            None => report.skip(Check::Clock, "cannot read the clock synchronisation status"),
+            None => report.skip("clock", "cannot read the clock synchronisation status"),
             Some(true) => {}
             Some(false) => {
                 report.advise(
-                    Check::Clock,
+                    "clock",
                     "the system clock is not synchronised".into(),
                     "The cluster rejects this node at 60 s of drift, and certificate validation may fail.",
                     "apt-get install chrony && chronyc waitsync, or timedatectl set-ntp true".into(),
@@ -59,12 +59,12 @@ impl HostFacts {
     /// Judges the limit of this process, which a node started from here would inherit.
     pub(crate) fn check_descriptors(&self, settings: &Settings, report: &mut Report) {
         match self.descriptors {
-            None => report.skip(Check::Descriptors, "cannot read the open file limit"),
+            None => report.skip("descriptors", "cannot read the open file limit"),
             Some(limit) => {
                 if fit_connections(&mut settings.clone(), Some(limit)).is_some() {
                     let connections = settings.limits.max_http_connections;
                     report.advise(
-                        Check::Descriptors,
+                        "descriptors",
                         format!("the open file limit ({limit}) is too low for {connections} HTTP connections"),
                         "The node lowers limits.max_http_connections, so it evicts and rejects connections sooner.",
                         "set LimitNOFILE=65536 (systemctl edit tidings) or --ulimit nofile=65536 (Docker)".into(),
@@ -79,7 +79,7 @@ impl HostFacts {
             return;
         }
         let Some(granted) = self.receive_buffer else {
-            return report.skip(Check::ReceiveBuffer, "cannot open a UDP socket");
+            return report.skip("receive-buffer", "cannot open a UDP socket");
         };
         let requested = UDP_RECEIVE_BUFFER as u64;
         if granted >= requested {
@@ -90,7 +90,7 @@ impl HostFacts {
         let effect = "The kernel drops datagrams during bursts, and clients wait 15 s before retrying.";
         let action =
             format!("sysctl -w net.core.rmem_max={requested}, persist it in /etc/sysctl.d/tidings.conf, then restart");
-        report.advise(Check::ReceiveBuffer, problem, effect, action);
+        report.advise("receive-buffer", problem, effect, action);
     }
 }
 

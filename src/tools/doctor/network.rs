@@ -7,7 +7,7 @@ use std::path::Path;
 use tidings_config::{Announce, Settings};
 use tidings_protocol::is_private;
 
-use super::report::{Check, Report};
+use super::report::Report;
 
 /// Minimum IPv6 link MTU in bytes (RFC 8200).
 const MIN_IPV6_MTU: u32 = 1280;
@@ -58,7 +58,7 @@ impl NetworkFacts {
             if mtu < MIN_IPV6_MTU {
                 report
                     .advise(
-                        Check::Mtu,
+                        "mtu",
                         format!("{name} has an MTU of {mtu}"),
                         "IPv6 does not work below 1280 bytes, and UDP replies are fragmented or lost.",
                         "raise the MTU, to 1500 or the maximum of the tunnel if possible".into(),
@@ -66,7 +66,7 @@ impl NetworkFacts {
                     .fixed_by(format!("ip link set dev {name} mtu {MIN_IPV6_MTU}"));
             } else if (mtu as usize) < largest && !settings.announce.udp_listen.is_empty() {
                 report.advise(
-                    Check::Mtu,
+                    "mtu",
                     format!("{name} has an MTU of {mtu}, but UDP replies need up to {largest} bytes"),
                     "Large replies are fragmented, and clients on networks that drop fragments get no peers.",
                     format!("set limits.max_udp_reply_size to \"{}B\" or less", mtu as usize - HEADER_BYTES),
@@ -81,7 +81,7 @@ impl NetworkFacts {
             let names: Vec<_> = strict.iter().map(|it| it.name.as_str()).collect();
             report
                 .advise(
-                    Check::ReversePath,
+                    "reverse-path",
                     format!(
                         "reverse-path filtering is strict on {}, and this host has several interfaces",
                         names.join(", ")
@@ -100,7 +100,7 @@ impl NetworkFacts {
         let public = listeners.iter().any(|addr| !addr.ip().is_loopback());
         if let (Some(address), true, false, true) = (self.ipv6_addresses.first(), self.ipv6_route, listens, public) {
             report.advise(
-                Check::Ipv6,
+                "ipv6",
                 format!("this host has IPv6 connectivity ({address}), but the node listens on IPv4 only"),
                 "IPv6-only clients cannot reach the tracker, and IPv6 peers cannot find each other.",
                 "add \"[::]:6969\" to announce.udp_listen and announce.http_listen".into(),

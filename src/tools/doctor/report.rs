@@ -1,42 +1,11 @@
 //! Advice and its text format.
 
-use serde::{Serialize, Serializer};
-
-/// What a piece of advice is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Check {
-    ReceiveBuffer,
-    Descriptors,
-    Conntrack,
-    Clock,
-    Mtu,
-    ReversePath,
-    Ipv6,
-}
-
-impl Check {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::ReceiveBuffer => "receive-buffer",
-            Self::Descriptors => "descriptors",
-            Self::Conntrack => "conntrack",
-            Self::Clock => "clock",
-            Self::Mtu => "mtu",
-            Self::ReversePath => "reverse-path",
-            Self::Ipv6 => "ipv6",
-        }
-    }
-}
-
-impl Serialize for Check {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
-    }
-}
+use serde::Serialize;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Advice {
-    pub check: Check,
+    /// What the advice is about, such as `clock`.
+    pub check: &'static str,
     pub problem: String,
     pub effect: String,
     /// The suggested fix, in words.
@@ -54,7 +23,7 @@ impl Advice {
 /// A check that could not run, in whole or in part.
 #[derive(Debug, Serialize)]
 struct Skipped {
-    check: Check,
+    check: &'static str,
     reason: &'static str,
 }
 
@@ -66,11 +35,11 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn advise(&mut self, check: Check, problem: String, effect: &str, action: String) -> &mut Advice {
+    pub(crate) fn advise(&mut self, check: &'static str, problem: String, effect: &str, action: String) -> &mut Advice {
         self.advice.push_mut(Advice { check, problem, effect: effect.to_owned(), action, command: None })
     }
 
-    pub(crate) fn skip(&mut self, check: Check, reason: &'static str) {
+    pub(crate) fn skip(&mut self, check: &'static str, reason: &'static str) {
         self.skipped.push(Skipped { check, reason });
     }
 
@@ -78,14 +47,14 @@ impl Report {
     pub fn text(&self) -> String {
         let mut out = String::new();
         for Advice { check, problem, effect, action, command } in &self.advice {
-            out += &format!("advice: {}: {problem}.\n  effect: {effect}\n  action: {action}\n", check.name());
+            out += &format!("advice: {check}: {problem}.\n  effect: {effect}\n  action: {action}\n");
             if let Some(command) = command {
                 out += &format!("  $ {command}\n");
             }
             out += "\n";
         }
         for Skipped { check, reason } in &self.skipped {
-            out += &format!("not checked: {}: {reason}.\n\n", check.name());
+            out += &format!("not checked: {check}: {reason}.\n\n");
         }
         out
     }

@@ -7,10 +7,10 @@ use tidings_config::Settings;
 use super::conntrack::Conntrack;
 use super::host::HostFacts;
 use super::network::{Interface, NetworkFacts};
-use super::report::{Check, Report};
+use super::report::Report;
 
 /// Returns the check of each piece of advice.
-fn found(check: impl FnOnce(&mut Report)) -> Vec<Check> {
+fn found(check: impl FnOnce(&mut Report)) -> Vec<&'static str> {
     let mut report = Report::default();
     check(&mut report);
     let text = report.text();
@@ -30,7 +30,7 @@ fn healthy_host() -> HostFacts {
     }
 }
 
-fn host(change: impl FnOnce(&mut HostFacts)) -> Vec<Check> {
+fn host(change: impl FnOnce(&mut HostFacts)) -> Vec<&'static str> {
     let mut facts = healthy_host();
     change(&mut facts);
     found(|report| {
@@ -41,11 +41,11 @@ fn host(change: impl FnOnce(&mut HostFacts)) -> Vec<Check> {
 
 #[test]
 fn reports_host_resource_problems() {
-    assert_eq!(host(|_| ()), []);
-    assert_eq!(host(|it| it.receive_buffer = Some(4 << 20)), [Check::ReceiveBuffer]);
-    assert_eq!(host(|it| it.receive_buffer = Some(212_992)), [Check::ReceiveBuffer]);
-    assert_eq!(host(|it| it.descriptors = Some(1024)), [Check::Descriptors]);
-    assert_eq!(host(|it| it.synchronised = Some(false)), [Check::Clock]);
+    assert_eq!(host(|_| ()), [""; 0]);
+    assert_eq!(host(|it| it.receive_buffer = Some(4 << 20)), ["receive-buffer"]);
+    assert_eq!(host(|it| it.receive_buffer = Some(212_992)), ["receive-buffer"]);
+    assert_eq!(host(|it| it.descriptors = Some(1024)), ["descriptors"]);
+    assert_eq!(host(|it| it.synchronised = Some(false)), ["clock"]);
     let conntrack = |entries, rules: Option<&[&str]>| {
         host(|it| it.conntrack = Some(Conntrack { entries, max: 1000, rules: rules.map(|rules| rules.join("\n")) }))
     };
@@ -53,14 +53,14 @@ fn reports_host_resource_problems() {
     let dnat = "-A PREROUTING -p udp --dport 80 -j REDIRECT --to-ports 6969";
     let requests = "-A PREROUTING -p udp --dport 6969 -j NOTRACK";
     let replies = "-A OUTPUT -p udp --sport 6969 -j NOTRACK";
-    assert_eq!(conntrack(10, Some(&[stateful])), [Check::Conntrack]);
-    assert_eq!(conntrack(10, Some(&[stateful, requests, replies])), []);
-    assert_eq!(conntrack(700, Some(&[stateful, requests, replies])), [Check::Conntrack]);
-    assert_eq!(conntrack(950, None), [Check::Conntrack]);
-    assert_eq!(conntrack(10, Some(&[stateful, dnat])), [], "an exemption would break the translation");
-    assert_eq!(conntrack(10, Some(&[dnat, replies])), [Check::Conntrack]);
+    assert_eq!(conntrack(10, Some(&[stateful])), ["conntrack"]);
+    assert_eq!(conntrack(10, Some(&[stateful, requests, replies])), [""; 0]);
+    assert_eq!(conntrack(700, Some(&[stateful, requests, replies])), ["conntrack"]);
+    assert_eq!(conntrack(950, None), ["conntrack"]);
+    assert_eq!(conntrack(10, Some(&[stateful, dnat])), [""; 0], "an exemption would break the translation");
+    assert_eq!(conntrack(10, Some(&[dnat, replies])), ["conntrack"]);
     // Unknown values produce no findings.
-    assert_eq!(found(|report| HostFacts::default().check(&Settings::default(), report)), []);
+    assert_eq!(found(|report| HostFacts::default().check(&Settings::default(), report)), [""; 0]);
 }
 
 #[test]
@@ -81,16 +81,16 @@ fn reports_network_problems() {
         found(|report| facts.check(&settings, report))
     };
     let only = |addr: &str| vec![addr.parse::<SocketAddr>().unwrap()];
-    assert_eq!(network(&|_, _| ()), []);
-    assert_eq!(network(&|facts, _| facts.interfaces[0].mtu = Some(1279)), [Check::Mtu]);
-    assert_eq!(network(&|_, settings| settings.limits.max_udp_reply_size = 1400), [Check::Mtu]);
-    assert_eq!(network(&|facts, _| facts.interfaces[1].reverse_path = Some(1)), [Check::ReversePath]);
+    assert_eq!(network(&|_, _| ()), [""; 0]);
+    assert_eq!(network(&|facts, _| facts.interfaces[0].mtu = Some(1279)), ["mtu"]);
+    assert_eq!(network(&|_, settings| settings.limits.max_udp_reply_size = 1400), ["mtu"]);
+    assert_eq!(network(&|facts, _| facts.interfaces[1].reverse_path = Some(1)), ["reverse-path"]);
     let single = |facts: &mut NetworkFacts| facts.interfaces = vec![interface("eth0", 1500, 1)];
-    assert_eq!(network(&|facts, _| single(facts)), []);
+    assert_eq!(network(&|facts, _| single(facts)), [""; 0]);
     let only_v4 = |settings: &mut Settings| {
         (settings.announce.udp_listen, settings.announce.http_listen) = (only("0.0.0.0:6969"), only("0.0.0.0:6969"));
     };
-    assert_eq!(network(&|_, settings| only_v4(settings)), [Check::Ipv6]);
+    assert_eq!(network(&|_, settings| only_v4(settings)), ["ipv6"]);
     let off = |facts: &mut NetworkFacts| (facts.ipv6_route, facts.ipv6_addresses) = (false, Vec::new());
-    assert_eq!(network(&|facts, settings| (off(facts), only_v4(settings)).0), []);
+    assert_eq!(network(&|facts, settings| (off(facts), only_v4(settings)).0), [""; 0]);
 }

@@ -146,7 +146,7 @@ fn finds_low_descriptor_limit() {
 #[test]
 #[ignore = "slow"]
 fn invalid_usage_exits_with_2() {
-    for args in [&["--config", "/nonexistent.toml"][..], &["--skip", "everything"]] {
+    for args in [&["--config", "/nonexistent.toml"][..], &["--token-file", "/nonexistent"]] {
         let output = command(None).arg("doctor").args(args).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{args:?}");
     }
