@@ -83,7 +83,7 @@ impl Samples {
     }
 
     /// Returns the third longest time, which is the 99th percentile of a full window. It is zero until there are three
-    /// samples, so that a single pause never counts.
+    /// samples.
     pub(super) fn p99(&self) -> Duration {
         let mut samples = Vec::from(self.0.lock().clone());
         match samples.len().checked_sub(3) {

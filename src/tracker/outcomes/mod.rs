@@ -41,7 +41,7 @@ type ByKind = ByOrigin<[ByReason; Action::ALL.len()]>;
 /// Knows which node owns each partition of a cluster.
 pub trait Ownership: Send + Sync {
     /// Records in the trace of an announce which node owns its partition, and why that node would be bypassed now.
-    fn describe(&self, partition: Partition, trace: &mut RequestTrace);
+    fn record_owner(&self, partition: Partition, trace: &mut RequestTrace);
 }
 
 /// Outcomes and latencies since node startup, shared by all threads.
@@ -295,7 +295,7 @@ impl Outcomes {
             // WebRTC swarms have other owners, which the span of their RPC names.
             if request.caller.is_some_and(|caller| caller.transport != Transport::WebSocket) {
                 match &self.ownership {
-                    Some(ownership) => ownership.describe(Partition(summary.partition), trace),
+                    Some(ownership) => ownership.record_owner(Partition(summary.partition), trace),
                     None => trace.owned_here(),
                 }
             }

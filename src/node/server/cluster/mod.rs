@@ -434,6 +434,7 @@ fn manager_arguments(
         quota: core.common.quota.clone(),
         ack_timeout: router::OWNER_TIMEOUT.min(cluster.request_timeout) / 2,
         hedge_delay: cluster.hedge_delay,
+        request_timeout: cluster.request_timeout,
         rebalance_delay: cluster.rebalance_delay,
         routes: routes.clone(),
         links: links.clone(),

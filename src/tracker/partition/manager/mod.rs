@@ -80,6 +80,8 @@ pub struct ManagerArguments {
     pub ack_timeout: Duration,
     /// How much later than usual a reply may be before it is overdue.
     pub hedge_delay: Duration,
+    /// `cluster.request_timeout`.
+    pub request_timeout: Duration,
     /// Time a node may be down before its partitions are reassigned.
     pub rebalance_delay: Duration,
     /// Shared routes. The manager is their only writer.
@@ -300,7 +302,8 @@ impl ManagerState {
         self.detector.observe(&readings, region, self.arguments.gossip.clocks().starved(), now);
 
         let suspicions = self.detector.suspicions(now);
-        for ((link, _), delay) in links().zip(outliers::hedge_delays(&readings, self.arguments.hedge_delay)) {
+        let delays = outliers::hedge_delays(&readings, self.arguments.hedge_delay, self.arguments.request_timeout);
+        for ((link, _), delay) in links().zip(delays) {
             if let Some(delay) = delay {
                 link.set_hedge_delay(delay);
             }

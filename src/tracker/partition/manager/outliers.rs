@@ -25,8 +25,6 @@ const LATE_PERCENT_ELSEWHERE: u8 = 50;
 const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
 /// A forwarded announce waits for a thread about this often, on both nodes and on the replica that confirms it.
 const THREAD_WAKE_UPS: u32 = 8;
-/// The most that slow replies add to the hedge delay, which should stay below the default `cluster.request_timeout`.
-const MAX_SLOWNESS: Duration = Duration::from_millis(200);
 /// A slot is bad for this node if one of its own timers was this late.
 const LOCAL_PAUSE: Duration = Duration::from_millis(25);
 /// Consecutive slots for which this node must be starved to suspect itself. One pause counts as starvation for five.
@@ -84,16 +82,21 @@ impl<'a> Reading<'a> {
 
 /// Returns the hedge delay of each link, or `None` while no link to its region is connected.
 ///
-/// The delay is `margin`, plus twice the usual round trip to the region, plus the usual slowness of its nodes. As in
-/// Cassandra's percentile retry, about one reply in a hundred then takes longer, however fast the hosts are.
-pub(crate) fn hedge_delays(readings: &[Reading<'_>], margin: Duration) -> Vec<Option<Duration>> {
+/// The delay is `margin`, plus twice the usual round trip to the region, plus the usual slowness of its nodes. That is
+/// measured as in Cassandra's percentile retry, so that slow hosts hedge as rarely as fast ones. It counts up to four
+/// fifths of `request_timeout`, so that a hedge still precedes the timeout.
+pub(crate) fn hedge_delays(
+    readings: &[Reading<'_>],
+    margin: Duration,
+    request_timeout: Duration,
+) -> Vec<Option<Duration>> {
     let round_trips = usual_by_region(readings, |reading| reading.round_trip);
     let slowness = usual_by_region(readings, |reading| reading.round_trip.and(Some(reading.slowness)));
     let delay = |reading: &Reading<'_>| {
         let round_trip = reading.max_usual.min(*round_trips.get(reading.region)?);
         // A sole neighbour must not set its own standard, so slowness is usual only as far as this node shares it.
         let shared_slowness = (reading.local_delay * THREAD_WAKE_UPS).min(*slowness.get(reading.region)?);
-        Some(margin + 2 * round_trip + shared_slowness.min(MAX_SLOWNESS))
+        Some(margin + 2 * round_trip + shared_slowness.min(request_timeout * 4 / 5))
     };
     readings.iter().map(delay).collect()
 }

@@ -139,6 +139,7 @@ impl View {
             quota: Arc::new(Quota::new(100, 100, 100)),
             ack_timeout: Duration::from_millis(125),
             hedge_delay: Duration::from_millis(10),
+            request_timeout: Duration::from_millis(250),
             rebalance_delay: Duration::from_secs(60),
             routes: Arc::new(ArcSwap::from_pointee(alone)),
             owners: Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS)),

@@ -127,7 +127,7 @@ impl Routes {
 }
 
 impl Ownership for ArcSwap<Routes> {
-    fn describe(&self, partition: Partition, trace: &mut RequestTrace) {
+    fn record_owner(&self, partition: Partition, trace: &mut RequestTrace) {
         let routes = self.load();
         let table = &routes.table;
         let Some(&owner) = table.candidates(partition).first() else { return };

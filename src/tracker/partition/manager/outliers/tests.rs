@@ -71,7 +71,10 @@ impl Observer {
                 RoundTrip::Unknown => reading.round_trip = None,
             }
         }
-        hedge_delays(&readings, millis(10)).into_iter().map(|delay| delay.map(|it| it.as_millis())).collect()
+        hedge_delays(&readings, millis(10), millis(250))
+            .into_iter()
+            .map(|delay| delay.map(|it| it.as_millis()))
+            .collect()
     }
 }
 
@@ -107,7 +110,7 @@ fn hedge_delay_allows_for_slowness_that_the_region_shares() {
             reading.slowness = millis(*slowness);
             reading.local_delay = millis(local_delay);
         }
-        hedge_delays(&readings, millis(10))[0].unwrap().as_millis()
+        hedge_delays(&readings, millis(10), millis(250))[0].unwrap().as_millis()
     };
     assert_eq!(delay(&[40, 50], 10), 52, "all are slow");
     assert_eq!(delay(&[80, 2], 10), 14, "one of two neighbours is slow");
