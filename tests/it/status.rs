@@ -72,7 +72,7 @@ fn selects_node_by_flag_config_or_environment() {
     let admin = tracker.admin.clone();
     let token = tracker.token.path().join("token");
     let (_dir, path) = file(&format!("[admin]\nlisten = \"{admin}\"\ntoken_file = {token:?}\n"));
-    let standalone = "tidings is a standalone node.\nNo health condition is raised.\n";
+    let standalone = "tidings is a standalone node.\n\nNo health condition is raised.\n";
     for (arguments, variables) in [
         (&["status", "--admin", &admin][..], &[][..]),
         (&["status", "--admin", &format!("http://{admin}/")], &[]),

@@ -1,12 +1,13 @@
 //! `/metrics` of a standalone node.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
+use tidings_node::server::Node;
 use tidings_protocol::Event;
-use tidings_testkit::promtool;
 use tidings_testkit::wait::eventually;
+use tidings_testkit::{http, promtool, udp_client};
 use tokio::time::sleep;
 
 use super::{Hang, announce, get, get_json, metric, node, scrape, settings};
@@ -53,6 +54,19 @@ async fn gauge_counts_open_http_connections() {
     node.stop().await;
 }
 
+fn announce_to_every_listener(node: &Node) {
+    let loopback = |listener: &SocketAddr| match listener {
+        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::LOCALHOST, listener.port())),
+        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::LOCALHOST, listener.port())),
+    };
+    for listener in &node.addrs().udp {
+        udp_client::Client::new(loopback(listener)).announce(&udp_client::leecher(4000));
+    }
+    for listener in &node.addrs().http {
+        assert_eq!(http::announce(loopback(listener), &udp_client::HASH, 4000, "").status, 200);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_reflect_announces() {
     let dir = tempfile::tempdir().unwrap();
@@ -91,6 +105,10 @@ async fn metrics_reflect_announces() {
     ] {
         assert_eq!(after[name], value, "{name}");
     }
+
+    // The readiness probe is no client, so these series need announces from outside.
+    tokio::task::block_in_place(|| announce_to_every_listener(&node));
+    let after = scrape(admin).await;
     for name in [
         r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#,
         r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok",reason="served"}"#,

@@ -83,7 +83,8 @@ async fn probes_are_cached_and_leave_no_peers() {
     })
     .await;
     let metrics = scrape(admin).await;
-    let announces = metrics[r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#];
+    let announces =
+        metrics[r#"tidings_requests_total{transport="udp",family="ipv4",action="other",outcome="ok",reason="served"}"#];
     // At most one `started` and one `stopped` per second.
     let max = 2.0 * (start.elapsed().as_secs_f64() + 2.0);
     assert!((2.0..=max).contains(&announces), "{announces}");
