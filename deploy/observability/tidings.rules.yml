@@ -95,6 +95,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate1h{slo="availability"} > 14.4 * 0.0005
       and tidings:slo_bad:ratio_rate5m{slo="availability"} > 14.4 * 0.0005
+      and sum_over_time(tidings:slo_bad:rate5m{slo="availability"}[1h]) * 30 >= 100
     labels:
       severity: page
       window: 1h
@@ -106,6 +107,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate6h{slo="availability"} > 6 * 0.0005
       and tidings:slo_bad:ratio_rate30m{slo="availability"} > 6 * 0.0005
+      and sum_over_time(tidings:slo_bad:rate5m{slo="availability"}[6h]) * 30 >= 100
     labels:
       severity: page
       window: 6h
@@ -117,6 +119,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate3d{slo="availability"} > 1 * 0.0005
       and tidings:slo_bad:ratio_rate6h{slo="availability"} > 1 * 0.0005
+      and sum_over_time(tidings:slo_bad:rate5m{slo="availability"}[3d]) * 30 >= 100
     labels:
       severity: ticket
       window: 3d
@@ -128,6 +131,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate1h{slo="correctness"} > 14.4 * 0.001
       and tidings:slo_bad:ratio_rate5m{slo="correctness"} > 14.4 * 0.001
+      and sum_over_time(tidings:slo_bad:rate5m{slo="correctness"}[1h]) * 30 >= 100
     labels:
       severity: page
       window: 1h
@@ -139,6 +143,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate6h{slo="correctness"} > 6 * 0.001
       and tidings:slo_bad:ratio_rate30m{slo="correctness"} > 6 * 0.001
+      and sum_over_time(tidings:slo_bad:rate5m{slo="correctness"}[6h]) * 30 >= 100
     labels:
       severity: page
       window: 6h
@@ -150,6 +155,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate3d{slo="correctness"} > 1 * 0.001
       and tidings:slo_bad:ratio_rate6h{slo="correctness"} > 1 * 0.001
+      and sum_over_time(tidings:slo_bad:rate5m{slo="correctness"}[3d]) * 30 >= 100
     labels:
       severity: ticket
       window: 3d
@@ -161,6 +167,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate1h{slo="latency_region"} > 14.4 * 0.05
       and tidings:slo_bad:ratio_rate5m{slo="latency_region"} > 14.4 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_region"}[1h]) * 30 >= 100
     labels:
       severity: page
       window: 1h
@@ -172,6 +179,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate6h{slo="latency_region"} > 6 * 0.05
       and tidings:slo_bad:ratio_rate30m{slo="latency_region"} > 6 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_region"}[6h]) * 30 >= 100
     labels:
       severity: page
       window: 6h
@@ -183,6 +191,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate3d{slo="latency_region"} > 1 * 0.05
       and tidings:slo_bad:ratio_rate6h{slo="latency_region"} > 1 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_region"}[3d]) * 30 >= 100
     labels:
       severity: ticket
       window: 3d
@@ -194,6 +203,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate1h{slo="latency_cross_region"} > 14.4 * 0.05
       and tidings:slo_bad:ratio_rate5m{slo="latency_cross_region"} > 14.4 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_cross_region"}[1h]) * 30 >= 100
     labels:
       severity: page
       window: 1h
@@ -205,6 +215,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate6h{slo="latency_cross_region"} > 6 * 0.05
       and tidings:slo_bad:ratio_rate30m{slo="latency_cross_region"} > 6 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_cross_region"}[6h]) * 30 >= 100
     labels:
       severity: page
       window: 6h
@@ -216,6 +227,7 @@ groups:
     expr: |-
       tidings:slo_bad:ratio_rate3d{slo="latency_cross_region"} > 1 * 0.05
       and tidings:slo_bad:ratio_rate6h{slo="latency_cross_region"} > 1 * 0.05
+      and sum_over_time(tidings:slo_bad:rate5m{slo="latency_cross_region"}[3d]) * 30 >= 100
     labels:
       severity: ticket
       window: 3d
@@ -492,7 +504,7 @@ groups:
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsunreplicatedreplies"
   - alert: TidingsStaleReplies
     expr: |-
-      sum by (instance) (rate(tidings_stale_replies_total[5m])) > 0
+      sum by (instance) (rate(tidings_stale_replies_total[2m])) > 0
     for: 5m
     labels:
       severity: page

@@ -32,7 +32,7 @@ fn reason(error: &io::Error, key: &str, port: u16) -> String {
         }
         io::ErrorKind::AddrNotAvailable => format!("this host has no such address; change {key}"),
         _ if families::is_missing(error) => format!("this host lacks its address family; change {key}"),
-        io::ErrorKind::PermissionDenied => format!(
+        io::ErrorKind::PermissionDenied if port < 1024 => format!(
             "ports below 1024 need privileges; choose another port in {key}, or allow this one on the host with \
              `sysctl -w net.ipv4.ip_unprivileged_port_start={port}`"
         ),

@@ -111,6 +111,7 @@ fn objectives(report: &NodesReport, slo: &Slo) -> Markup {
     let sums = slo::objectives(slo).map(|objective| {
         let matching = counted.iter().filter(|count| count.slo == objective.id);
         let [bad, total] = matching.fold([0, 0], |[bad, total], count| [bad + count.bad, total + count.total]);
+        // As with the alerts, a handful of events says nothing either way.
         let ratio = (total >= slo::MIN_BAD_EVENTS).then(|| 1.0 - bad as f64 / total as f64);
         let class = match ratio {
             Some(ratio) if ratio >= objective.target => "good",
