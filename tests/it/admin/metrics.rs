@@ -108,7 +108,7 @@ async fn metrics_reflect_announces() {
 
     // The readiness probe is no client, so these series need announces from outside.
     tokio::task::block_in_place(|| announce_to_every_listener(&node));
-    let after = scrape(admin).await;
+    let served = scrape(admin).await;
     for name in [
         r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#,
         r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok",reason="served"}"#,
@@ -122,7 +122,7 @@ async fn metrics_reflect_announces() {
         r#"tidings_announce_duration_seconds_sum{transport="http",family="ipv6",source="owner"}"#,
     ] {
         assert_eq!(before[name], 0.0, "{name}");
-        assert!(after[name] > 0.0, "{name}");
+        assert!(served[name] > 0.0, "{name}");
     }
     // The SLO rules depend on these buckets.
     for bound in ["0.1", "0.25"] {

@@ -78,7 +78,7 @@ fn waterfall_combines_spans_from_three_nodes() {
 
     let file = cluster.dir.path().join("trace.json");
     // Any node collects the spans of all nodes.
-    let (id, waterfall) = forwarded(&cluster, "us-1", &["--export", file.to_str().unwrap()]);
+    let (id, waterfall) = forwarded(&cluster, "us-1", &["--linked", "--export", file.to_str().unwrap()]);
     println!("{waterfall}");
     for (span, node) in [
         ("announce", "eu-1"),

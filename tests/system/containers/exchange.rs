@@ -3,6 +3,7 @@
 //!
 //! The clients are host programs mounted into containers of the image under test.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -60,7 +61,7 @@ fn clients_exchange_a_file_across_regions_after_failover() {
     wait_until("the leecher has become a seeder", || counts() == [2, 1, 0]);
 
     // The tracker must see the clients' own addresses, not that of Docker's bridge.
-    let client = Client::new(cluster.announce("ap-2"));
+    let client = Client::from_address(cluster.announce("ap-2"), Ipv4Addr::UNSPECIFIED);
     let peers = client.announce(&Announce { info_hash: torrent.info_hash, ..leecher(7) }).peers;
     let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
     let addresses = [&seeder, &downloader].map(|client| docker(&["inspect", "--format", format, client]));

@@ -87,7 +87,8 @@ fn run(cluster: &Cluster, script: &str) -> String {
 fn check_console(cluster: &Cluster) {
     let page = http::get(cluster.console(), "/console/").text();
     for scheme in ["udp", "http"] {
-        assert!(page.contains(&format!("{scheme}://127.0.0.1:6969/announce")), "{page}");
+        // The host is that of the request's `Host` header.
+        assert!(page.contains(&format!("{scheme}://tracker:6969/announce")), "{page}");
     }
     Client::new(cluster.published()).announce(&leecher(1));
     assert_eq!(http::scrape(cluster.published(), &[leecher(1).info_hash]), [[0, 0, 1]]);

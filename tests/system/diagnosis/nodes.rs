@@ -210,9 +210,8 @@ fn health_checks_are_no_clients_and_restarts_are_no_crashes() {
     let mut site = public(Network::loopback(), &nodes, &[]);
     restart_without_errors(&mut site, &["us-1"; 3]);
     for node in nodes {
-        wait_until("a readiness check passes", || {
-            site.get(node, "/readyz").is_some_and(|it| it.contains("\"ready\":true"))
-        });
+        let is_ready = || site.get(node, "/readyz").is_some_and(|it| it.replace(' ', "").contains(r#""ready":true"#));
+        wait_until("a readiness check passes", is_ready);
         assert_eq!(site.metric(node, "tidings_announce_duration_seconds_count", &[]), 0.0);
         assert_eq!(site.count_log_lines(node, "WARN tidings_cluster::link"), 0, "{}", site.log(node));
     }
