@@ -66,14 +66,12 @@ async fn wait_depreferenced(settings: &EdgeSettings) {
 }
 
 async fn wait_idle(settings: &EdgeSettings, mut progress: impl FnMut(f64)) -> Result<(), DrainError> {
-    // Each check announces a peer to every target and stops it again.
-    let own_rate = 2.0 * settings.targets.len() as f64 / settings.health_policy().interval.as_secs_f64();
     let client = ApiClient::new(&settings.admin, None);
     let mut peak: f64 = 0.0;
     loop {
         let nodes = client.nodes().await?.nodes;
         let local = nodes.iter().find(|node| node.id == settings.node).and_then(|node| node.report.as_ref());
-        let rate = local.map_or(0.0, |report| (report.load.announces_per_second - own_rate).max(0.0));
+        let rate = local.map_or(0.0, |report| report.load.announces_per_second);
         progress(rate);
         peak = peak.max(rate);
         if rate <= (peak * DRAINED_FRACTION).max(MONITORING_RATE) {

@@ -69,11 +69,12 @@ impl Site {
 #[ignore = "slow"]
 fn quiet_site_drains() {
     let site = Site::start();
-    wait_until("the agent's checks exceed five announces per second", || {
+    wait_until("the agent's checks have exceeded five announces per second", || {
         let nodes: serde_json::Value =
             serde_json::from_str(&http::get(site.tracker.admin, "/api/v1/nodes").text()).unwrap();
-        let report = &nodes["nodes"][0]["report"];
-        report["uptime_seconds"].as_u64() > Some(6) && report["load"]["announces_per_second"].as_f64() > Some(5.0)
+        let uptime = nodes["nodes"][0]["report"]["uptime_seconds"].as_f64().unwrap_or_default();
+        let checks = site.tracker.metrics().sum("tidings_requests_total", &["action=\"other\"", "reason=\"served\""]);
+        uptime > 6.0 && checks > 5.0 * uptime
     });
     let (code, text) = site.edge(&["drain", "--wait", "20s"]);
     assert!(code == Some(0) && text.contains("Site drained"), "{text}");
