@@ -142,8 +142,11 @@ async fn metrics_reflect_announces() {
     let workers = super::get_json(admin, "/api/v1/workers").await.1["workers"].as_array().unwrap().len();
     let per_worker = after.keys().filter(|name| name.starts_with("tidings_worker_")).count();
     assert_eq!(per_worker, 2 * workers);
+    // The series of health checks appear with the first one: two transports in two families.
+    let of_checks = |name: &&String| name.contains(r#"action="other",outcome="ok""#) && !before.contains_key(*name);
+    let added = after.keys().filter(of_checks).count();
     assert!(
-        before.len() == after.len() && after.len() - buckets - per_worker < 200,
+        added <= 4 && before.len() + added == after.len() && before.len() - buckets - per_worker < 200,
         "labels are bounded: {}",
         after.len()
     );
