@@ -12,6 +12,7 @@ use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
+use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::debugger::Page;
@@ -40,6 +41,13 @@ fn renders_all_views_without_external_requests() {
         cluster.start_node(node);
     }
     cluster.wait_ready();
+    // Enough for a few to be sampled, so that there is a busiest swarm.
+    cluster.network.enter("us", || {
+        let client = Client::new(cluster.announce("us-1"));
+        for port in 1..=100 {
+            client.announce(&leecher(port));
+        }
+    });
     let browser = Browser::new(&cluster);
     let shows_all = |view: &str, part: &str| {
         let page = wait_for(&format!("{view:?} loads"), || browser.dump_dom(view));
