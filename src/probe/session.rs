@@ -298,7 +298,7 @@ pub(crate) async fn with_limits<T>(
     if elapsed > limits.slow { Err(ProbeError::Late { elapsed, slow: limits.slow }) } else { Ok(response) }
 }
 
-pub(crate) async fn connect(client: &mut UdpClient) -> Result<ConnectionId, ProbeError> {
+async fn connect(client: &mut UdpClient) -> Result<ConnectionId, ProbeError> {
     match client.exchange(udp::encode_connect).await? {
         Response::Connect { connection_id, .. } => Ok(connection_id),
         Response::Error { message, .. } => Err(refused(message)),

@@ -1,6 +1,5 @@
 //! Probes every node of a cluster over every transport.
 
-mod connection_ids;
 mod names;
 mod plan;
 mod report;
@@ -15,7 +14,6 @@ use tidings_common::clock::Clock;
 use tidings_protocol::client::{Scheme, TrackerUrl};
 use tokio_util::sync::CancellationToken;
 
-use self::connection_ids::Acceptance;
 use self::names::CertificateNames;
 pub use self::plan::Nodes;
 use self::plan::{Endpoint, Skip};
@@ -31,7 +29,6 @@ const MAX_CONCURRENT_PROBES: usize = 32;
 pub struct Survey<'a> {
     nodes: &'a Nodes,
     checks: Vec<Check<'a>>,
-    connection_ids: Vec<Acceptance<'a>>,
     /// Only the swarms of health checks were used, although a full probe was asked for.
     is_reduced: bool,
 }
@@ -84,15 +81,7 @@ impl<'a> Survey<'a> {
         });
         let checks: Vec<_> = stream::iter(checks).buffered(MAX_CONCURRENT_PROBES).collect().await;
         let checks: Vec<Check<'a>> = checks.into_iter().collect::<Option<_>>()?;
-
-        // A listener that refuses everything would seem to refuse connection IDs.
-        let working = checks.iter().filter(|check| check.endpoint.scheme == Scheme::Udp && check.has_passed());
-        let listeners: Vec<_> = working
-            .filter_map(|Check { endpoint, .. }| Some((endpoint.node.id.as_str(), endpoint.addr.clone().ok()?)))
-            .collect();
-        let connection_ids =
-            cancel.run_until_cancelled(connection_ids::exchange(&listeners, spec.limits, random)).await?;
-        Some(Self { nodes, checks, connection_ids, is_reduced })
+        Some(Self { nodes, checks, is_reduced })
     }
 }
 

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use tidings_protocol::Family;
 use tidings_protocol::client::Scheme;
 
-use super::connection_ids::Acceptance;
 use super::plan::{FAMILIES, SCHEMES};
 use super::{Check, Grade, Survey};
 
@@ -15,10 +14,7 @@ impl Survey<'_> {
     /// Returns whether the survey passed, and a one-line summary.
     pub fn verdict(&self) -> (bool, String) {
         let graded = |grade| self.checks.iter().filter(move |check| check.grade == grade);
-        let mut failures: Vec<String> = graded(Grade::Failed).map(Check::describe).collect();
-        for Acceptance { node, addr, refused, .. } in self.connection_ids.iter().filter(|it| !it.refused.is_empty()) {
-            failures.push(format!("{node} at {addr} refuses the connection IDs of {}", list(refused)));
-        }
+        let failures: Vec<String> = graded(Grade::Failed).map(Check::describe).collect();
         if !failures.is_empty() {
             return (false, failures.join("; "));
         }
@@ -40,7 +36,7 @@ impl Survey<'_> {
         let is_offered = |scheme: &Scheme| self.checks.iter().any(|check| check.endpoint.scheme == *scheme);
         let schemes: Vec<Scheme> = SCHEMES.into_iter().filter(is_offered).collect();
         let transports = schemes.iter().map(|scheme| scheme.as_str().to_uppercase());
-        let header = ["NODE".into(), "FAMILY".into()].into_iter().chain(transports).chain(["CONNECTION IDS".into()]);
+        let header = ["NODE".into(), "FAMILY".into()].into_iter().chain(transports);
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(header.collect::<Vec<String>>());
         for node in &self.nodes.0 {
@@ -48,7 +44,6 @@ impl Survey<'_> {
             {
                 let mut row = vec![node.id.clone(), family.label().to_owned()];
                 row.extend(schemes.iter().map(|scheme| self.cell(&node.id, family, *scheme)));
-                row.push(self.connection_id_cell(&node.id, family));
                 table.add_row(row);
             }
         }
@@ -77,15 +72,11 @@ impl Survey<'_> {
                 "probe": check.json,
             })
         });
-        let connection_ids = self.connection_ids.iter().map(|Acceptance { node, addr, accepted, refused }| {
-            json!({"node": node, "address": addr, "accepted": accepted, "refused": refused})
-        });
         let (ok, verdict) = self.verdict();
         json!({
             "ok": ok,
             "verdict": verdict,
             "checks": checks.collect::<Vec<_>>(),
-            "connection_ids": connection_ids.collect::<Vec<_>>(),
             "notes": self.notes(),
         })
     }
@@ -100,18 +91,6 @@ impl Survey<'_> {
         match check.loss.filter(|loss| loss.lost > 0) {
             Some(loss) => format!("{word} ({:.0} % loss)", loss.ratio() * 100.0),
             None => word.into(),
-        }
-    }
-
-    fn connection_id_cell(&self, node: &str, family: Family) -> String {
-        let own = || self.connection_ids.iter().filter(|it| it.node == node && Family::of(it.addr.ip()) == family);
-        let refused: BTreeSet<&str> = own().flat_map(|it| it.refused.iter().copied()).collect();
-        if !refused.is_empty() {
-            format!("REFUSES those of {}", list(&refused))
-        } else if own().any(|it| !it.accepted.is_empty()) {
-            "shared".into()
-        } else {
-            "-".into()
         }
     }
 
@@ -155,8 +134,4 @@ impl Grade {
             Self::Failed => "failed",
         }
     }
-}
-
-fn list(nodes: &BTreeSet<&str>) -> String {
-    Vec::from_iter(nodes.iter().copied()).join(", ")
 }

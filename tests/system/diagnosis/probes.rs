@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::wait::wait_for_ok;
 
-use super::operator::{FOUR_NODES, HttpsFiles, OfflineCa, PUBLIC_NAME};
+use super::operator::{FOUR_NODES, HttpsFiles, PUBLIC_NAME};
 use super::{Fault, assert_line, command, run, wait_for_line};
 use crate::private::Site;
 
@@ -20,9 +20,9 @@ fn start(network: Network, https: &HttpsFiles) -> (Site, String) {
     site.wait_ready();
     let probe = format!("probe --ca {}", https.path("root.pem").display());
     let text = wait_for_line(&site, "eu-1", &probe, &[ALL_PASSED]);
-    assert_line(&text, &["NODE", "UDP", "HTTP", "HTTPS", "WS", "WSS", "CONNECTION IDS"]);
+    assert_line(&text, &["NODE", "UDP", "HTTP", "HTTPS", "WS", "WSS"]);
     for node in FOUR_NODES {
-        assert_eq!(row(&text, node), "ipv4 ok ok ok ok ok shared", "{text}");
+        assert_eq!(row(&text, node), "ipv4 ok ok ok ok ok", "{text}");
     }
     (site, probe)
 }
@@ -56,8 +56,8 @@ fn names_the_node_and_the_transport_that_fail() {
     let (mut site, probe) = start(Network::loopback(), &https);
     restart(&mut site, "eu-2", &["announce.webtorrent=false".into()]);
     restart(&mut site, "us-1", &[format!("tls.cert_file={}", https.path("leaf.pem").display())]);
-    let healthy = "ipv4 ok ok ok ok ok shared";
-    let rows = [healthy, "ipv4 ok ok ok FAILED FAILED shared", "ipv4 ok ok FAILED ok FAILED shared", healthy];
+    let healthy = "ipv4 ok ok ok ok ok";
+    let rows = [healthy, "ipv4 ok ok ok FAILED FAILED", "ipv4 ok ok FAILED ok FAILED", healthy];
     let (code, text) = wait_for_rows(&site, &probe, rows);
     assert_eq!(code, 1, "{text}");
     assert_line(&text, &["failed: eu-2 over ws,", "the settings of eu-2 do not"]);
@@ -68,28 +68,7 @@ fn names_the_node_and_the_transport_that_fail() {
     wait_for_line(&site, "eu-1", &probe, &[ALL_PASSED]);
 
     site.signal("us-2", Signal::KILL);
-    wait_for_rows(&site, &probe, [healthy, healthy, healthy, "ipv4 FAILED FAILED FAILED FAILED FAILED -"]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn names_the_node_that_refuses_the_connection_ids_of_others() {
-    let https = HttpsFiles::new();
-    let (mut site, probe) = start(Network::loopback(), &https);
-    let authority = OfflineCa::of(&site);
-    for _step in ["add", "use"] {
-        authority.rotate("connection-ids");
-        for node in &FOUR_NODES[..3] {
-            authority.deliver(&mut site, node);
-        }
-    }
-    let healthy = "ipv4 ok ok ok ok ok shared";
-    let rows = [healthy, healthy, healthy, "ipv4 ok ok ok ok ok REFUSES those of eu-1, eu-2, us-1"];
-    let (code, text) = wait_for_rows(&site, &probe, rows);
-    assert_eq!(code, 1, "{text}");
-
-    authority.deliver(&mut site, "us-2");
-    wait_for_line(&site, "eu-1", &probe, &[ALL_PASSED]);
+    wait_for_rows(&site, &probe, [healthy, healthy, healthy, "ipv4 FAILED FAILED FAILED FAILED FAILED"]);
 }
 
 #[test]
@@ -130,6 +109,6 @@ fn names_the_node_whose_replies_are_lost() {
 fn says_what_it_leaves_out_on_a_private_tracker() {
     let site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
     let text = wait_for_line(&site, "eu-1", "probe", &["4 of 4 probes passed."]);
-    assert_eq!(row(&text, "eu-2"), "ipv4 ok ok shared", "{text}");
+    assert_eq!(row(&text, "eu-2"), "ipv4 ok ok", "{text}");
     assert_line(&text, &["The tracker is private", "Credentials and peer lists were not checked"]);
 }
