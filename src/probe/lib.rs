@@ -2,8 +2,7 @@
 //!
 //! A [`Round`] announces random peers to a new swarm on each target of a [`Spec`]. The swarm's contents are therefore
 //! known, and every response is validated exactly. [`Exporter`] publishes results to Prometheus, [`Checker`] reduces
-//! them to a health check, and a [`Survey`] probes every node of a cluster over every transport. [`TorrentReport`] finds
-//! single points of failure in a torrent's announce list.
+//! them to a health check, and a [`Survey`] probes every node of a cluster over every transport.
 
 #![warn(unreachable_pub)]
 
@@ -22,7 +21,6 @@ mod session;
 mod spec;
 mod survey;
 mod target;
-mod torrent;
 mod trust;
 mod webtorrent;
 
@@ -34,5 +32,4 @@ pub use round::Round;
 pub use session::{Reply, Session};
 pub use spec::{Limits, Spec};
 pub use survey::{Nodes, Survey};
-pub use torrent::{TorrentError, TorrentReport};
 pub use trust::{TrustError, client_config};

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use tidings_api::{MAX_PRIVATE_BATCH, TorrentInfo, TorrentPage, TorrentSpec};
-use tidings_probe::TorrentReport;
 use tidings_protocol::InfoHash;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, counted};
 
+use super::metainfo::Metainfo;
 use super::{Common, FactorArgs, factors, read_lines};
 
 #[derive(Debug, clap::Args)]
@@ -63,21 +63,16 @@ pub(super) fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
     if torrent.parse::<InfoHash>().is_ok() {
         return Ok(TorrentSpec { info_hash: torrent.into(), ..TorrentSpec::default() });
     }
-    let report = TorrentReport::analyze(Path::new(torrent), &[], 0);
-    let report = report.with_context(|| format!("{torrent} is neither 40 hexadecimal digits nor a torrent file"));
-    let report = report.map_err(Failure::Settings)?;
-    if !report.is_private() {
+    let Metainfo { info_hash, hybrid_info_hash, is_private } = Metainfo::read(Path::new(torrent))
+        .with_context(|| format!("{torrent} is neither 40 hexadecimal digits nor a torrent file"))
+        .map_err(Failure::Settings)?;
+    if !is_private {
         let _ = writeln!(
             io::stderr(),
             "warning: {torrent} lacks the private flag, so clients also share it by DHT and PEX"
         );
     }
-    let mut hashes = report.info_hashes().map(str::to_owned);
-    Ok(TorrentSpec {
-        info_hash: hashes.next().unwrap_or_default(),
-        hybrid_info_hash: hashes.next(),
-        ..TorrentSpec::default()
-    })
+    Ok(TorrentSpec { info_hash, hybrid_info_hash, ..TorrentSpec::default() })
 }
 
 impl Args {

@@ -1,7 +1,5 @@
 //! `tidings probe`: end-to-end checks of trackers.
 
-mod torrent;
-
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -25,7 +23,6 @@ use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use self::torrent::TorrentArgs;
 use crate::admin::AdminArgs;
 
 /// The replication check is quadratic in the number of targets.
@@ -37,7 +34,7 @@ const NODE_FLAGS: [&str; 3] = ["admin", "config", "token_file"];
 
 const HELP: &str = "\
 Without --target or --listen, asks a node's admin API for all nodes and their listeners, and probes each node over every
-transport that any of them offers. It also uses each node's UDP connection IDs at the others.
+transport that any of them offers.
 
 Each target goes through five phases: connect, announce (a seeder), re-announce (a leecher, which must receive exactly
 that seeder), scrape and stopped. The info hash is random, so every response can be validated exactly. With several
@@ -60,9 +57,6 @@ Examples:
   Repeat every 30 seconds, printing one JSON object per line:
     tidings probe --target udp://tracker.example.org:6969 --interval 30s --json
 
-  Check a torrent's announce list for single points of failure:
-    tidings probe torrent release.torrent
-
   Run as a Prometheus exporter, serving /metrics and /probe?module=udp_announce&target=udp://HOST:PORT:
     tidings probe --listen 127.0.0.1:7080 --vantage fra-1 --target udp://tracker.example.org:6969 --interval 30s
 
@@ -71,12 +65,8 @@ HTTPS roots come from --ca if given, otherwise from SSL_CERT_FILE and SSL_CERT_D
 Exit codes: 0 all probes passed, 1 a probe failed in any round or a single round was interrupted, 2 usage error.";
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = HELP, args_conflicts_with_subcommands = true)]
-// `probe torrent` contacts no node, so it must not inherit the flags that select one.
-#[command(mut_args = |arg| arg.global(false))]
+#[command(after_help = HELP)]
 pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Option<Command>,
     /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce`, `https://HOST/announce`, `ws://HOST:PORT` or `wss://HOST` (repeatable)
     #[arg(long, value_name = "URL", conflicts_with_all = NODE_FLAGS)]
     target: Vec<String>,
@@ -135,11 +125,6 @@ pub(crate) struct Args {
     quiet: bool,
 }
 
-#[derive(Clone, Debug, clap::Subcommand)]
-enum Command {
-    Torrent(TorrentArgs),
-}
-
 /// Returns the URL of the first listener of the node on this host.
 fn local_url(Settings { announce, .. }: &Settings) -> Option<String> {
     let first = |addrs: &[SocketAddr]| addrs.iter().copied().find_map(families::connect_addr);
@@ -151,9 +136,6 @@ fn local_url(Settings { announce, .. }: &Settings) -> Option<String> {
 
 impl Args {
     pub(crate) fn run(mut self) -> Result<(), Failure> {
-        if let Some(Command::Torrent(torrent)) = &self.command {
-            return torrent.run();
-        }
         if self.health && self.is_survey() && self.node.admin.is_none() {
             self.target.extend(local_url(&tidings_config::load_node(self.node.config.as_deref(), &[])?));
         }
