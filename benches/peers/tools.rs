@@ -109,7 +109,7 @@ fn build_tidings() -> Result<PathBuf> {
         }
     }
     build.args(["build", "--profile", "dist", "--locked", "--bin", "tidings"]);
-    build.args(["--no-default-features", "--features", "edge,kafka,unit3d"]);
+    build.args(["--package", "tidings", "--features", "edge,kafka,unit3d"]);
     ensure!(build.arg("--target-dir").arg(target()).status()?.success(), "cannot build tidings");
     Ok(target().join("dist/tidings"))
 }
