@@ -40,7 +40,7 @@ pub struct WebTorrentSummary {
     pub peers: u64,
     /// Number of peers that are seeders.
     pub seeders: u64,
-    /// Up to 10 swarms with the most peers, largest first.
+    /// Empty, except in the report of a node that runs version 0.1.
     pub largest: Vec<WebTorrentSwarm>,
 }
 

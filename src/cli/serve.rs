@@ -309,7 +309,7 @@ enum Offering {
 
 impl Offering {
     fn of(http: &HttpContext) -> Self {
-        match (&http.private, &http.webtorrent) {
+        match (&http.private, &http.upgrades) {
             (Some(_), _) => Self::Private,
             (None, Some(_)) => Self::PublicWithWebTorrent,
             (None, None) => Self::Public,

@@ -44,8 +44,6 @@ struct WebTorrentStatistics {
     peers: u64,
     seeders: u64,
     leechers: u64,
-    /// The number of peers in each. An info hash would let anybody join the swarm.
-    largest_swarms: Vec<u64>,
 }
 
 /// Returns a provider of the pages, which renders them at most once every ten seconds.
@@ -128,23 +126,17 @@ impl Statistics {
 impl WebTorrentStatistics {
     fn new(summary: &WebTorrentSummary) -> Self {
         let WebTorrentSummary { sockets, swarms, peers, seeders, .. } = *summary;
-        let largest_swarms = summary.largest.iter().map(|swarm| swarm.seeders + swarm.leechers).collect();
-        Self { sockets, swarms, peers, seeders, leechers: peers - seeders, largest_swarms }
+        Self { sockets, swarms, peers, seeders, leechers: peers - seeders }
     }
 
     fn table(&self) -> Markup {
-        let mut rows = vec![
+        table(&[
             ("Sockets", self.sockets.to_string()),
             ("Swarms", self.swarms.to_string()),
             ("Peers", self.peers.to_string()),
             ("Seeders", self.seeders.to_string()),
             ("Leechers", self.leechers.to_string()),
-        ];
-        if !self.largest_swarms.is_empty() {
-            let sizes: Vec<String> = self.largest_swarms.iter().map(u64::to_string).collect();
-            rows.push(("Peers in the largest swarms", sizes.join(", ")));
-        }
-        table(&rows)
+        ])
     }
 }
 

@@ -114,8 +114,6 @@ pub const WEBTORRENT_SOCKETS: Metric =
     gauge("tidings_webtorrent_sockets", &[], "Open WebSockets. They also count as HTTP connections.");
 pub const WEBTORRENT_SWARMS: Metric =
     gauge("tidings_webtorrent_swarms", &[], "WebRTC swarms that this node owns. Each swarm counts on one node.");
-pub const WEBTORRENT_LARGEST_SWARM: Metric =
-    gauge("tidings_webtorrent_largest_swarm_peers", &[], "Peers in the largest WebRTC swarm that this node owns.");
 pub const WEBTORRENT_PEERS: Metric =
     gauge("tidings_webtorrent_peers", &[], "WebRTC peers on this node's sockets, once for each of their sockets.");
 

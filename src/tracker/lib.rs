@@ -7,7 +7,7 @@
 
 pub mod access;
 pub mod frontend;
-mod gate;
+pub mod gate;
 pub mod metadata;
 pub mod net;
 pub mod outcomes;
@@ -15,7 +15,6 @@ pub mod partition;
 pub mod private;
 pub mod router;
 pub mod tables;
-pub mod webtorrent;
 pub mod workers;
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.

@@ -1,8 +1,25 @@
-//! Which owners of a partition this node uses, and whether one of them knows the peers of all nodes.
+//! Moves this node's WebRTC peers from one owner of a partition to the next.
+//!
+//! WebRTC swarms are not replicated. Each node registers the peers on its own sockets with the node that it takes for
+//! the owner, under a lease that it keeps renewing. A new owner therefore starts empty, and fills up as the nodes notice
+//! the change, each at its own time. An announce that arrives too early finds nobody to pass its offers to, and its
+//! client makes no more offers for minutes.
+//!
+//! An owner is *settled* once it can be assumed to know the peers of all nodes, which is [`SETTLE_TIME`] after this node
+//! has chosen it. Announces wait until at least one owner in use is settled. Suppose that a partition moves from A to B:
+//!
+//! | What has happened | Owners in use | Announces wait |
+//! |---|---|---|
+//! | B has joined, and A still works | B, and A for the [`OVERLAP`] | No, because A is settled |
+//! | A has failed | B | Until B is settled |
+//! | A was unreachable, and is chosen again within the overlap | A, and B for a new overlap | No, because A has kept the other nodes' peers |
+//! | A is demoted for being slow | B, and A while it is reachable | No, because waiting would defeat the demotion |
+//!
+//! This module only keeps that state. The registry chooses the owners, takes the leases and sends the announces.
 
 use std::time::Duration;
 
-use crate::partition::SETTLE_TIME;
+use crate::owner::SETTLE_TIME;
 
 /// Time for which a former owner that still works is used beside the new one. Nodes learn of such a move by gossip,
 /// which is slower than noticing a failure.
@@ -10,63 +27,69 @@ const OVERLAP: Duration = Duration::from_secs(20);
 /// A longer time between two updates means that this node was paused, and that the others have chosen new owners.
 const MAX_UPDATE_GAP: Duration = Duration::from_secs(2);
 
-/// The owners `O` of one partition, each with this node's lease `L` there. All times are uptimes.
-pub(super) struct Succession<O, L> {
-    current: Tenancy<O, L>,
+/// The current and the former owner of one partition, as this node sees them.
+///
+/// `O` identifies an owner, and `L` is this node's lease there. All times are uptimes.
+pub(super) struct OwnerHandoff<O, L> {
+    current: Registration<O, L>,
     /// Kept for the [`OVERLAP`], even while it is unreachable, in case it returns.
     former: Option<Former<O, L>>,
     /// `None` until this node has first chosen an owner.
     updated_at: Option<Duration>,
 }
 
-/// This node's relation with one owner.
-pub(super) struct Tenancy<O, L> {
+/// The registration of this node's peers with one owner.
+pub(super) struct Registration<O, L> {
     pub(super) owner: O,
-    /// `None` while there are no peers.
+    /// `None` if this node has no peers in the partition, or has yet to send them to this owner.
     pub(super) lease: Option<L>,
-    /// From when the owner knows the peers of all nodes; `None` if it was replaced before that, or only stood in.
+    /// When the owner is settled. `None` if the other nodes may never have registered with it: it was replaced too
+    /// soon, or this node used it only while it could not reach the real owner.
     settled_at: Option<Duration>,
 }
 
+/// An owner that has been replaced.
 struct Former<O, L> {
-    tenancy: Tenancy<O, L>,
+    registration: Registration<O, L>,
     replaced_at: Duration,
+    /// Whether it could be called at the last update.
     is_usable: bool,
 }
 
-impl<O: PartialEq, L> Succession<O, L> {
-    /// `owner` stands in until the first [`Self::update`].
+impl<O: PartialEq, L> OwnerHandoff<O, L> {
+    /// Creates the state of a partition. `owner` is a placeholder until the first [`Self::update`].
     pub(super) fn new(owner: O) -> Self {
-        Self { current: Tenancy { owner, lease: None, settled_at: None }, former: None, updated_at: None }
+        Self { current: Registration { owner, lease: None, settled_at: None }, former: None, updated_at: None }
     }
 
-    pub(super) fn current(&self) -> &Tenancy<O, L> {
+    pub(super) fn current(&self) -> &Registration<O, L> {
         &self.current
     }
 
     /// Returns the former owner, if it is still in use.
-    fn former(&self) -> Option<&Tenancy<O, L>> {
-        self.former.as_ref().filter(|former| former.is_usable).map(|former| &former.tenancy)
+    fn former(&self) -> Option<&Registration<O, L>> {
+        self.former.as_ref().filter(|former| former.is_usable).map(|former| &former.registration)
     }
 
-    /// Returns the owners that are in use.
-    pub(super) fn tenancies(&self) -> impl Iterator<Item = &Tenancy<O, L>> {
+    /// Returns the registrations with the owners in use, the current one first.
+    pub(super) fn registrations(&self) -> impl Iterator<Item = &Registration<O, L>> {
         std::iter::once(&self.current).chain(self.former())
     }
 
-    /// Returns the owners that are in use, so that their leases can be replaced.
-    pub(super) fn tenancies_mut(&mut self) -> impl Iterator<Item = &mut Tenancy<O, L>> {
-        let former = self.former.as_mut().filter(|former| former.is_usable).map(|former| &mut former.tenancy);
+    /// Returns the registrations with the owners in use, so that their leases can be replaced.
+    pub(super) fn registrations_mut(&mut self) -> impl Iterator<Item = &mut Registration<O, L>> {
+        let former = self.former.as_mut().filter(|former| former.is_usable).map(|former| &mut former.registration);
         std::iter::once(&mut self.current).chain(former)
     }
 
-    /// Returns how long it may take until an owner that is in use knows the peers of all nodes.
+    /// Returns how long an announce must wait until one of the owners in use is settled.
     pub(super) fn time_to_settle(&self, now: Duration) -> Duration {
-        let earliest = self.tenancies().filter_map(|tenancy| tenancy.settled_at).min();
+        let earliest = self.registrations().filter_map(|registration| registration.settled_at).min();
         earliest.map_or(SETTLE_TIME, |settled_at| settled_at.saturating_sub(now))
     }
 
-    /// Records the owner that this node has just chosen. Call it at least once a second.
+    /// Records the owner that this node has just chosen, which is usually the same as before. `is_usable` tells whether
+    /// an owner can still be called. Call this at least once a second, since a gap is taken for a pause of the process.
     pub(super) fn update(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
         match self.updated_at.replace(now) {
             None => {
@@ -84,36 +107,38 @@ impl<O: PartialEq, L> Succession<O, L> {
             self.former = None;
         }
         if owner == self.current.owner {
-            // Its link may be a new one.
+            // Equal owners are the same node, but the link to it may be a new one.
             self.current.owner = owner;
         } else {
             self.change_owner(owner, &is_usable, now);
         }
         if let Some(former) = &mut self.former {
-            former.is_usable = is_usable(&former.tenancy.owner);
+            former.is_usable = is_usable(&former.registration.owner);
             if !former.is_usable {
-                // It misses the changes from now on.
-                former.tenancy.lease = None;
+                // It misses changes from now on, so it must be sent all peers again if it returns.
+                former.registration.lease = None;
             }
         }
     }
 
-    /// Ends the wait for the current owner if it has replaced a demoted one. Otherwise announces would wait whenever the
-    /// breaker of that one opens.
+    /// Treats the current owner as settled if the former one was demoted for being slow. Otherwise announces would wait
+    /// whenever the circuit breaker of the slow node opens.
     pub(super) fn settle_after_demotion(&mut self, is_demoted: impl Fn(&O) -> bool, now: Duration) {
         if self.current.settled_at.is_some_and(|settled_at| settled_at > now)
-            && self.former.as_ref().is_some_and(|former| is_demoted(&former.tenancy.owner))
+            && self.former.as_ref().is_some_and(|former| is_demoted(&former.registration.owner))
         {
             self.current.settled_at = Some(now);
         }
     }
 
+    /// Makes `owner` the current owner, and decides which of the earlier ones stays in use beside it.
     fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
-        let mut next = Tenancy { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
-        // If only this node has lost the owner, the peers of the others are still there, and never came to the stand-in.
-        if let Some(returned) = self.former.take_if(|former| former.tenancy.owner == next.owner) {
-            next.lease = returned.tenancy.lease;
-            next.settled_at = returned.tenancy.settled_at.or(next.settled_at);
+        let mut next = Registration { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
+        // A former owner that returns is as settled as it was. If it was unreachable, perhaps only this node had lost it,
+        // and the other nodes never registered with its substitute.
+        if let Some(returned) = self.former.take_if(|former| former.registration.owner == next.owner) {
+            next.lease = returned.registration.lease;
+            next.settled_at = returned.registration.settled_at.or(next.settled_at);
             if !returned.is_usable {
                 self.current.settled_at = None;
             }
@@ -122,14 +147,15 @@ impl<O: PartialEq, L> Succession<O, L> {
         if replaced.settled_at.is_some_and(|settled_at| settled_at > now) {
             replaced.settled_at = None;
         }
-        // Early in an overlap, the slowest nodes are still registered with the first of two earlier owners.
+        // Only one former owner is kept. After quick moves from A to B to C, that is A, because the slowest nodes are
+        // still registered there. If the second move comes late in the overlap, it is B.
         let is_worth_keeping = |earlier: &Former<O, L>| {
             now < earlier.replaced_at + OVERLAP / 2
-                && earlier.tenancy.settled_at.is_some()
-                && is_usable(&earlier.tenancy.owner)
+                && earlier.registration.settled_at.is_some()
+                && is_usable(&earlier.registration.owner)
         };
         if !self.former.as_ref().is_some_and(is_worth_keeping) {
-            self.former = Some(Former { tenancy: replaced, replaced_at: now, is_usable: true });
+            self.former = Some(Former { registration: replaced, replaced_at: now, is_usable: true });
         }
     }
 }
@@ -142,14 +168,14 @@ mod tests {
 
     /// A node that updates its choice at each [`STEP`]. Owners are letters.
     struct Node {
-        owners: Succession<char, ()>,
+        owners: OwnerHandoff<char, ()>,
         now: Duration,
         demoted: Option<char>,
     }
 
     impl Node {
         fn new() -> Self {
-            Self { owners: Succession::new('-'), now: Duration::ZERO, demoted: None }
+            Self { owners: OwnerHandoff::new('-'), now: Duration::ZERO, demoted: None }
         }
 
         fn settled_with(owner: char) -> Self {
@@ -165,7 +191,7 @@ mod tests {
                 self.owners.update(owner, |owner| !unreachable.contains(*owner), self.now);
                 self.owners.settle_after_demotion(|owner| self.demoted == Some(*owner), self.now);
             }
-            let owners = self.owners.tenancies().map(|tenancy| tenancy.owner).collect();
+            let owners = self.owners.registrations().map(|registration| registration.owner).collect();
             (owners, self.owners.time_to_settle(self.now).as_millis())
         }
     }

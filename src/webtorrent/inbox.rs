@@ -6,10 +6,10 @@ use std::task::{Context, Waker};
 use parking_lot::Mutex;
 use tidings_cluster::NodeId;
 use tidings_telemetry::trace::RequestTrace;
+use tidings_tracker::access::{Charge, Full, Pool, Share};
 
 use super::relay::{Signal, SignalKind};
-use crate::access::{Charge, Full, Pool, Share};
-use crate::partition::HostHash;
+use crate::owner::HostHash;
 
 /// Bytes that may wait for one socket.
 const CAPACITY: usize = 256 << 10;
@@ -123,7 +123,7 @@ mod tests {
     use tidings_protocol::webtorrent::{Id, MAX_SDP_BYTES};
 
     use super::*;
-    use crate::partition::{PeerKey, SocketId};
+    use crate::owner::{PeerKey, SocketId};
 
     const POOL: usize = 4 * CAPACITY;
     const HOSTILE: u64 = 1;

@@ -8,12 +8,12 @@ const MAX_BACKLOG: usize = 256 << 10;
 const IDLE_CAPACITY: usize = 32;
 
 #[derive(Default)]
-pub(super) struct WebTorrentOutbox {
+pub(super) struct Outbox {
     messages: VecDeque<String>,
     bytes: usize,
 }
 
-impl WebTorrentOutbox {
+impl Outbox {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -14,11 +14,12 @@ use tidings_protocol::Source;
 use tidings_swarm::{KeyedHash, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::{ErrorType, TraceContext};
+use tidings_tracker::partition::Routes;
+use tidings_tracker::router::Router;
 use tokio::sync::oneshot;
 
 use super::service::WebTorrentRequest;
-use crate::partition::{Command, Routes, Verdict, WebRtcRequest};
-use crate::router::Router;
+use crate::owner::{Command, LocalOwner, Verdict};
 
 /// Shortest timeout of a call. WebSocket clients wait for their replies, so a busy owner's queue is long. A timeout would
 /// open the link's breaker for all other requests too, and pings find a dead node without it.
@@ -26,12 +27,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The owner of a partition's WebRTC swarms, as this node sees it.
 #[derive(Clone)]
-pub(super) enum WebTorrentOwner {
+pub(super) enum Owner {
     Here,
     Remote(Arc<Link>, Source),
 }
 
-impl WebTorrentOwner {
+impl Owner {
     /// Returns the node; `None` for this one.
     pub(super) fn node(&self) -> Option<&RemoteNode> {
         match self {
@@ -48,7 +49,7 @@ impl WebTorrentOwner {
     }
 }
 
-impl PartialEq for WebTorrentOwner {
+impl PartialEq for Owner {
     /// Compares the nodes and their incarnations, but not the links.
     fn eq(&self, other: &Self) -> bool {
         self.node() == other.node()
@@ -65,20 +66,21 @@ type Abstainers = Arc<RwLock<HashMap<NodeId, u64>>>;
 pub(super) struct OwnerClient {
     pub(super) me: NodeId,
     pub(super) router: Router,
+    pub(super) local: Arc<LocalOwner>,
     abstainers: Abstainers,
 }
 
 impl OwnerClient {
-    pub(super) fn new(me: NodeId, router: Router) -> Self {
-        Self { me, router, abstainers: Abstainers::default() }
+    pub(super) fn new(me: NodeId, router: Router, local: Arc<LocalOwner>) -> Self {
+        Self { me, router, local, abstainers: Abstainers::default() }
     }
 
     /// Returns the first reachable holder of the partition, with the regions in an order that all nodes agree on. This
     /// node stands in if there is none.
     ///
     /// Demoted nodes and slow regions come last. What only this node suspects does not count, as it would split swarms.
-    pub(super) fn choose(&self, partition: Partition) -> WebTorrentOwner {
-        let Some(routes) = self.router.routes() else { return WebTorrentOwner::Here };
+    pub(super) fn choose(&self, partition: Partition) -> Owner {
+        let Some(routes) = self.router.routes() else { return Owner::Here };
         let table = &routes.table;
         let hasher = self.router.owners().hasher();
         let rank = |node: &NodeIndex| {
@@ -88,15 +90,15 @@ impl OwnerClient {
         };
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
-            return WebTorrentOwner::Here;
+            return Owner::Here;
         };
         let source = if table.is_in_own_region(node) { Source::Owner } else { Source::RemoteRegion };
-        routes.remote(node).map_or(WebTorrentOwner::Here, |remote| WebTorrentOwner::Remote(remote.link.clone(), source))
+        routes.remote(node).map_or(Owner::Here, |remote| Owner::Remote(remote.link.clone(), source))
     }
 
     /// Whether an owner that was chosen earlier can still be called.
-    pub(super) fn is_usable(&self, owner: &WebTorrentOwner) -> bool {
-        let (WebTorrentOwner::Remote(link, _), Some(routes)) = (owner, self.router.routes()) else { return true };
+    pub(super) fn is_usable(&self, owner: &Owner) -> bool {
+        let (Owner::Remote(link, _), Some(routes)) = (owner, self.router.routes()) else { return true };
         let node = link.target();
         let is_same = |at: &NodeIndex| routes.table.node(*at).incarnation == node.incarnation;
         // The routes have another link if the node has changed its address.
@@ -105,7 +107,7 @@ impl OwnerClient {
     }
 
     /// Whether an owner is demoted for the partition, or its region is slow.
-    pub(super) fn is_demoted(&self, owner: &WebTorrentOwner, partition: Partition) -> bool {
+    pub(super) fn is_demoted(&self, owner: &Owner, partition: Partition) -> bool {
         let Some(routes) = self.router.routes() else { return false };
         let table = &routes.table;
         let id = owner.node().map_or(&self.me, |node| &node.id);
@@ -114,8 +116,8 @@ impl OwnerClient {
     }
 
     /// Returns the hedge delay of a remote owner that is demoted or suspected.
-    pub(super) fn hedge_delay_if_slow(&self, owner: &WebTorrentOwner, partition: Partition) -> Option<Duration> {
-        let WebTorrentOwner::Remote(link, _) = owner else { return None };
+    pub(super) fn hedge_delay_if_slow(&self, owner: &Owner, partition: Partition) -> Option<Duration> {
+        let Owner::Remote(link, _) = owner else { return None };
         (link.is_suspected() || self.is_demoted(owner, partition)).then(|| link.hedge_delay())
     }
 
@@ -135,23 +137,21 @@ impl OwnerClient {
     }
 
     /// Returns how long to wait for a verdict.
-    pub(super) fn timeout(&self, owner: &WebTorrentOwner) -> Duration {
+    pub(super) fn timeout(&self, owner: &Owner) -> Duration {
         match (owner, self.router.cluster()) {
-            (WebTorrentOwner::Remote(link, _), Some(cluster)) => {
-                link.timeout(cluster.request_timeout.max(CALL_TIMEOUT))
-            }
+            (Owner::Remote(link, _), Some(cluster)) => link.timeout(cluster.request_timeout.max(CALL_TIMEOUT)),
             _ => CALL_TIMEOUT,
         }
     }
 
     /// Sends a command without blocking. An owner applies commands in the order in which they were sent.
-    pub(super) fn send(&self, owner: &WebTorrentOwner, partition: Partition, command: Command, call: Call) {
+    pub(super) fn send(&self, owner: &Owner, partition: Partition, command: Command, call: Call) {
         match owner {
-            WebTorrentOwner::Here => {
+            Owner::Here => {
                 let reply = Box::new(move |verdict| call.finish(Ok(verdict)));
-                self.router.send_webrtc(WebRtcRequest { from: self.me.clone(), partition, command, reply });
+                self.local.send(self.me.clone(), partition, command, reply);
             }
-            WebTorrentOwner::Remote(link, _) => {
+            Owner::Remote(link, _) => {
                 let request = WebTorrentRequest::Owner { partition: partition.0, command };
                 let trace = call.trace.map(|context| (0, context));
                 let call = RemoteCall { call: Some(call), link: link.clone(), abstainers: self.abstainers.clone() };
@@ -236,7 +236,7 @@ mod frozen {
     use tidings_protocol::LocalNetworks;
 
     use super::*;
-    use crate::partition::HostHash;
+    use crate::owner::HostHash;
 
     #[test]
     fn region_ranks_and_host_hashes() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_protocol::webtorrent::{Announce, Id};
 use tidings_protocol::{Counts, Event};
 
-use crate::partition::{Cause, PeerKey};
+use crate::owner::{Cause, PeerKey};
 
 /// The shortest interval that libtorrent 2.1.1 honours, in seconds.
 pub(super) const SHORT_INTERVAL: u32 = 60;

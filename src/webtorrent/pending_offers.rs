@@ -6,10 +6,9 @@ use std::time::Duration;
 use tidings_cluster::NodeId;
 use tidings_protocol::webtorrent::Id;
 use tidings_telemetry::trace::TraceContext;
+use tidings_tracker::access::{Charge, Full, Pool};
 
-use crate::access::Full;
-use crate::access::{Charge, Pool};
-use crate::partition::{HostHash, PeerKey, SocketId};
+use crate::owner::{HostHash, PeerKey, SocketId};
 
 /// The longest that a client waits for an answer: Trystero 0.25 does for this long, and WebTorrent 3.0 for 50 s.
 const TTL: Duration = Duration::from_mins(2);

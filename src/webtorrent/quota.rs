@@ -9,8 +9,7 @@ use tidings_config::Limits;
 use tidings_protocol::Host;
 use tidings_protocol::webtorrent::Id;
 use tidings_swarm::PREFIX_FACTOR;
-
-use crate::access::{Full, Share};
+use tidings_tracker::access::{Full, Share};
 
 /// A WebRTC peer takes as much memory as this many others.
 const PEER_WEIGHT: usize = 16;
@@ -25,7 +24,7 @@ pub(super) enum Limit {
     Host,
 }
 
-pub(super) struct WebTorrentQuota {
+pub(super) struct Quota {
     max_peers: usize,
     max_peers_per_host: usize,
     /// Low enough that a prefix is refused a peer before it would lose a socket for its memory.
@@ -55,7 +54,7 @@ pub(super) struct Member {
     pub(super) seeder: bool,
 }
 
-impl WebTorrentQuota {
+impl Quota {
     pub(super) fn new(limits: &Limits) -> Self {
         let max_peers = limits.max_peers.div_ceil(PEER_WEIGHT);
         let usage = Usage { peers: Share::new(max_peers), swarms: SwarmUsage::default() };
@@ -185,14 +184,9 @@ impl<K: Hash + Eq> Counter<K> {
 mod tests {
     use super::*;
 
-    fn quota(max_peers: usize, max_swarm_peers_per_host: u32) -> WebTorrentQuota {
+    fn quota(max_peers: usize, max_swarm_peers_per_host: u32) -> Quota {
         let max_peers = max_peers * PEER_WEIGHT;
-        WebTorrentQuota::new(&Limits {
-            max_peers,
-            max_peers_per_host: max_peers,
-            max_swarm_peers_per_host,
-            ..Limits::default()
-        })
+        Quota::new(&Limits { max_peers, max_peers_per_host: max_peers, max_swarm_peers_per_host, ..Limits::default() })
     }
 
     fn leecher(prefix: u64, host: u64) -> Member {
@@ -204,7 +198,7 @@ mod tests {
     }
 
     /// Adds peers until one is refused, and returns how many there was room for.
-    fn fill(quota: &WebTorrentQuota, member: Member) -> usize {
+    fn fill(quota: &Quota, member: Member) -> usize {
         std::iter::from_fn(|| quota.add_peer(member).ok()).count()
     }
 

@@ -17,23 +17,21 @@ use tidings_swarm::Partition;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{ErrorType, ReplySource};
+use tidings_tracker::outcomes::{Outcomes, TraceSlot};
+use tidings_tracker::router::{OWNER_TIMEOUT, Router};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use super::owner::{Call, IsBroken, OwnerClient, WebTorrentOwner};
-use super::succession::{Succession, Tenancy};
-use crate::outcomes::{Outcomes, TraceSlot};
-use crate::partition::{
-    Command, Offers, PeerKey, Recipient, Registration, SETTLE_TIME, SocketId, Verdict, WebRtcTotals,
-};
-use crate::router::{OWNER_TIMEOUT, Router};
+use super::handoff::{OwnerHandoff, Registration};
+use super::owner_client::{Call, IsBroken, Owner, OwnerClient};
+use crate::owner::{Command, Offers, PeerInfo, PeerKey, Recipient, SETTLE_TIME, SocketId, Totals, Verdict};
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Attempts of one announce: at the failed owner, its successor, and one more.
 const MAX_ATTEMPTS: usize = 3;
-/// Registrations per command. They fit into a request frame.
+/// Peers per command. They fit into a request frame.
 const MAX_BATCH: usize = 2048;
 /// Partitions whose leases are renewed before other tasks get a turn.
 const PARTITIONS_PER_TURN: usize = 256;
@@ -48,7 +46,7 @@ pub(super) struct Selection {
     is_standby: bool,
 }
 
-pub(super) struct WebTorrentRegistry {
+pub(super) struct Registry {
     owners: OwnerClient,
     outcomes: Arc<Outcomes>,
     /// Commands are sent under these locks, so that they reach the owner in the order of the changes.
@@ -60,32 +58,32 @@ struct LocalPartition {
     partition: Partition,
     /// Only the owner decides between the sockets that claim one peer id.
     peers: BTreeMap<(PeerKey, SocketId), LocalPeer>,
-    owners: Succession<WebTorrentOwner, Lease>,
+    owners: OwnerHandoff<Owner, Lease>,
 }
 
 /// A peer of one of this node's sockets.
 pub(super) struct LocalPeer {
-    registration: Registration,
+    info: PeerInfo,
     /// Whether an owner has given it its peer id.
     is_accepted: bool,
 }
 
 impl LocalPeer {
     pub(super) fn key(&self) -> PeerKey {
-        self.registration.key
+        self.info.key
     }
 
-    /// Returns the registration for a new lease. Of two rivals, the owner keeps the older, so a peer that no owner has
+    /// Describes the peer for a new lease. Of two rivals, the owner keeps the older, so a peer that no owner has
     /// accepted claims no age: on a node whose clock is behind, it could displace the peer whose id it has copied.
-    fn claim(&self) -> Registration {
-        let since = if self.is_accepted { self.registration.since } else { u64::MAX };
-        Registration { since, ..self.registration }
+    fn claim(&self) -> PeerInfo {
+        let since = if self.is_accepted { self.info.since } else { u64::MAX };
+        PeerInfo { since, ..self.info }
     }
 }
 
 /// A command that has been sent to an owner.
 struct Sent {
-    owner: WebTorrentOwner,
+    owner: Owner,
     verdict: oneshot::Receiver<Result<Verdict, ErrorType>>,
     /// How long to wait for the verdict.
     patience: Duration,
@@ -105,7 +103,7 @@ impl Lease {
 }
 
 impl Selection {
-    fn new((owner, verdict): (WebTorrentOwner, Verdict)) -> Result<Self, Reason> {
+    fn new((owner, verdict): (Owner, Verdict)) -> Result<Self, Reason> {
         let is_standby = matches!(verdict, Verdict::Standby { .. });
         let (counts, recipients) = match verdict {
             Verdict::Swarm { counts, recipients } => (counts, recipients),
@@ -137,15 +135,12 @@ impl Selection {
     }
 }
 
-impl WebTorrentRegistry {
-    pub(super) fn new(me: NodeId, router: Router, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
-        let empty = |partition| LocalPartition {
-            partition,
-            peers: BTreeMap::new(),
-            owners: Succession::new(WebTorrentOwner::Here),
-        };
-        let partitions = router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
-        Self { owners: OwnerClient::new(me, router), outcomes, partitions, random }
+impl Registry {
+    pub(super) fn new(owners: OwnerClient, outcomes: Arc<Outcomes>, random: fn() -> u64) -> Self {
+        let empty =
+            |partition| LocalPartition { partition, peers: BTreeMap::new(), owners: OwnerHandoff::new(Owner::Here) };
+        let partitions = owners.router.owners().partitions().iter().map(empty).map(Mutex::new).collect();
+        Self { owners, outcomes, partitions, random }
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -167,26 +162,24 @@ impl WebTorrentRegistry {
     }
 
     /// Returns the totals of the swarms that this node owns.
-    pub(super) fn owned(&self) -> WebRtcTotals {
-        let mut owned = WebRtcTotals::default();
-        for owner in self.owners.router.owners().load().iter() {
-            // A copy, so that the owner's tick does not wait for the choices.
-            let published = owner.status().webrtc.lock().clone();
-            for (partition, totals) in published {
-                // A former owner keeps its swarms for a while, but its successor counts them.
-                if self.owners.choose(Partition(partition)) == WebTorrentOwner::Here {
-                    owned.add(&totals);
-                }
+    pub(super) fn owned(&self) -> Totals {
+        let mut owned = Totals::default();
+        for (partition, totals) in self.owners.local.totals() {
+            // A former owner keeps its swarms for a while, but its successor counts them.
+            if self.owners.choose(partition) == Owner::Here {
+                owned.swarms += totals.swarms;
+                owned.peers += totals.peers;
+                owned.seeders += totals.seeders;
             }
         }
         owned
     }
 
     /// Adds or updates a peer. [`Self::announce`] must follow.
-    pub(super) fn insert(&self, peer: Registration) {
+    pub(super) fn insert(&self, peer: PeerInfo) {
         let mut local = self.lock(self.partition_of(peer.key.info_hash));
-        let new = LocalPeer { registration: peer, is_accepted: false };
-        let known = &mut local.peers.entry((peer.key, peer.socket)).or_insert(new).registration;
+        let new = LocalPeer { info: peer, is_accepted: false };
+        let known = &mut local.peers.entry((peer.key, peer.socket)).or_insert(new).info;
         known.seeder = peer.seeder;
         known.answering = peer.answering;
     }
@@ -212,7 +205,7 @@ impl WebTorrentRegistry {
             let mut local = self.lock(partition);
             let peers = || batch.iter().map(LocalPeer::claim).collect();
             self.send_under_leases(&local, |lease| Command::Add { lease, peers: peers() });
-            local.peers.extend(batch.into_iter().map(|peer| ((peer.key(), peer.registration.socket), peer)));
+            local.peers.extend(batch.into_iter().map(|peer| ((peer.key(), peer.info.socket), peer)));
             // The partition may have had no lease.
             self.refresh(&mut local);
         }
@@ -233,9 +226,9 @@ impl WebTorrentRegistry {
     }
 
     fn send_under_leases(&self, local: &LocalPartition, command: impl Fn(u64) -> Command) {
-        for tenancy in local.owners.tenancies() {
-            if let Some(lease) = &tenancy.lease {
-                self.owners.send(&tenancy.owner, local.partition, command(lease.id), lease.call());
+        for registration in local.owners.registrations() {
+            if let Some(lease) = &registration.lease {
+                self.owners.send(&registration.owner, local.partition, command(lease.id), lease.call());
             }
         }
     }
@@ -251,9 +244,7 @@ impl WebTorrentRegistry {
     ) -> Result<Selection, Reason> {
         let partition = self.partition_of(key.info_hash);
         let command = |local: &LocalPartition, lease: Option<&Lease>| match (lease, local.peers.get(&(key, socket))) {
-            (Some(lease), Some(peer)) => {
-                (Command::Announce { lease: lease.id, peer: peer.registration, offers }, lease.call())
-            }
+            (Some(lease), Some(peer)) => (Command::Announce { lease: lease.id, peer: peer.info, offers }, lease.call()),
             _ => (Command::Count { info_hash: key.info_hash }, Call::default()),
         };
         let mut result = Err(Reason::Timeout);
@@ -276,7 +267,9 @@ impl WebTorrentRegistry {
             Err(Reason::PeerIdInUse) => {}
             // Not every owner may have been asked, and none must lack the peer.
             Err(_) => {
-                for lease in self.lock(partition).owners.tenancies().filter_map(|tenancy| tenancy.lease.as_ref()) {
+                for lease in
+                    self.lock(partition).owners.registrations().filter_map(|registration| registration.lease.as_ref())
+                {
                     lease.is_broken.store(true, Relaxed);
                 }
             }
@@ -336,7 +329,7 @@ impl WebTorrentRegistry {
         let partition = local.partition;
         local.owners.settle_after_demotion(|owner| self.owners.is_demoted(owner, partition), now);
 
-        for tenancy in local.owners.tenancies_mut() {
+        for registration in local.owners.registrations_mut() {
             // The wait keeps the failures of an overloaded owner from multiplying its load.
             let is_spent = |lease: &Lease| {
                 lease.is_broken.load(Relaxed)
@@ -345,18 +338,18 @@ impl WebTorrentRegistry {
             };
             if local.peers.is_empty() {
                 // It ends at the owner too, along with any peer whose removal was lost.
-                tenancy.lease = None;
-            } else if tenancy.lease.as_ref().is_none_or(is_spent) {
+                registration.lease = None;
+            } else if registration.lease.as_ref().is_none_or(is_spent) {
                 let lease = Lease { id: (self.random)(), began: now, is_broken: IsBroken::default() };
-                let peers: Vec<Registration> = local.peers.values().map(LocalPeer::claim).collect();
+                let peers: Vec<PeerInfo> = local.peers.values().map(LocalPeer::claim).collect();
                 for (at, batch) in peers.chunks(MAX_BATCH).enumerate() {
                     let command = match at {
                         0 => Command::Register { lease: lease.id, peers: batch.to_vec() },
                         _ => Command::Add { lease: lease.id, peers: batch.to_vec() },
                     };
-                    self.owners.send(&tenancy.owner, local.partition, command, lease.call());
+                    self.owners.send(&registration.owner, local.partition, command, lease.call());
                 }
-                tenancy.lease = Some(lease);
+                registration.lease = Some(lease);
             }
         }
     }
@@ -370,9 +363,9 @@ impl WebTorrentRegistry {
         wanted: usize,
         trace: &mut TraceSlot,
     ) -> Result<Selection, Reason> {
-        let send = |local: &LocalPartition, tenancy: &Tenancy<WebTorrentOwner, Lease>, trace: &mut TraceSlot| {
-            let (command, call) = command(local, tenancy.lease.as_ref());
-            self.send(&tenancy.owner, partition, command, call, trace)
+        let send = |local: &LocalPartition, registration: &Registration<Owner, Lease>, trace: &mut TraceSlot| {
+            let (command, call) = command(local, registration.lease.as_ref());
+            self.send(&registration.owner, partition, command, call, trace)
         };
         let send_to_current = |trace: &mut TraceSlot| {
             let mut local = self.lock(partition);
@@ -390,8 +383,8 @@ impl WebTorrentRegistry {
         // The former owner may have become the current one meanwhile, with a lease that lacks this command.
         let to_others: Vec<Sent> = {
             let local = self.lock(partition);
-            let others = local.owners.tenancies().filter(|tenancy| tenancy.owner != asked);
-            others.map(|tenancy| send(&local, tenancy, trace)).collect()
+            let others = local.owners.registrations().filter(|registration| registration.owner != asked);
+            others.map(|registration| send(&local, registration, trace)).collect()
         };
         for mut sent in to_others {
             let hedge_delay = self.owners.hedge_delay_if_slow(&sent.owner, partition);
@@ -413,7 +406,7 @@ impl WebTorrentRegistry {
 
     fn send(
         &self,
-        owner: &WebTorrentOwner,
+        owner: &Owner,
         partition: Partition,
         command: Command,
         mut call: Call,
@@ -429,7 +422,7 @@ impl WebTorrentRegistry {
         Sent { owner: owner.clone(), verdict, patience: self.owners.timeout(owner) + OWNER_TIMEOUT }
     }
 
-    async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<(WebTorrentOwner, Verdict), Reason> {
+    async fn receive(&self, sent: Sent, trace: &mut TraceSlot) -> Result<(Owner, Verdict), Reason> {
         let Sent { owner, verdict, patience } = sent;
         let verdict = match timeout(patience, verdict).await {
             Ok(Ok(verdict)) => verdict,
@@ -438,8 +431,8 @@ impl WebTorrentRegistry {
         };
         if let Some(trace) = trace.get() {
             match owner {
-                WebTorrentOwner::Here => _ = trace.steps().step(span::PARTITION),
-                WebTorrentOwner::Remote(..) => trace.end_call(verdict.as_ref().err().copied()),
+                Owner::Here => _ = trace.steps().step(span::PARTITION),
+                Owner::Remote(..) => trace.end_call(verdict.as_ref().err().copied()),
             }
         }
         match verdict {

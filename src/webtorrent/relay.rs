@@ -15,14 +15,13 @@ use tidings_protocol::webtorrent::{Id, Relayed};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, TraceContext, Transport};
+use tidings_tracker::access::{Charge, Full, Pool};
+use tidings_tracker::outcomes::Outcomes;
+use tidings_tracker::router::Router;
 
 use super::inbox::{Arrival, Inbox};
 use super::service::WebTorrentRequest;
-use crate::access::Full;
-use crate::access::{Charge, Pool};
-use crate::outcomes::Outcomes;
-use crate::partition::{HostHash, PeerKey, SocketId, Verdict};
-use crate::router::Router;
+use crate::owner::{HostHash, PeerKey, SocketId, Verdict};
 
 /// Bytes of messages that one other node may have yet to confirm: a quarter of the queue that they share with handoffs.
 const MAX_UNCONFIRMED_BYTES: usize = 4 << 20;
@@ -54,7 +53,7 @@ pub struct Signal {
     pub(super) from_peer_id: Id,
     pub(super) from_socket: SocketId,
     pub(super) from_host: HostHash,
-    /// See [`Recipient`](crate::partition::Recipient).
+    /// See [`Recipient`](crate::owner::Recipient).
     pub(super) uses_up_share: bool,
     pub(super) offer_id: Id,
     /// It contains addresses, so it must never be logged or stored.

@@ -6,12 +6,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidings_protocol::webtorrent::{Announce, Id};
 use tidings_protocol::{Counts, Source};
 use tidings_telemetry::outcome::Reason;
+use tidings_tracker::gate::Exchange;
+use tidings_tracker::outcomes::TraceSlot;
 
 use super::WebTorrent;
 use super::relay::{Signal, SignalKind};
-use crate::gate::Exchange;
-use crate::outcomes::TraceSlot;
-use crate::partition::{Cause, HostHash, Offers, PeerKey, Recipient, SocketId};
+use crate::owner::{Cause, HostHash, Offers, PeerKey, Recipient, SocketId};
 
 /// Swarms of one scrape that wait for their owners at a time. More could crowd announces out of a mailbox.
 pub(super) const MAX_COUNTS_IN_FLIGHT: usize = 4;

@@ -11,7 +11,7 @@ use tidings_telemetry::trace::names::span;
 
 use super::WebTorrent;
 use super::relay::Signal;
-use crate::partition::{Command, Verdict, WebRtcRequest};
+use crate::owner::{Command, Verdict};
 
 /// A request from a node that has the sockets of WebRTC peers.
 #[derive(Deserialize, Serialize)]
@@ -34,8 +34,8 @@ impl Request for WebTorrentRequest {
     }
 }
 
-/// Serves [`WebTorrentRequest`].
-pub struct WebTorrentService(pub Arc<WebTorrent>);
+/// Serves the WebTorrent requests of other nodes.
+pub struct WebTorrentService(pub(crate) Arc<WebTorrent>);
 
 impl Service for WebTorrentService {
     type Request = WebTorrentRequest;
@@ -61,12 +61,7 @@ impl Service for WebTorrentService {
                     }
                     reply.send(&verdict, true);
                 });
-                router.send_webrtc(WebRtcRequest {
-                    from: from.clone(),
-                    partition: Partition(partition),
-                    command,
-                    reply,
-                });
+                self.0.owner.send(from.clone(), Partition(partition), command, reply);
             }
             WebTorrentRequest::Relay(signals) => {
                 for signal in signals {

@@ -1,6 +1,5 @@
 //! The protocol state of one WebSocket. It performs no I/O.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,9 +12,11 @@ use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError};
 use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent};
+use tidings_tracker::access::{Charge, Freshness, RawAnnounce, Refusal};
+use tidings_tracker::gate::{Address, Exchange, Gate, Operation, Sender};
 
 use super::inbox::{Arrival, Inbox};
-use super::outbox::WebTorrentOutbox;
+use super::outbox::Outbox;
 use super::peers::{Peer, Peers, SHORT_INTERVAL};
 use super::pending_offers::{Origin, Pair, PendingOffers};
 use super::quota::{Limit, Member, PEER_BYTES};
@@ -23,10 +24,7 @@ use super::registry::LocalPeer;
 use super::relay::{Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
-use crate::access::Charge;
-use crate::access::{Access, Freshness, RawAnnounce, Refusal};
-use crate::gate::{Address, Exchange, Gate, Operation, Sender};
-use crate::partition::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerKey, Registration, SocketId};
+use crate::owner::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerInfo, PeerKey, SocketId};
 
 /// Maximum peers per socket.
 const MAX_PEERS: usize = 10_000;
@@ -59,16 +57,15 @@ pub(crate) struct Client {
 pub(crate) struct Unintelligible;
 
 /// The peers of one socket, which leave their swarms when this is dropped.
-pub(crate) struct WebTorrentSession {
+pub(crate) struct Session {
     tracker: Arc<WebTorrent>,
-    access: Arc<Access>,
     client: Client,
     socket: SocketId,
     host_hash: HostHash,
     inbox: Arc<Inbox>,
     /// Whether the socket has taken all messages since the last [`Self::advance`].
     is_drained: bool,
-    outbox: WebTorrentOutbox,
+    outbox: Outbox,
     peers: Peers,
     /// The peers that are out of their swarms because the client is silent.
     suspended: Vec<LocalPeer>,
@@ -82,21 +79,20 @@ pub(crate) struct WebTorrentSession {
     in_flight_bytes: usize,
 }
 
-impl WebTorrentSession {
-    pub(crate) fn open(tracker: Arc<WebTorrent>, access: Arc<Access>, client: Client) -> Self {
+impl Session {
+    pub(crate) fn open(tracker: Arc<WebTorrent>, client: Client) -> Self {
         let host_hash = HostHash::new(client.host, &tracker.registry.router().owners().hasher());
         let (socket, inbox) = tracker.relay.open(client.caller, host_hash);
         let offers = PendingOffers::new(tracker.pending_offers.clone());
         Self {
             idle_deadline: tracker.outcomes.now() + FIRST_ANNOUNCE_TIMEOUT,
             tracker,
-            access,
             client,
             socket,
             host_hash,
             inbox,
             is_drained: true,
-            outbox: WebTorrentOutbox::default(),
+            outbox: Outbox::default(),
             peers: Peers::default(),
             suspended: Vec::new(),
             offers,
@@ -104,10 +100,6 @@ impl WebTorrentSession {
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
         }
-    }
-
-    pub(crate) fn client_ip(&self) -> IpAddr {
-        self.client.caller.ip
     }
 
     pub(crate) fn has_peers(&self) -> bool {
@@ -214,6 +206,11 @@ impl WebTorrentSession {
         self.peers.iter().map(reply).collect()
     }
 
+    /// Records that the client has lost its socket.
+    pub(crate) fn count_loss(&self, action: Action, reason: Reason) {
+        self.tracker.outcomes.refuse_client(self.client.caller, action, reason, 1);
+    }
+
     /// Records a message that the WebSocket layer has refused.
     pub(crate) fn count_malformed(&self) {
         let refusal = Refusal::Malformed(TrackerMessage::Unintelligible);
@@ -221,17 +218,20 @@ impl WebTorrentSession {
     }
 
     fn gate(&self, now: Duration) -> Gate<'_> {
-        Gate::new(&self.access, &self.tracker.outcomes, None, now)
+        Gate::new(&self.tracker.access, &self.tracker.outcomes, None, now)
     }
 
     fn sender(&self) -> Sender<'static> {
-        Sender { address: self.client.address, parent: self.client.parent, ..Sender::new(self.client.caller) }
+        let mut sender = Sender::new(self.client.caller);
+        sender.address = self.client.address;
+        sender.parent = self.client.parent;
+        sender
     }
 
     /// Returns the announce interval in seconds.
     fn interval(&self, now: Duration) -> u32 {
         let random = (self.tracker.random)() as u32;
-        self.access.emergency().webtorrent_intervals(now).choose(Freshness::Fresh, random)
+        self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(Freshness::Fresh, random)
     }
 
     fn refuse(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {
@@ -339,7 +339,7 @@ impl WebTorrentSession {
         let is_libtorrent = !self.client.is_browser && announce.offers.len() == usize::from(ANSWERS_PER_ANNOUNCE);
         let answering = if is_libtorrent { Answering::PerAnnounce } else { Answering::Always };
         let since = self.tracker.outcomes.clock().now().wall_millis;
-        let registration = Registration { key, socket: self.socket, host: self.host_hash, seeder, answering, since };
+        let registration = PeerInfo { key, socket: self.socket, host: self.host_hash, seeder, answering, since };
         self.tracker.registry.insert(registration);
         Ok(self.peers.announce(announce, interval, now))
     }
@@ -492,7 +492,7 @@ impl WebTorrentSession {
     }
 }
 
-impl Drop for WebTorrentSession {
+impl Drop for Session {
     fn drop(&mut self) {
         self.tracker.relay.close(self.socket);
         self.remove(self.peers.keys());

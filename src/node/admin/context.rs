@@ -24,6 +24,7 @@ use tidings_tracker::partition::{Replication, SharedStatus};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::WorkerRegistry;
+use tidings_webtorrent::WebTorrent;
 use tokio::sync::{Notify, watch};
 
 use super::health::Health;
@@ -42,6 +43,8 @@ pub struct Context {
     pub router: Router,
     pub udp: Arc<UdpContext>,
     pub http: Arc<HttpContext>,
+    /// `None` unless `announce.webtorrent` is set.
+    pub webtorrent: Option<Arc<WebTorrent>>,
     /// One outbox per serving thread.
     pub outboxes: Vec<Arc<Outbox>>,
     /// Total capacity of the UDP sockets' receive buffers.

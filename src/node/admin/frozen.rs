@@ -11,7 +11,7 @@ use tidings_common::frozen::Schema;
 use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::private::Unregistered;
 use tidings_tracker::router::{ReplicationService, TrackerService};
-use tidings_tracker::webtorrent::WebTorrentService;
+use tidings_webtorrent::WebTorrentService;
 
 use super::api::events::LocalEvents;
 use super::api::history::LocalHistory;

@@ -9,7 +9,6 @@ use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::outcomes::KernelLosses;
 use tidings_tracker::router::FullScrapes;
-use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
@@ -63,8 +62,8 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     workers.spawn("blocked-connections", context.http.clone(), |http| {
         http.connections.clone().close_blocked(http.access.clone())
     });
-    if let Some(webtorrent) = context.http.webtorrent.clone() {
-        workers.spawn("webtorrent-leases", webtorrent, WebTorrent::run);
+    if let Some(webtorrent) = &context.webtorrent {
+        webtorrent.spawn_renewal(workers);
     }
     if let Some(dir) = context.settings.announce.full_scrape_dir.clone() {
         workers.spawn("scrape-files", (dir, context.clone()), |(dir, context)| {

@@ -17,8 +17,8 @@ use tidings_tracker::partition::{
     SupervisorMessage,
 };
 use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, StaleCache};
-use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::WorkerRegistry;
+use tidings_webtorrent::WebTorrent;
 
 /// Maximum number of remote swarms in the stale cache.
 const MAX_STALE_SWARMS: usize = 65_536;
@@ -86,15 +86,11 @@ impl Core {
         let owners = Arc::new(Owners::new(hash, partitions));
         let routing = me.zip(routes.clone()).map(|(me, routes)| cluster_routing(settings, me, routes, &common));
         let router = Router::new(owners, routing, local_networks, clock, common.outcomes.clone());
-        let webtorrent = settings.announce.webtorrent.then(|| {
-            let me = settings.node.id.as_str().into();
-            Arc::new(WebTorrent::new(me, router.clone(), common.outcomes.clone(), &limits, rand::random))
-        });
         Self {
             common,
             router,
             routes,
-            webtorrent,
+            webtorrent: None,
             workers: WorkerRegistry::default(),
             in_flight: limits.max_in_flight,
             hint_bytes: limits.max_hint_queue_size,

@@ -98,7 +98,7 @@ pub fn http_context(
     HttpContext {
         statistics: OnceLock::new(),
         private,
-        webtorrent: core.webtorrent.clone(),
+        upgrades: core.webtorrent.clone().map(|webtorrent| webtorrent as _),
         options,
         router: core.router.clone(),
         access,

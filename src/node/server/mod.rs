@@ -52,6 +52,7 @@ use tidings_tracker::private::{HandoverError, Private};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
+use tidings_webtorrent::WebTorrent;
 
 use self::cluster::Keys;
 pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource};
@@ -155,13 +156,13 @@ impl Node {
         let key = &files.secret.placement;
         let client_keys = ClientKeys::new(&files.secret, identity.is_some());
         let traces = client_keys.tracer(export, clock.clone());
-        let core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
+        let mut core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
 
         let access = Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone());
         let access = Arc::new(access.with_bans(core.common.bans.clone()).with_pseudonyms(client_keys.of_busiest));
         let tables = retry.attempt(async || open_tables(&site, &settings, &access, &core)).await?;
         let storage = retry.attempt(async || private::open(&tables).await).await?;
-        let frontends = FrontendParts::new(&settings, client_keys.connection_ids, access, files.tls.clone())?;
+        let frontends = FrontendParts::new(&settings, client_keys.connection_ids, access.clone(), files.tls.clone())?;
         let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
         let exporter = core.workers.group();
         retry.attempt(async || events::start(&settings, &core, frontends.connection_ids.clone(), &exporter)).await?;
@@ -172,6 +173,7 @@ impl Node {
         let control_loop = Arc::new(EventLoop::new("control".into()));
         background::spawn_process_workers(&background, &core, &control_loop, files.tls, settings.private.enabled);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
+        core.webtorrent = start_webtorrent(&settings, &core, access, &threads);
 
         // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
         // pulls fetch only what is not on disk.
@@ -200,6 +202,7 @@ impl Node {
             router: core.router.clone(),
             udp: frontends.udp.clone(),
             http: frontends.http.clone(),
+            webtorrent: core.webtorrent.clone(),
             outboxes: threads.outboxes().cloned().collect(),
             udp_receive_bytes: threads.udp_receive_bytes(),
             event_loops: threads.event_loops().cloned().chain([control_loop]).collect(),
@@ -486,6 +489,25 @@ async fn start_owners(
     workers.monitor("owner-supervisor", async move { actor.wait(None).await });
     tracing::debug!(event = "owners_started", owners = core.router.owners().load().len(), "owners started");
     Ok(supervisor)
+}
+
+/// Returns `None` unless `announce.webtorrent` is set.
+fn start_webtorrent(
+    settings: &Settings,
+    core: &Core,
+    access: Arc<Access>,
+    threads: &Threads,
+) -> Option<Arc<WebTorrent>> {
+    if !settings.announce.webtorrent {
+        return None;
+    }
+    let me = settings.node.id.as_str().into();
+    let outcomes = core.common.outcomes.clone();
+    let parts = tidings_webtorrent::Parts { me, router: core.router.clone(), access, outcomes, random: rand::random };
+    // The first serving thread is active under any load.
+    let thread = threads.owner_threads().next()?;
+    let _runtime = thread.runtime.enter();
+    Some(Arc::new(WebTorrent::start(settings, parts, core.workers.group())))
 }
 
 fn open_tables(site: &Site, settings: &Settings, access: &Arc<Access>, core: &Core) -> Result<Tables, StartError> {

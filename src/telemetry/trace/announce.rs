@@ -38,6 +38,12 @@ impl Transport {
             Self::WebSocket => "websocket",
         }
     }
+
+    /// Returns true if the router takes this transport's announces to their owners. Those on a WebSocket are served by
+    /// the HTTP frontend's upgrade handler, which has swarms of its own.
+    pub const fn is_routed(self) -> bool {
+        !matches!(self, Self::WebSocket)
+    }
 }
 
 /// The sender of a client request. Spans get only pseudonyms of its address and user.

@@ -139,16 +139,14 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
     let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
     let mut core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
-    if world.plan.webtorrent {
-        webtorrent::enable(&mut core, &settings, me.id.clone());
-    }
+    let access =
+        if world.plan.webtorrent { Some(webtorrent::enable(&mut core, &settings, me.id.clone())) } else { None };
     world.event_queues.lock().extend(core.common.events.clone());
     let (restarted, restarted_owners) = mpsc::unbounded_channel();
     let on_restart = Arc::new(move |owner| _ = restarted.send(owner));
     let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, on_restart).await?;
-    let router = core.router.clone();
     let routes = core.routes.clone().expect("a node of a cluster has routes");
-    let owners = router.owners().clone();
+    let owners = core.router.owners().clone();
     let frontend = Frontend::new(&world, node, &core);
     tokio::spawn(tick(world.clone(), node, owners.clone()));
     tokio::spawn(custody::answer_censuses(world.clone(), node, owners.clone(), routes.clone()));
@@ -187,7 +185,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     cluster.wait_until_joined().await?;
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
-    let websockets = webtorrent::serve(&world, node, &core, &settings);
+    let websockets = webtorrent::serve(&world, node, &core, &settings, access);
     let (stop, stopped) = oneshot::channel();
     let serving = tokio::spawn(frontend.serve(stopped));
 
@@ -198,7 +196,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
             command = received.recv() => match command {
                 Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
                 Some(Command::FailOwner(owner)) => {
-                    fail_owner(&router, owner).await;
+                    fail_owner(&core, owner).await;
                     custody::excuse_loss(&world, node);
                 }
                 Some(Command::Depart(departure)) => withdrawal = Some(withdraw(&cluster, departure).boxed()),
@@ -235,9 +233,12 @@ async fn tick(world: Arc<World>, node: usize, owners: Arc<Owners>) {
     }
 }
 
-/// Makes an owner actor panic, without a message on standard error.
-async fn fail_owner(router: &Router, owner: OwnerIndex) {
-    let _ = router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
+/// Makes an owner actor panic, without a message on standard error. The owner of the WebRTC swarms fails with it.
+async fn fail_owner(core: &Core, owner: OwnerIndex) {
+    if let Some(webtorrent) = &core.webtorrent {
+        webtorrent.kill_owner();
+    }
+    let _ = core.router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
 }
 
 /// Has the partition manager refill each owner that has restarted. It restores no snapshot.

@@ -13,7 +13,7 @@ use super::{Access, AccessLists, Refusal};
 
 /// An announce in wire form, so that rarely needed fields are parsed only when a rule uses them.
 #[derive(Clone, Copy)]
-pub(crate) enum RawAnnounce<'a> {
+pub enum RawAnnounce<'a> {
     Udp { datagram: &'a [u8] },
     Http { query: &'a [u8], user_agent: Option<&'a [u8]> },
     WebSocket { peer_id: &'a [u8; 20], user_agent: Option<&'a [u8]> },
@@ -59,7 +59,7 @@ impl<'a> Admission<'a> {
 
     /// Applies the lists of torrents and client software, which costs the client nothing.
     #[inline(always)]
-    pub(crate) fn check_lists(&self, info_hash: &InfoHash, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
+    pub fn check_lists(&self, info_hash: &InfoHash, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
         let is_blocked_client = !self.lists.permits_peer_id(|| raw.peer_id())
             || raw.user_agent().is_some_and(|agent| !self.lists.permits_user_agent(agent));
         if is_blocked_client {

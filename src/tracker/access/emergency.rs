@@ -23,8 +23,6 @@ pub struct Emergency {
     end: AtomicI64,
     /// Normal mode, then emergency mode.
     intervals: [AnnounceIntervals; 2],
-    /// The same for WebRTC peers.
-    webtorrent_intervals: [AnnounceIntervals; 2],
     /// Normal mode, then emergency mode, in seconds.
     peer_ttls: [u16; 2],
     /// GCRA emission interval of the node-wide rate limit, in nanoseconds; 0 if unlimited.
@@ -44,15 +42,12 @@ impl Emergency {
         let extra = ((longer - announce.interval_secs()) * 11 * 4).div_ceil(10 * 3);
         let longer_ttl = (u32::from(announce.peer_ttl_secs()) + extra).min(MAX_TTL) as u16;
         let peer_ttls = [announce.peer_ttl_secs(), longer_ttl.max(announce.peer_ttl_secs())];
-        let webtorrent = announce.webtorrent_interval_secs();
-        let webtorrent_longer = (webtorrent * longer / announce.interval_secs()).min(longer.max(webtorrent));
         Self {
             end: AtomicI64::new(i64::MIN),
             intervals: [
                 AnnounceIntervals::new(announce.interval_secs()),
                 AnnounceIntervals::new(longer).in_emergency(),
             ],
-            webtorrent_intervals: [webtorrent, webtorrent_longer].map(AnnounceIntervals::new),
             peer_ttls,
             cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
             used: AtomicU64::new(0),
@@ -82,9 +77,11 @@ impl Emergency {
         self.intervals[usize::from(self.is_on(uptime))]
     }
 
-    /// The same for WebRTC peers. Emergency mode lengthens them by the same factor, up to `emergency.interval`.
-    pub(crate) fn webtorrent_intervals(&self, uptime: Duration) -> AnnounceIntervals {
-        self.webtorrent_intervals[usize::from(self.is_on(uptime))]
+    /// Returns the intervals for clients that normally announce every `seconds` instead of every `announce.interval`.
+    /// Emergency mode lengthens them by the same factor, up to `emergency.interval`.
+    pub fn scaled_intervals(&self, seconds: u32, uptime: Duration) -> AnnounceIntervals {
+        let current = self.intervals(uptime).normal;
+        AnnounceIntervals::new((seconds * current / self.intervals[0].normal).min(current.max(seconds)))
     }
 
     /// Peer TTL in seconds. It stays extended for one more TTL after emergency mode, because clients keep the long
@@ -151,10 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn extends_the_webtorrent_interval_by_the_same_factor() {
+    fn extends_other_intervals_by_the_same_factor() {
         let emergency = Emergency::new(&Settings::default());
         end(&emergency, 100, 10);
-        assert_eq!([99, 100].map(|second| emergency.webtorrent_intervals(at(second)).normal), [240, 120]);
+        assert_eq!([99, 100].map(|second| emergency.scaled_intervals(120, at(second)).normal), [240, 120]);
     }
 
     #[test]

@@ -10,45 +10,45 @@ use super::share::{Full, Share};
 
 /// A [`Share`] whose holdings are released on drop.
 #[derive(Clone)]
-pub(crate) struct Pool(Arc<Mutex<Share>>);
+pub struct Pool(Arc<Mutex<Share>>);
 
 /// What a host holds of a [`Pool`].
-pub(crate) struct Charge {
+pub struct Charge {
     pool: Pool,
     host: Host,
     amount: usize,
 }
 
 impl Pool {
-    pub(crate) fn new(capacity: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(Share::new(capacity))))
     }
 
-    pub(crate) fn charge(&self, host: impl Into<Host>, amount: usize) -> Result<Charge, Full> {
+    pub fn charge(&self, host: impl Into<Host>, amount: usize) -> Result<Charge, Full> {
         let host = host.into();
         self.0.lock().try_take(host, amount)?;
         Ok(Charge { pool: self.clone(), host, amount })
     }
 
-    pub(crate) fn has_room(&self, host: impl Into<Host>, amount: usize) -> bool {
+    pub fn has_room(&self, host: impl Into<Host>, amount: usize) -> bool {
         self.0.lock().has_room(host.into(), amount)
     }
 
     /// Returns the reason with which to count a request that found no room. While a quarter is free, that is its
     /// sender's doing, and must not count against availability.
-    pub(crate) fn shortage(&self) -> Reason {
+    pub fn shortage(&self) -> Reason {
         let share = self.0.lock();
         if share.used() < share.capacity() / 4 * 3 { Reason::OverShare } else { Reason::Overloaded }
     }
 
     /// Whether a host can keep what it no longer needs urgently: an eighth of the pool is free, and besides that four
     /// times what its prefix holds.
-    pub(crate) fn has_plenty(&self, host: impl Into<Host>) -> bool {
+    pub fn has_plenty(&self, host: impl Into<Host>) -> bool {
         let share = self.0.lock();
         share.capacity() / 8 + 4 * share.held_by_prefix(host.into()) <= share.capacity() - share.used()
     }
 
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.0.lock().used()
     }
 }

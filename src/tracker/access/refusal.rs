@@ -29,8 +29,9 @@ pub enum Refusal {
     BadConnectionId,
     ForeignConnectionId,
     UntrustedProxyHeader,
-    WebTorrentOff,
-    /// The page that opens the WebSocket is missing from `announce.webtorrent_origins`.
+    /// The client asks for a WebSocket, but the HTTP frontend has no upgrade handler.
+    UpgradesOff,
+    /// The page that opens the WebSocket is not among the allowed origins.
     DeniedOrigin,
     UpgradeStripped,
     TlsOff,
@@ -86,7 +87,7 @@ impl From<Unrecorded> for Refusal {
 
 impl Refusal {
     /// Returns what the client is told.
-    pub(crate) const fn message(self) -> TrackerMessage {
+    pub const fn message(self) -> TrackerMessage {
         match self {
             Self::Malformed(message) | Self::BadParameter(message) | Self::BadProxy(message) => message,
             Self::EmergencyRateLimit | Self::Unavailable => TrackerMessage::Overloaded,
@@ -100,7 +101,7 @@ impl Refusal {
             Self::BlockedClient => TrackerMessage::BlockedClient,
             Self::DeniedTorrent => TrackerMessage::DeniedTorrent,
             Self::UntrustedProxyHeader => TrackerMessage::UntrustedProxyHeader,
-            Self::WebTorrentOff => TrackerMessage::WebTorrentOff,
+            Self::UpgradesOff => TrackerMessage::WebTorrentOff,
             Self::DeniedOrigin => TrackerMessage::DeniedOrigin,
             Self::UpgradeStripped => TrackerMessage::UpgradeStripped,
             Self::TlsOff => TrackerMessage::TlsOff,
@@ -176,7 +177,7 @@ impl Refusal {
             Self::BadConnectionId => Reason::BadConnectionId,
             Self::ForeignConnectionId => Reason::ForeignConnectionId,
             Self::UntrustedProxyHeader => Reason::UntrustedProxyHeader,
-            Self::WebTorrentOff => Reason::WebTorrentOff,
+            Self::UpgradesOff => Reason::WebTorrentOff,
             Self::DeniedOrigin => Reason::DeniedOrigin,
             Self::UpgradeStripped => Reason::UpgradeStripped,
             Self::TlsOff => Reason::TlsOff,

@@ -10,7 +10,7 @@ use tidings_protocol::Host;
 /// host no more than it leaves to its prefix. So a lone prefix can use half of the capacity, a lone host a third, and
 /// room remains for newcomers without any eviction. Whoever holds nothing needs only the room.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub struct Share {
     capacity: usize,
     used: usize,
     by_prefix: Holdings,
@@ -19,15 +19,15 @@ pub(crate) struct Share {
 
 /// The host or its prefix has used up its share.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Full;
+pub struct Full;
 
 impl Share {
-    pub(crate) fn new(capacity: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self { capacity, used: 0, by_prefix: Holdings::default(), by_host: Holdings::default() }
     }
 
     /// Whether [`Self::try_take`] would succeed.
-    pub(crate) fn has_room(&self, host: Host, amount: usize) -> bool {
+    pub fn has_room(&self, host: Host, amount: usize) -> bool {
         let Some(free) = (self.capacity - self.used).checked_sub(amount) else { return false };
         let of_prefix = self.by_prefix.get(host.prefix);
         if of_prefix == 0 {
@@ -39,7 +39,7 @@ impl Share {
     }
 
     /// Charges `amount` to a host and its prefix, until it is [released](Self::release).
-    pub(crate) fn try_take(&mut self, host: Host, amount: usize) -> Result<(), Full> {
+    pub fn try_take(&mut self, host: Host, amount: usize) -> Result<(), Full> {
         if !self.has_room(host, amount) {
             return Err(Full);
         }
@@ -50,7 +50,7 @@ impl Share {
     }
 
     /// Gives back what a host has taken.
-    pub(crate) fn release(&mut self, host: Host, amount: usize) {
+    pub fn release(&mut self, host: Host, amount: usize) {
         let released = self.by_host.subtract(host.id, amount);
         debug_assert_eq!(released, amount, "the host has not taken this much");
         self.by_prefix.subtract(host.prefix, released);
@@ -62,17 +62,17 @@ impl Share {
     }
 
     /// Returns what all hosts hold together.
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.used
     }
 
     /// Returns what the prefix of a host holds.
-    pub(crate) fn held_by_prefix(&self, host: Host) -> usize {
+    pub fn held_by_prefix(&self, host: Host) -> usize {
         self.by_prefix.get(host.prefix)
     }
 
     /// Returns what one host holds.
-    pub(crate) fn held_by(&self, host: Host) -> usize {
+    pub fn held_by(&self, host: Host) -> usize {
         self.by_host.get(host.id)
     }
 }

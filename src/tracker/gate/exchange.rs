@@ -8,7 +8,7 @@ use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, Source, TrackerMessage};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
-use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, Tail, Transport, Wait};
+use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, Tail, Wait};
 
 use crate::access::Refusal;
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
@@ -16,13 +16,13 @@ use crate::private::{Permit, Served};
 use crate::router::{Router, Unavailable};
 
 /// An admitted request. Its outcome is recorded exactly once: by [`finish`](Self::finish) after the reply is written, by
-/// [`refuse`](Self::refuse), by [`serve`](Self::serve) if that fails, or on drop if the client has gone away.
-pub(crate) struct Exchange {
+/// [`refuse`](Self::refuse), by `serve` if that fails, or on drop if the client has gone away.
+pub struct Exchange {
     outcomes: Arc<Outcomes>,
     request: Request,
     caller: Caller,
     permit: Option<Permit>,
-    pub(crate) trace: TraceSlot,
+    pub trace: TraceSlot,
     routed: Option<Routed>,
     recorded: Option<Recorded>,
     is_ended: bool,
@@ -47,7 +47,7 @@ impl Exchange {
         Self { outcomes, request, caller, permit, trace, routed: None, recorded: None, is_ended: false }
     }
 
-    pub(crate) fn caller(&self) -> Caller {
+    pub fn caller(&self) -> Caller {
         self.caller
     }
 
@@ -114,12 +114,12 @@ impl Exchange {
     }
 
     /// Notes that an owner has replied to an announce that took another way than [`Self::serve`].
-    pub(crate) fn answered_by(&mut self, source: Source) {
+    pub fn answered_by(&mut self, source: Source) {
         self.routed = Some(Routed { result: Ok(source), ended: self.outcomes.now() });
     }
 
     /// Records that the reply has been written.
-    pub(crate) fn finish(mut self) {
+    pub fn finish(mut self) {
         self.is_ended = true;
         if self.request.action == Action::Announce {
             return self.finish_announce();
@@ -161,8 +161,8 @@ impl Exchange {
             self.outcomes.served(self.caller.transport, family, source, latency, 1);
         }
 
-        // The owner of a WebRTC swarm may be in another region, which is no fault.
-        let is_distant = self.caller.transport == Transport::WebSocket && source == Source::RemoteRegion;
+        // Only the router has an owner in each region. Without it, a distant owner is no fault.
+        let is_distant = !self.caller.transport.is_routed() && source == Source::RemoteRegion;
         if self.has_failed_write() {
             self.start_trace(Tail::Failed);
         } else if !is_distant && self.outcomes.traces().is_slow(received, now) {
@@ -183,12 +183,12 @@ impl Exchange {
     }
 
     /// Records that the request was not served after all.
-    pub(crate) fn refuse(&mut self, reason: Reason) {
+    pub fn refuse(&mut self, reason: Reason) {
         self.end_unserved(reason, None);
     }
 
     /// The same for a client that is sent `message`, which must not quote the request.
-    pub(crate) fn refuse_with(&mut self, reason: Reason, message: TrackerMessage) {
+    pub fn refuse_with(&mut self, reason: Reason, message: TrackerMessage) {
         self.end_unserved(reason, Some(message));
     }
 

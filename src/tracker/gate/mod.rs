@@ -14,13 +14,13 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 
-pub(crate) use self::exchange::Exchange;
+pub use self::exchange::Exchange;
 use crate::access::{Access, Admission, Cost, Payer, RawAnnounce, Refusal, software};
 use crate::outcomes::{Outcomes, Request, TraceSlot};
 use crate::private::{AnnounceUrl, Authorization, Credential, Permit, Private, PrivateAnnounce};
 
 /// Admits requests that were received together. It holds an `ArcSwap` guard, so do not keep it across an `.await`.
-pub(crate) struct Gate<'a> {
+pub struct Gate<'a> {
     access: &'a Access,
     admission: Admission<'a>,
     outcomes: &'a Arc<Outcomes>,
@@ -31,11 +31,11 @@ pub(crate) struct Gate<'a> {
 
 /// What a transport knows about the sender of a request.
 #[derive(Clone, Copy)]
-pub(crate) struct Sender<'a> {
+pub struct Sender<'a> {
     pub caller: Caller,
     pub address: Address,
-    pub credential: Credential<'a>,
-    pub url: AnnounceUrl<'a>,
+    pub(crate) credential: Credential<'a>,
+    pub(crate) url: AnnounceUrl<'a>,
     /// The trace context of a trusted probe.
     pub parent: Option<Parent>,
     /// Identifies the client software in the trace of a refusal. [`Gate::admit`] takes it from the operation.
@@ -44,7 +44,7 @@ pub(crate) struct Sender<'a> {
 
 /// Whose address a [`Sender`] has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Address {
+pub enum Address {
     /// The client's, as a connection, a connection ID or a trusted proxy proves.
     Client,
     /// Anyone's: the source of a datagram without a valid connection ID.
@@ -56,7 +56,7 @@ pub(crate) enum Address {
 }
 
 /// What a client asks for.
-pub(crate) enum Operation<'a> {
+pub enum Operation<'a> {
     Announce(&'a Announce, RawAnnounce<'a>),
     /// In private mode, admission removes the torrents that the client may not see.
     Scrape(&'a mut Vec<InfoHash>),
@@ -67,7 +67,7 @@ pub(crate) enum Operation<'a> {
 
 impl Sender<'_> {
     /// Returns a client without a credential.
-    pub(crate) const fn new(caller: Caller) -> Self {
+    pub const fn new(caller: Caller) -> Self {
         Self {
             caller,
             address: Address::Client,
@@ -82,7 +82,7 @@ impl Sender<'_> {
 impl<'a> Gate<'a> {
     /// Loads the current rules for requests received at the uptime `received`. `private` is `None` in public mode.
     #[inline]
-    pub(crate) fn new(
+    pub fn new(
         access: &'a Access,
         outcomes: &'a Arc<Outcomes>,
         private: Option<&'a Arc<Private>>,
@@ -92,7 +92,7 @@ impl<'a> Gate<'a> {
     }
 
     #[inline]
-    pub(crate) fn admission(&self) -> &Admission<'a> {
+    pub fn admission(&self) -> &Admission<'a> {
         &self.admission
     }
 
@@ -100,7 +100,7 @@ impl<'a> Gate<'a> {
     ///
     /// # Errors
     /// The first rule that refuses it. The refusal has been recorded.
-    pub(crate) fn admit(&self, sender: &Sender<'_>, operation: Operation<'_>) -> Result<Exchange, Refusal> {
+    pub fn admit(&self, sender: &Sender<'_>, operation: Operation<'_>) -> Result<Exchange, Refusal> {
         let mut request = self.describe(sender, &operation);
         let raw = if let Operation::Announce(_, raw) = operation { Some(raw) } else { None };
         let Authorization { user, verdict } = self.check(sender, operation, &mut request.times);
@@ -120,7 +120,7 @@ impl<'a> Gate<'a> {
     ///
     /// # Errors
     /// As for [`Self::admit`].
-    pub(crate) fn serve(&self, sender: &Sender<'_>, action: Action) -> Result<(), Refusal> {
+    pub fn serve(&self, sender: &Sender<'_>, action: Action) -> Result<(), Refusal> {
         let exchange = self.admit(sender, Operation::Other(action))?;
         exchange.finish();
         Ok(())
@@ -130,7 +130,7 @@ impl<'a> Gate<'a> {
     ///
     /// # Errors
     /// As for [`Self::admit`].
-    pub(crate) fn admit_frame(&self, sender: &Sender<'_>) -> Result<(), Refusal> {
+    pub fn admit_frame(&self, sender: &Sender<'_>) -> Result<(), Refusal> {
         let request = Request::other(Action::Other, sender.caller, self.received);
         if let Err(refusal) = self.charge(sender, Cost::Other) {
             return Err(self.record(&request, sender, refusal));
@@ -140,13 +140,7 @@ impl<'a> Gate<'a> {
 
     /// Charges and records a request that cannot be served. Returns what its client is told, which is another refusal if
     /// that is flooding. With an `announce`, a lookup of its torrent shows the refusal too.
-    pub(crate) fn refuse(
-        &self,
-        sender: &Sender<'_>,
-        action: Action,
-        announce: Option<Announce>,
-        refusal: Refusal,
-    ) -> Refusal {
+    pub fn refuse(&self, sender: &Sender<'_>, action: Action, announce: Option<Announce>, refusal: Refusal) -> Refusal {
         let request = Request { announce, ..Request::other(action, sender.caller, self.received) };
         match self.charge(sender, Cost::Other) {
             Ok(()) => self.record(&request, sender, refusal),
@@ -185,10 +179,10 @@ impl<'a> Gate<'a> {
         if request.action == Action::Scrape {
             return trace;
         }
-        // WebRTC peers do not use their addresses, but those behind a proxy would all share its limits.
+        // Only routed announces store an address, but all clients behind a proxy would share its limits.
         if sender.address == Address::UntrustedProxy {
             self.outcomes.warn(request, Reason::UntrustedProxy, &mut trace);
-        } else if sender.caller.transport != Transport::WebSocket && self.outcomes.gateway() == Some(sender.caller.ip) {
+        } else if sender.caller.transport.is_routed() && self.outcomes.gateway() == Some(sender.caller.ip) {
             self.outcomes.warn(request, Reason::GatewayAddress, &mut trace);
         }
         trace

@@ -17,14 +17,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Outcomes {
     /// Records that a client has just gone without service `count` times, with one trace.
-    pub(crate) fn refuse_client(&self, caller: Caller, action: Action, reason: Reason, count: u64) {
+    pub fn refuse_client(&self, caller: Caller, action: Action, reason: Reason, count: u64) {
         let Some(others) = count.checked_sub(1) else { return };
         self.refuse(&Request::other(action, caller, self.now()), reason, TraceSlot::Unsampled);
         self.count(caller.transport, Family::of(caller.ip), action, reason, others);
     }
 
     /// The same for clients whose addresses are unknown. If their `family` is unknown too, they count as IPv4.
-    pub(crate) fn refuse_unknown(
+    pub fn refuse_unknown(
         &self,
         transport: Transport,
         family: Option<Family>,

@@ -165,7 +165,7 @@ impl Outcomes {
 
     /// Counts `requests` requests with the same outcome.
     #[inline]
-    pub(crate) fn count(&self, transport: Transport, family: Family, action: Action, reason: Reason, requests: u64) {
+    pub fn count(&self, transport: Transport, family: Family, action: Action, reason: Reason, requests: u64) {
         self.requests[transport as usize][family as usize][action as usize][reason as usize]
             .fetch_add(requests, Relaxed);
     }
@@ -292,8 +292,8 @@ impl Outcomes {
         if let Some(announce) = &request.announce {
             let summary = self.summary(announce);
             trace.describe(&summary);
-            // WebRTC swarms have other owners, which the span of their RPC names.
-            if request.caller.is_some_and(|caller| caller.transport != Transport::WebSocket) {
+            // The routing table says nothing about the owner of an announce that is not routed.
+            if request.caller.is_some_and(|caller| caller.transport.is_routed()) {
                 match &self.ownership {
                     Some(ownership) => ownership.record_owner(Partition(summary.partition), trace),
                     None => trace.owned_here(),

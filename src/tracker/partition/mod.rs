@@ -22,13 +22,12 @@ pub use layouts::{AnyRecord, StoredFamily};
 pub(crate) use layouts::{map_stores, with_layout};
 pub use manager::{Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus};
 pub(crate) use owner::{
-    ANSWERS_PER_ANNOUNCE, AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Answering, CachedReply, Cause, Command,
-    HostHash, Offers, Overloaded, OwnerMessage, PartialReplies, PeerKey, Recipient, Registration, ReplyData,
-    ReplyWriter, RoutedReply, SETTLE_TIME, SocketId, Verdict, WebRtcRequest,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, Overloaded, OwnerMessage, PartialReplies, ReplyData,
+    ReplyWriter, RoutedReply,
 };
 pub use owner::{
-    MAX_LARGEST_SWARMS, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
-    SupervisorArguments, SupervisorMessage, SwarmSize, UdpClient, WebRtcTotals,
+    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,
+    SupervisorMessage, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
 

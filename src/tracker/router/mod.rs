@@ -42,7 +42,7 @@ use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
     AnnounceClock, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
-    WebRtcRequest, backdate,
+    backdate,
 };
 
 /// Timeout for requests to a local owner.
@@ -170,14 +170,6 @@ impl Router {
         }));
         self.send(self.owners.load().get(owner.0).ok_or(Unavailable)?, visit)?;
         receive(&mut receiver, OWNER_TIMEOUT).await
-    }
-
-    /// Passes a request to the local owner of its partition. An overloaded owner drops it.
-    pub(crate) fn send_webrtc(&self, request: WebRtcRequest) {
-        let handles = self.owners.load();
-        if let Some(owner) = handles.get(self.owners.owner_of(request.partition, handles.len()).0) {
-            let _ = self.send(owner, OwnerMessage::WebRtc(Box::new(request)));
-        }
     }
 
     /// Loads the current routes; `None` on a standalone node.

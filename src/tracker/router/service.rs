@@ -323,7 +323,7 @@ impl Router {
     }
 
     /// Whether data residency forbids exchanging peers with a node.
-    pub(crate) fn crosses_residency_boundary(&self, node: &NodeId) -> bool {
+    pub fn crosses_residency_boundary(&self, node: &NodeId) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| crosses_residency_boundary(cluster, node))
     }
 }

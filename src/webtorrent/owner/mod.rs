@@ -1,11 +1,11 @@
-//! The swarms of WebRTC peers, which an owner keeps apart from all others.
+//! The swarms of WebRTC peers, as the owner of their partition keeps them.
 //!
 //! They are not replicated. The node that has a peer's socket registers the peer under a *lease* for its partition, and
 //! registers it again whenever the owner changes or has lost the lease. A lease that is not renewed ends with its peers.
 
+mod actor;
 mod candidates;
 mod swarm;
-mod totals;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -13,13 +13,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_common::faults;
-use tidings_protocol::Host;
 use tidings_protocol::webtorrent::Id;
+use tidings_protocol::{Counts, Host};
 use tidings_swarm::{KeyedHash, Partition};
 
+pub(crate) use self::actor::LocalOwner;
 use self::swarm::{Claim, Periods, Standing, Swarm};
-use self::totals::Sizes;
-pub use self::totals::{MAX_LARGEST_SWARMS, SwarmSize, WebRtcTotals};
 
 /// Time without a renewal after which a lease ends.
 const LEASE_TTL: Duration = Duration::from_secs(4);
@@ -89,7 +88,7 @@ pub enum Cause {
 
 /// A peer, as its node describes it to the owner.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub struct Registration {
+pub struct PeerInfo {
     pub key: PeerKey,
     pub socket: SocketId,
     pub host: HostHash,
@@ -115,12 +114,12 @@ pub enum Command {
     /// Takes a lease, which replaces the node's previous one with all its peers.
     Register {
         lease: u64,
-        peers: Vec<Registration>,
+        peers: Vec<PeerInfo>,
     },
     /// Adds further peers to a lease.
     Add {
         lease: u64,
-        peers: Vec<Registration>,
+        peers: Vec<PeerInfo>,
     },
     Renew {
         lease: u64,
@@ -128,12 +127,12 @@ pub enum Command {
     /// Adds or updates a peer, and selects a recipient for each of its offers.
     Announce {
         lease: u64,
-        peer: Registration,
+        peer: PeerInfo,
         offers: Offers,
     },
     Remove {
         lease: u64,
-        peers: Vec<Registration>,
+        peers: Vec<PeerInfo>,
     },
     Count {
         info_hash: Id,
@@ -161,16 +160,26 @@ pub enum Verdict {
     UnknownLease,
 }
 
-/// A [`Command`] on its way to an owner actor. `reply` is dropped if the owner is overloaded or fails.
-pub struct WebRtcRequest {
-    pub from: NodeId,
-    pub partition: Partition,
-    pub command: Command,
-    pub reply: Box<dyn FnOnce(Verdict) + Send>,
+/// The totals of some WebRTC swarms. A peer counts once, however many sockets it has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub swarms: u64,
+    pub peers: u64,
+    pub seeders: u64,
 }
 
-/// The WebRTC swarms of one owner actor. All times are uptimes.
-pub(super) struct WebRtcSwarms {
+impl Totals {
+    /// Records a change to one swarm. A swarm that does not exist has counts of zero.
+    fn update(&mut self, before: Counts, after: Counts) {
+        let peers = |counts: Counts| u64::from(counts.seeders + counts.leechers);
+        self.swarms = self.swarms + u64::from(peers(after) > 0) - u64::from(peers(before) > 0);
+        self.peers = self.peers + peers(after) - peers(before);
+        self.seeders = self.seeders + u64::from(after.seeders) - u64::from(before.seeders);
+    }
+}
+
+/// The WebRTC swarms that this node owns. All times are uptimes.
+struct Swarms {
     partitions: BTreeMap<u16, Leases>,
     /// From when it knows the peers that other nodes had registered with its predecessor.
     settled_at: Duration,
@@ -182,7 +191,7 @@ pub(super) struct WebRtcSwarms {
 struct Leases {
     by_node: BTreeMap<NodeId, Lease>,
     swarms: HashMap<Id, Swarm>,
-    sizes: Sizes,
+    totals: Totals,
     periods: Periods,
 }
 
@@ -191,21 +200,14 @@ struct Lease {
     renewed: Duration,
 }
 
-impl WebRtcSwarms {
+impl Swarms {
     /// Creates an owner without peers, which neither selects nor counts before `settled_at`.
-    pub(super) fn new(settled_at: Duration) -> Self {
+    fn new(settled_at: Duration) -> Self {
         Self { partitions: BTreeMap::new(), settled_at, next_expiry: Duration::ZERO }
     }
 
     /// Applies a command of the node `from`. `random` determines the selected peers.
-    pub(super) fn apply(
-        &mut self,
-        from: &NodeId,
-        partition: Partition,
-        command: Command,
-        now: Duration,
-        random: u64,
-    ) -> Verdict {
+    fn apply(&mut self, from: &NodeId, partition: Partition, command: Command, now: Duration, random: u64) -> Verdict {
         let time_to_settle = self.settled_at.saturating_sub(now);
         let leases = self.partitions.entry(partition.0).or_default();
         match command {
@@ -236,7 +238,7 @@ impl WebRtcSwarms {
                 let swarm = leases.swarms.entry(peer.key.info_hash).or_default();
                 let before = swarm.counts();
                 let standing = swarm.announce(peer.key.peer_id, Claim::new(from, &peer));
-                leases.sizes.update(peer.key.info_hash, before, swarm.counts());
+                leases.totals.update(before, swarm.counts());
                 match standing {
                     _ if !time_to_settle.is_zero() => Verdict::Settling(time_to_settle),
                     Standing::Active => {
@@ -258,9 +260,9 @@ impl WebRtcSwarms {
     }
 
     /// Removes the leases that have not been renewed, with their peers, and ends the periods that are over. Call it
-    /// several times a second.
-    pub(super) fn expire(&mut self, now: Duration) {
-        let Some(delay) = now.checked_sub(self.next_expiry) else { return };
+    /// once in each [`EXPIRY_INTERVAL`].
+    fn expire(&mut self, now: Duration) {
+        let delay = now.saturating_sub(self.next_expiry);
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.partitions.retain(|_, leases| {
             if delay > MAX_EXPIRY_DELAY || faults::ENDLESS_LEASES.is_on() {
@@ -278,16 +280,8 @@ impl WebRtcSwarms {
         });
     }
 
-    /// Brings the totals by partition up to date. Only this method may change them.
-    pub(super) fn publish(&mut self, published: &mut BTreeMap<u16, WebRtcTotals>) {
-        for (partition, leases) in &mut self.partitions {
-            if let Some(totals) = leases.sizes.take_changed() {
-                published.insert(*partition, totals);
-            }
-        }
-        if published.len() > self.partitions.len() {
-            published.retain(|partition, _| self.partitions.contains_key(partition));
-        }
+    fn totals(&self) -> Vec<(Partition, Totals)> {
+        self.partitions.iter().map(|(partition, leases)| (Partition(*partition), leases.totals)).collect()
     }
 }
 
@@ -305,20 +299,20 @@ impl Leases {
         }
     }
 
-    fn add(&mut self, node: &NodeId, peers: &[Registration]) {
+    fn add(&mut self, node: &NodeId, peers: &[PeerInfo]) {
         for peer in peers {
             let swarm = self.swarms.entry(peer.key.info_hash).or_default();
             let before = swarm.counts();
             swarm.register(peer.key.peer_id, Claim::new(node, peer));
-            self.sizes.update(peer.key.info_hash, before, swarm.counts());
+            self.totals.update(before, swarm.counts());
         }
     }
 
-    fn remove(&mut self, node: &NodeId, peer: &Registration) {
+    fn remove(&mut self, node: &NodeId, peer: &PeerInfo) {
         let Some(swarm) = self.swarms.get_mut(&peer.key.info_hash) else { return };
         let before = swarm.counts();
         swarm.release(peer.key.peer_id, |claim| claim.node == *node && claim.socket == peer.socket);
-        self.sizes.update(peer.key.info_hash, before, swarm.counts());
+        self.totals.update(before, swarm.counts());
         if swarm.is_empty() {
             self.swarms.remove(&peer.key.info_hash);
         }
@@ -328,10 +322,10 @@ impl Leases {
     }
 
     fn remove_peers_of(&mut self, node: &NodeId) {
-        self.swarms.retain(|info_hash, swarm| {
+        self.swarms.retain(|_, swarm| {
             let before = swarm.counts();
             swarm.release_all(|claim| claim.node == *node);
-            self.sizes.update(*info_hash, before, swarm.counts());
+            self.totals.update(before, swarm.counts());
             !swarm.is_empty()
         });
     }

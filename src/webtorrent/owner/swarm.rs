@@ -7,10 +7,10 @@ use std::time::Duration;
 use tidings_cluster::NodeId;
 use tidings_protocol::Counts;
 use tidings_protocol::webtorrent::Id;
+use tidings_tracker::access::Share;
 
 use super::candidates::{self, Candidates};
-use super::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerKey, Recipient, Registration, SocketId};
-use crate::access::Share;
+use super::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerInfo, PeerKey, Recipient, SocketId};
 
 /// The offers that hosts share in [`OFFER_PERIOD`] at a peer that answers all. The half that one prefix can use stays
 /// below the 500 connections of a browser, which gives each up after 25 s.
@@ -74,8 +74,8 @@ struct Peer {
 }
 
 impl Claim {
-    pub(super) fn new(node: &NodeId, peer: &Registration) -> Self {
-        let Registration { socket, host, since, seeder, answering, .. } = *peer;
+    pub(super) fn new(node: &NodeId, peer: &PeerInfo) -> Self {
+        let PeerInfo { socket, host, since, seeder, answering, .. } = *peer;
         Self { node: node.clone(), socket, host, since, seeder, answering }
     }
 
@@ -196,7 +196,7 @@ impl Swarm {
     }
 
     /// Selects up to one recipient for each offer.
-    pub(super) fn select(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<Id> {
+    pub(super) fn select(&self, offerer: &PeerInfo, offers: Offers, random: u64) -> Vec<Id> {
         let wanted = usize::from(offers.count);
         let shortlist = self.shortlist(offerer, offers, random);
         let mut ranked = Vec::with_capacity(shortlist.len());
@@ -218,7 +218,7 @@ impl Swarm {
     }
 
     /// Returns peers that accept an offer from this one, in turns. For a seeder, the leechers come first.
-    fn shortlist(&self, offerer: &Registration, offers: Offers, random: u64) -> Vec<(Id, &Peer)> {
+    fn shortlist(&self, offerer: &PeerInfo, offers: Offers, random: u64) -> Vec<(Id, &Peer)> {
         let examine = |candidates| self.examine(candidates, offerer.key.peer_id, random);
         let accepts = |(_, peer): &(Id, &Peer)| peer.accepts(offerer.host);
         // Twice as many, so that those that no longer answer can be passed over.
@@ -250,7 +250,7 @@ impl Swarm {
     /// Charges the offerer's host for one offer to each selected peer.
     pub(super) fn charge(
         &mut self,
-        offerer: &Registration,
+        offerer: &PeerInfo,
         selected: Vec<Id>,
         periods: &mut Periods,
         now: Duration,

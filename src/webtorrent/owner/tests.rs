@@ -9,38 +9,38 @@ const HOSTILE: u64 = 1000;
 
 /// An owner at which the nodes `a` and `b` have leases.
 struct Fixture {
-    swarms: WebRtcSwarms,
+    swarms: Swarms,
     now: Duration,
     random: u64,
 }
 
-fn leecher(number: u8) -> Registration {
+fn leecher(number: u8) -> PeerInfo {
     let key = PeerKey { info_hash: HASH, peer_id: Id([number; 20]) };
     let host = HostHash { prefix: number.into(), id: number.into() };
     let socket = SocketId(number.into());
-    Registration { key, socket, host, seeder: false, answering: Answering::PerAnnounce, since: 100 }
+    PeerInfo { key, socket, host, seeder: false, answering: Answering::PerAnnounce, since: 100 }
 }
 
 /// Moves a peer to a host within a prefix.
-fn at(prefix: u64, host: u8, peer: Registration) -> Registration {
-    Registration { host: HostHash { prefix, id: prefix << 8 | u64::from(host) }, ..peer }
+fn at(prefix: u64, host: u8, peer: PeerInfo) -> PeerInfo {
+    PeerInfo { host: HostHash { prefix, id: prefix << 8 | u64::from(host) }, ..peer }
 }
 
 fn scheduled(count: u8) -> Offers {
     Offers { count, cause: Cause::Schedule }
 }
 
-fn browser(peer: Registration) -> Registration {
-    Registration { answering: Answering::Always, ..peer }
+fn browser(peer: PeerInfo) -> PeerInfo {
+    PeerInfo { answering: Answering::Always, ..peer }
 }
 
-fn seeder(number: u8) -> Registration {
-    Registration { seeder: true, ..leecher(number) }
+fn seeder(number: u8) -> PeerInfo {
+    PeerInfo { seeder: true, ..leecher(number) }
 }
 
 impl Fixture {
     fn new() -> Self {
-        let mut it = Self { swarms: WebRtcSwarms::new(Duration::ZERO), now: Duration::ZERO, random: 0 };
+        let mut it = Self { swarms: Swarms::new(Duration::ZERO), now: Duration::ZERO, random: 0 };
         it.register("a", LEASE, &[]);
         it.register("b", LEASE, &[]);
         it
@@ -51,7 +51,7 @@ impl Fixture {
         self.swarms.apply(&node.into(), Partition(3), command, self.now, self.random)
     }
 
-    fn register(&mut self, node: &str, lease: u64, peers: &[Registration]) {
+    fn register(&mut self, node: &str, lease: u64, peers: &[PeerInfo]) {
         if matches!(self.apply(node, Command::Add { lease, peers: peers.to_vec() }), Verdict::UnknownLease) {
             self.apply(node, Command::Register { lease, peers: peers.to_vec() });
         }
@@ -67,7 +67,7 @@ impl Fixture {
     }
 
     /// Announces at node `a`, and returns the numbers of the selected peers with their nodes.
-    fn announce(&mut self, peer: Registration, offers: u8) -> Vec<(u8, String)> {
+    fn announce(&mut self, peer: PeerInfo, offers: u8) -> Vec<(u8, String)> {
         let verdict = self.apply("a", Command::Announce { lease: LEASE, peer, offers: scheduled(offers) });
         let Verdict::Swarm { recipients, .. } = verdict else { panic!("{verdict:?}") };
         let mut selected: Vec<_> = recipients.iter().map(|it| (it.peer_id.0[0], it.node.to_string())).collect();
@@ -79,6 +79,9 @@ impl Fixture {
     fn counts(&mut self) -> [u32; 3] {
         let Verdict::Swarm { counts, .. } = self.apply("a", Command::Count { info_hash: HASH }) else { panic!() };
         let counts = Counts::from(counts);
+        let peers = u64::from(counts.seeders + counts.leechers);
+        let totals = Totals { swarms: peers.min(1), peers, seeders: counts.seeders.into() };
+        assert_eq!(self.swarms.totals(), [(Partition(3), totals)], "the totals are those of the only swarm");
         [counts.seeders, counts.leechers, counts.completed]
     }
 }
@@ -236,7 +239,7 @@ fn peer_id_belongs_to_its_first_socket() {
     let mut it = Fixture::new();
     it.announce(seeder(1), 0);
     for (node, socket) in [("a", 2), ("b", 1), ("b", 2)] {
-        let peer = Registration { socket: SocketId(socket), since: 200, ..at(HOSTILE, 1, leecher(1)) };
+        let peer = PeerInfo { socket: SocketId(socket), since: 200, ..at(HOSTILE, 1, leecher(1)) };
         let verdict = it.apply(node, Command::Announce { lease: LEASE, peer, offers: scheduled(1) });
         assert!(matches!(verdict, Verdict::PeerIdInUse));
         it.apply(node, Command::Remove { lease: LEASE, peers: vec![peer] });
@@ -253,7 +256,7 @@ fn second_socket_of_a_host_stands_by_until_the_first_is_gone() {
     let mut it = Fixture::new();
     it.announce(seeder(1), 0);
     // Its node's clock is behind.
-    let peer = Registration { since: 0, ..seeder(1) };
+    let peer = PeerInfo { since: 0, ..seeder(1) };
     let verdict = it.apply("b", Command::Announce { lease: LEASE, peer, offers: scheduled(1) });
     assert!(matches!(verdict, Verdict::Standby { .. }), "{verdict:?}");
     assert_eq!(it.announce(leecher(2), 5), [(1, "a".into())]);
@@ -271,7 +274,7 @@ fn second_socket_of_a_host_stands_by_until_the_first_is_gone() {
 #[test]
 fn standby_of_the_same_host_comes_before_a_displaced_impostor() {
     let mut it = Fixture::new();
-    let impostor = Registration { socket: SocketId(9), since: 200, ..at(HOSTILE, 1, seeder(1)) };
+    let impostor = PeerInfo { socket: SocketId(9), since: 200, ..at(HOSTILE, 1, seeder(1)) };
     it.register("a", LEASE, &[impostor, seeder(1)]);
     it.apply("b", Command::Announce { lease: LEASE, peer: seeder(1), offers: scheduled(0) });
     it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
@@ -281,7 +284,7 @@ fn standby_of_the_same_host_comes_before_a_displaced_impostor() {
 #[test]
 fn restarted_owner_selects_nobody_until_all_nodes_have_registered() {
     let mut it = Fixture::new();
-    it.swarms = WebRtcSwarms::new(SETTLE_TIME);
+    it.swarms = Swarms::new(SETTLE_TIME);
     assert!(matches!(it.apply("b", Command::Add { lease: LEASE, peers: vec![seeder(1)] }), Verdict::UnknownLease));
     it.register("a", LEASE, &[]);
     let verdict = it.apply("a", Command::Announce { lease: LEASE, peer: leecher(2), offers: scheduled(1) });
@@ -303,7 +306,7 @@ fn leases_outlast_a_stall_of_their_owner() {
 #[test]
 fn earlier_peer_regains_its_id_at_a_new_owner() {
     let mut it = Fixture::new();
-    it.register("a", LEASE, &[Registration { since: 200, ..leecher(1) }]);
+    it.register("a", LEASE, &[PeerInfo { since: 200, ..leecher(1) }]);
     it.register("b", LEASE, &[leecher(1)]);
     assert_eq!(it.announce(leecher(2), 10), [(1, "b".into())]);
 }

@@ -1,15 +1,25 @@
 //! WebSockets (RFC 6455) for WebTorrent: the upgrade, and the I/O of a session.
 
+mod frames;
+mod keepalive;
+
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
-use hyper::header::{HeaderMap, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
+use hyper::header::{HeaderMap, HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, USER_AGENT};
 use tidings_protocol::TrackerMessage;
 use tidings_protocol::webtorrent::MAX_MESSAGE_BYTES;
+use tidings_telemetry::outcome::{Action, Reason};
+use tidings_tracker::access::Refusal;
+use tidings_tracker::frontend::http::{
+    Activity, MAX_BUFFERED_INPUT_BYTES, Memory, PREPAID_WRITE_BYTES, Upgrade, UpgradeHandler, Upgraded,
+};
+use tidings_tracker::gate::{Gate, Sender};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
@@ -19,14 +29,11 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::io::InspectReader;
-use tokio_util::sync::CancellationToken;
 
-use super::activity::Activity;
-use super::connections::{Connection, Memory};
-use super::frames::Frames;
-use super::keepalive::{Keepalive, PING_INTERVAL, Presence};
-use super::metered::PREPAID_WRITE_BYTES;
-use crate::webtorrent::WebTorrentSession;
+use self::frames::Frames;
+use self::keepalive::{Keepalive, PING_INTERVAL, Presence};
+use crate::WebTorrent;
+use crate::session::{Client, Session};
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
 const READ_BUFFER_BYTES: usize = 4 << 10;
@@ -41,25 +48,41 @@ const CUT_AFTER: Duration = Duration::from_secs(3);
 /// Time for the last messages and the closing handshake. Less than the listener waits at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the client wants a WebSocket, even if a proxy has removed its `Upgrade` header.
-pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
-    is_upgrade(headers) || headers.contains_key(SEC_WEBSOCKET_KEY)
-}
+const _: () = assert!(MAX_MESSAGE_BYTES <= MAX_BUFFERED_INPUT_BYTES, "a client must pay for its whole message");
 
-/// Whether a request asks for a WebSocket.
-pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
-    headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+impl UpgradeHandler for WebTorrent {
+    fn accept(self: Arc<Self>, gate: &Gate<'_>, sender: &Sender<'_>, headers: &HeaderMap) -> Result<Upgrade, Refusal> {
+        let refuse = |refusal| Err(gate.refuse(sender, Action::Connect, None, refusal));
+        let Some(accept_key) = accept_key(headers) else {
+            return refuse(Refusal::Malformed(TrackerMessage::BadHandshake));
+        };
+        let origin = headers.get(ORIGIN);
+        if origin.is_some_and(|origin| !self.origins.allows(origin.as_bytes())) {
+            return refuse(Refusal::DeniedOrigin);
+        }
+        gate.serve(sender, Action::Connect)?;
+        let client = Client {
+            caller: sender.caller,
+            address: sender.address,
+            host: self.access.host(sender.caller.ip),
+            user_agent: headers.get(USER_AGENT).map(|agent| agent.as_bytes().into()),
+            is_browser: origin.is_some(),
+            parent: sender.parent,
+        };
+        let session = Session::open(self, client);
+        Ok(Upgrade { accept_key, serve: Box::new(|upgraded| Box::pin(serve(upgraded, session))) })
+    }
 }
 
 /// Returns the value of `Sec-WebSocket-Accept`, or `None` if the request is not a valid handshake.
-pub(super) fn accept_key(headers: &HeaderMap) -> Option<HeaderValue> {
+fn accept_key(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(SEC_WEBSOCKET_VERSION).filter(|version| *version == "13")?;
     derive_accept_key(headers.get(SEC_WEBSOCKET_KEY)?.as_bytes()).try_into().ok()
 }
 
 /// Why a socket ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+enum End {
     /// The client has closed or lost the connection.
     Disconnected,
     /// The connection of a client with peers was lost after [`CUT_AFTER`] of silence.
@@ -77,7 +100,7 @@ pub(super) enum End {
 
 struct Socket<'a, S> {
     stream: WebSocketStream<S>,
-    session: WebTorrentSession,
+    session: Session,
     activity: &'a Activity,
     memory: Memory,
     keepalive: Keepalive,
@@ -86,16 +109,9 @@ struct Socket<'a, S> {
     timer: Pin<&'a mut Sleep>,
 }
 
-/// Serves an upgraded connection, from which the HTTP parser has already taken the bytes `read`. The session is
-/// charged to `memory`.
-pub(super) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    read: Vec<u8>,
-    session: WebTorrentSession,
-    connection: &Arc<Connection>,
-    memory: Memory,
-    shutdown: CancellationToken,
-) -> End {
+/// Serves an upgraded connection until it ends.
+async fn serve(upgraded: Upgraded, session: Session) {
+    let Upgraded { stream, read, connection, memory, metrics, shutdown } = upgraded;
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(WRITE_BUFFER_BYTES)
@@ -119,9 +135,15 @@ pub(super) async fn serve(
         timer: pin!(sleep(PING_INTERVAL)),
     };
     let end = shutdown.run_until_cancelled(poll_fn(|cx| socket.poll(cx))).await.unwrap_or(End::Shutdown);
+    if end == End::TimedOut {
+        metrics.connections_timed_out.fetch_add(1, Relaxed);
+        socket.session.count_loss(Action::Other, Reason::PingTimeout);
+    } else if end == End::Cut {
+        // It counts among the upgrades, so that the share of sockets that are cut can be seen.
+        socket.session.count_loss(Action::Connect, Reason::SocketCut);
+    }
     // Boxed, so that an open socket does not need the memory.
     let _ = Box::pin(timeout(CLOSE_TIMEOUT, socket.close(end))).await;
-    end
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket<'_, S> {

@@ -46,7 +46,6 @@ fn counts_each_peer_once(nodes: &[&str]) {
         "peers": peers,
         "seeders": swarms,
         "leechers": 2,
-        "largest_swarms": [3, 1, 1, 1, 1, 1, 1, 1, 1, 1],
     });
     let expected = json!([swarms, peers, swarms, 2, webtorrent]);
     for node in nodes {
@@ -61,16 +60,16 @@ fn counts_each_peer_once(nodes: &[&str]) {
     let admin = |path: &str| -> Value { serde_json::from_str(&cluster.get(last, path).unwrap()).unwrap() };
     let room = admin(&format!("/api/v1/swarms/{ROOM_IN_HEX}"))["webtorrent"].clone();
     assert_eq!([&room["seeders"], &room["leechers"]], [1, 2], "{room}");
-    assert_converges("the largest swarm", room, || admin("/api/v1/swarms")["webtorrent"]["largest"][0].clone());
+    assert_converges("the peers", json!(peers), || admin("/api/v1/swarms")["webtorrent"]["peers"].clone());
     let console = cluster.get(last, "/console/swarms").unwrap();
-    assert!(console.contains(ROOM_IN_HEX), "{console}");
+    assert!(console.contains("<dt>Sockets</dt><dd>5</dd>"), "{console}");
     let lookup = admin(&format!("/api/v1/lookup?subject={ROOM_IN_URL}"));
     assert_eq!(lookup["subject"], ROOM_IN_HEX, "{lookup}");
     assert_eq!(lookup["answers"], json!([]), "{lookup}");
     assert!(lookup["notes"].to_string().contains("1 seeding and 2 leeching"), "{lookup}");
 
     drop(sockets);
-    let webtorrent = json!({"sockets": 0, "swarms": 0, "peers": 0, "seeders": 0, "leechers": 0, "largest_swarms": []});
+    let webtorrent = json!({"sockets": 0, "swarms": 0, "peers": 0, "seeders": 0, "leechers": 0});
     assert_converges("the public statistics", json!([0, 0, 0, 0, webtorrent]), || public_totals(&cluster, last));
     assert_converges("the gauge of swarms", 0.0, || owned_swarms(&cluster, nodes));
 }

@@ -13,7 +13,7 @@ use tidings_protocol::{Counts, InfoHash, InfoHashError};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
 use tidings_tracker::partition::Partitions;
 use tidings_tracker::router::Unavailable;
-use tidings_tracker::webtorrent::SwarmStatus;
+use tidings_webtorrent::SwarmStatus;
 
 use crate::admin::context::Context;
 use crate::admin::fanout;
@@ -103,7 +103,7 @@ async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
 
 /// Asks the owner of the torrent's WebRTC swarm. Returns `None` unless it reports peers.
 async fn webrtc_swarm(context: &Context, info_hash: InfoHash) -> Option<WebTorrentSwarm> {
-    let SwarmStatus { owner, counts } = context.http.webtorrent.as_ref()?.swarm_status(info_hash).await;
+    let SwarmStatus { owner, counts } = context.webtorrent.as_ref()?.swarm_status(info_hash).await;
     let counts = counts.filter(|counts| counts.seeders + counts.leechers > 0)?;
     Some(WebTorrentSwarm {
         info_hash: info_hash.to_string(),

@@ -1,4 +1,4 @@
-//! `/api/v1/swarms`: the busiest swarms of the cluster, and its largest WebRTC swarms.
+//! `/api/v1/swarms`: the busiest swarms of the cluster, and its WebTorrent totals.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::admin::state::AdminState;
 
 const MAX_SWARMS: usize = 20;
 
-/// List the swarms with the highest announce rates across all nodes, and the largest WebTorrent swarms.
+/// List the swarms with the highest announce rates across all nodes, and the totals of WebTorrent.
 #[utoipa::path(get, path = "/api/v1/swarms", responses((status = OK, body = SwarmsReport)))]
 pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Response {
     ok(&*state.swarms().await)

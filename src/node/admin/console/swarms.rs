@@ -1,4 +1,4 @@
-//! The swarms page: the busiest swarms and the largest WebRTC swarms, each with a link to its lookup.
+//! The swarms page: the busiest swarms, each with a link to its lookup, and the totals of WebTorrent.
 
 use maud::{Markup, html};
 use tidings_api::{SwarmsReport, WebTorrentSummary};
@@ -22,24 +22,6 @@ fn webtorrent(summary: &WebTorrentSummary) -> Markup {
             div { dt { "Swarms" } dd { (count(summary.swarms)) } }
             div { dt { "Peers" } dd { (count(summary.peers)) } }
             div { dt { "Seeders" } dd { (count(summary.seeders)) } }
-        }
-        @if !summary.largest.is_empty() {
-            table.cards {
-                caption.skip { "WebTorrent swarms by size" }
-                (table_head(&["Largest swarms", "Owner", "Seeders", "Leechers"]))
-                tbody {
-                    @for swarm in &summary.largest {
-                        tr {
-                            th scope="row" {
-                                a href={ "/console/lookup?subject=" (swarm.info_hash) } { code { (swarm.info_hash) } }
-                            }
-                            td data-label="Owner" { (swarm.owner) }
-                            td data-label="Seeders" { (count(swarm.seeders)) }
-                            td data-label="Leechers" { (count(swarm.leechers)) }
-                        }
-                    }
-                }
-            }
         }
     }
 }

@@ -19,7 +19,7 @@ use tidings_tracker::frontend::http::HttpMetrics;
 use tidings_tracker::net::kernel_queue;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
-use tidings_tracker::webtorrent::WebTorrent;
+use tidings_webtorrent::WebTorrent;
 
 use crate::admin::context::Context;
 use crate::admin::health;
@@ -61,7 +61,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     if let Some(private) = context.http.private.as_ref() {
         private::gather(&mut out, private);
     }
-    if let Some(tracker) = &context.http.webtorrent {
+    if let Some(tracker) = &context.webtorrent {
         webtorrent(&mut out, tracker);
     }
     events(&mut out, context);
@@ -90,7 +90,7 @@ fn damaged_files(out: &mut Exposition, context: &Context) {
 
 /// Returns the transports that this node serves.
 fn transports(context: &Context) -> impl Iterator<Item = Transport> {
-    Transport::ALL.into_iter().filter(|it| *it != Transport::WebSocket || context.http.webtorrent.is_some())
+    Transport::ALL.into_iter().filter(|it| *it != Transport::WebSocket || context.webtorrent.is_some())
 }
 
 fn requests(out: &mut Exposition, context: &Context) {
@@ -177,10 +177,7 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
 
 fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
     out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
-    let owned = tracker.owned();
-    let largest = owned.largest.first().map_or(0, |swarm| swarm.seeders + swarm.leechers());
-    out.single(&metric::WEBTORRENT_SWARMS, owned.swarms as f64);
-    out.single(&metric::WEBTORRENT_LARGEST_SWARM, f64::from(largest));
+    out.single(&metric::WEBTORRENT_SWARMS, tracker.owned().swarms as f64);
     out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
 }
 

@@ -38,7 +38,6 @@ use tidings_tracker::partition::{
 };
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
-use tidings_tracker::webtorrent::WebTorrentService;
 use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -149,7 +148,7 @@ impl Cluster {
         services.register(router::TrackerService::new(core.router.clone()));
         // Before any link exists, because other nodes take a missing service for the setting being off.
         if let Some(webtorrent) = &core.webtorrent {
-            services.register(WebTorrentService(webtorrent.clone()));
+            webtorrent.register_service(&services);
         }
         let hello = identity.hello(&settings.cluster.name);
         let config = LinkConfig { hello, security, limits };

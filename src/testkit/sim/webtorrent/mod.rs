@@ -18,8 +18,8 @@ use tidings_node::server::Core;
 use tidings_node::server::frontends::http_context;
 use tidings_tracker::access::{Access, FileLists};
 use tidings_tracker::frontend::http::{HttpOptions, serve_in_memory};
-use tidings_tracker::webtorrent::WebTorrent;
 use tidings_tracker::workers::Workers;
+use tidings_webtorrent::{Parts, WebTorrent};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
@@ -41,22 +41,30 @@ pub(super) fn seed(seed: u64) {
     RANDOM.set(SmallRng::seed_from_u64(seed ^ 0x77eb));
 }
 
-/// Turns WebTorrent on, with seeded randomness. It must precede the start of the cluster.
-pub(super) fn enable(core: &mut Core, settings: &Settings, me: NodeId) {
-    let mut limits = settings.limits.clone();
-    limits.fit_into(u64::MAX);
+/// Turns WebTorrent on, with seeded randomness, and returns its access rules. It must precede the start of the cluster.
+pub(super) fn enable(core: &mut Core, settings: &Settings, me: NodeId) -> Arc<Access> {
+    let access = Arc::new(Access::new(FileLists::default(), settings, 7, core.common.emergency.clone()));
+    let mut settings = settings.clone();
+    settings.limits.fit_into(u64::MAX);
     let random = || RANDOM.with_borrow_mut(|random| random.random());
-    let webtorrent = WebTorrent::new(me, core.router.clone(), core.common.outcomes.clone(), &limits, random);
-    core.webtorrent = Some(Arc::new(webtorrent));
+    let outcomes = core.common.outcomes.clone();
+    let parts = Parts { me, router: core.router.clone(), access: access.clone(), outcomes, random };
+    core.webtorrent = Some(Arc::new(WebTorrent::start(&settings, parts, core.workers.group())));
+    access
 }
 
 /// Serves WebSockets until the returned workers stop, unless WebTorrent is off.
-pub(super) fn serve(world: &World, node: usize, core: &Core, settings: &Settings) -> Workers {
+pub(super) fn serve(
+    world: &World,
+    node: usize,
+    core: &Core,
+    settings: &Settings,
+    access: Option<Arc<Access>>,
+) -> Workers {
     let workers = core.workers.group();
-    let Some(webtorrent) = core.webtorrent.clone() else { return workers };
-    workers.spawn("webtorrent-leases", webtorrent, WebTorrent::run);
+    let (Some(webtorrent), Some(access)) = (&core.webtorrent, access) else { return workers };
+    webtorrent.spawn_renewal(&workers);
 
-    let access = Arc::new(Access::new(FileLists::default(), settings, 7, core.common.emergency.clone()));
     let options = HttpOptions::new(settings).expect("the default header is valid");
     let context = Arc::new(http_context(options, core, access, None, None, false));
     let (listener, connections) = mpsc::channel(BACKLOG);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// Time of a connection's last use. Only complete requests count, so slow and stuck clients time out like idle ones.
 #[derive(Debug)]
-pub(super) struct Activity {
+pub struct Activity {
     opened: Instant,
     /// Milliseconds since `opened`, at least one; 0 before the first request.
     last: AtomicU64,
@@ -47,7 +47,7 @@ impl Activity {
     }
 
     /// Records a complete request or WebSocket message.
-    pub(super) fn count_message(&self) {
+    pub fn count_message(&self) {
         self.messages.fetch_add(1, Relaxed);
         self.touch();
     }
@@ -58,11 +58,11 @@ impl Activity {
     }
 
     /// Records a sign of life, such as a pong or a response chunk that the client has taken.
-    pub(super) fn touch(&self) {
+    pub fn touch(&self) {
         self.last.store((self.opened.elapsed().as_millis() as u64).max(1), Relaxed);
     }
 
-    pub(super) fn last(&self) -> Instant {
+    pub fn last(&self) -> Instant {
         self.opened + Duration::from_millis(self.last.load(Relaxed))
     }
 

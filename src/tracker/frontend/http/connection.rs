@@ -17,7 +17,6 @@ use rustls::ServerConfig;
 use tidings_protocol::TrackerMessage;
 use tidings_protocol::proxy_protocol::{read_client, starts_header};
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::{Caller, Transport};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -33,7 +32,7 @@ use super::service::Session;
 use super::stream::Accepted;
 use super::tls::Tls;
 use super::turns::Turns;
-use super::websocket;
+use super::upgrade::Upgraded;
 use crate::access::Refusal;
 use crate::gate::Operation;
 use crate::net::yield_once;
@@ -108,7 +107,8 @@ enum End {
     NoProxyHeader,
     /// The handshake has recorded its own outcome.
     HandshakeFailed,
-    WebSocket(websocket::End, IpAddr),
+    /// The upgrade handler has recorded the end.
+    Upgraded,
     /// The node has stopped before a request began.
     Shutdown,
 }
@@ -211,37 +211,28 @@ impl Protocols {
 
     /// Records the end of a connection, if its client has gone without something.
     fn record(&self, end: End, if_malformed: Refusal, session: &Session) {
-        if matches!(end, End::TimedOut | End::WebSocket(websocket::End::TimedOut, _)) {
+        if end == End::TimedOut {
             self.context.metrics.connections_timed_out.fetch_add(1, Relaxed);
         }
         let sender = session.sender();
-        let refuse = |caller, reason| self.context.outcomes.refuse_client(caller, Action::Other, reason, 1);
+        let refuse = |reason| self.context.outcomes.refuse_client(sender.caller, Action::Other, reason, 1);
         match end {
             End::Malformed => {
                 self.context.gate().refuse(&sender, Action::Other, None, if_malformed);
             }
-            End::NoProxyHeader => refuse(sender.caller, Reason::MissingProxyHeader),
+            End::NoProxyHeader => refuse(Reason::MissingProxyHeader),
             End::Closed | End::TimedOut if session.connection.activity.messages() == 0 => {
                 // Proxies open connections in advance, and for health checks.
                 if !session.behind_proxy {
-                    refuse(sender.caller, Reason::NoRequest);
+                    refuse(Reason::NoRequest);
                 }
             }
             End::Closed | End::TimedOut => {
                 if session.connection.has_undelivered_output.load(Relaxed) {
-                    refuse(sender.caller, Reason::ReplyUndelivered);
+                    refuse(Reason::ReplyUndelivered);
                 }
             }
-            End::WebSocket(websocket::End::TimedOut, ip) => {
-                refuse(Caller { transport: Transport::WebSocket, ip, ..sender.caller }, Reason::PingTimeout)
-            }
-            // Its share of the WebSockets that were opened says whether it is the rule.
-            End::WebSocket(websocket::End::Cut, ip) => {
-                let caller = Caller { transport: Transport::WebSocket, ip, ..sender.caller };
-                self.context.outcomes.refuse_client(caller, Action::Connect, Reason::SocketCut, 1);
-            }
-            // A WebTorrent session records the messages that it refuses.
-            End::WebSocket(..) | End::HandshakeFailed | End::Shutdown => {}
+            End::Upgraded | End::HandshakeFailed | End::Shutdown => {}
         }
     }
 
@@ -345,15 +336,23 @@ impl Protocols {
             Some(_) => End::Closed,
             None => End::TimedOut,
         };
-        let Some(upgraded) = session.upgraded.lock().take() else { return end };
-        let client = upgraded.client_ip();
+        let Some((upgrade, client)) = session.upgraded.lock().take() else { return end };
         session.connection.upgrade(Client::new(client, &self.context.access));
-        let serving = boxed(|| {
+        // The block frees hyper's buffers before the socket is served.
+        let serving = {
             // No frame begins like a request line, so `RepairedStream` passes them on unchanged.
             let http1::Parts { io, read_buf, .. } = connection.into_parts();
-            websocket::serve(io.into_inner(), read_buf.to_vec(), *upgraded, &session.connection, memory, shutdown)
-        });
-        End::WebSocket(serving.await, client)
+            (upgrade.serve)(Upgraded {
+                stream: Box::new(io.into_inner()),
+                read: read_buf.to_vec(),
+                connection: session.connection.clone(),
+                memory,
+                metrics: self.context.metrics.clone(),
+                shutdown,
+            })
+        };
+        serving.await;
+        End::Upgraded
     }
 
     async fn auto_detect<S>(&self, stream: S, session: &Arc<Session>, shutdown: CancellationToken) -> End

@@ -83,7 +83,7 @@ pub(super) struct Client {
 }
 
 /// The part of an open connection that the pool and the connection's tasks share.
-pub(super) struct Connection {
+pub struct Connection {
     pub activity: Activity,
     /// Set as the stream closes, if the client has not taken all output.
     pub has_undelivered_output: AtomicBool,
@@ -104,7 +104,7 @@ pub(super) struct Slot(pub Arc<Connection>);
 pub(super) struct BriefSlot(Arc<Connections>);
 
 /// Memory that is charged to a connection until this is dropped.
-pub(super) struct Memory {
+pub struct Memory {
     connection: Arc<Connection>,
     bytes: usize,
 }
@@ -346,7 +346,7 @@ impl Connection {
     }
 
     /// Charges `bytes` of memory, which may get this or another connection evicted.
-    pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Memory {
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Memory {
         let mut memory = Memory { connection: self.clone(), bytes: 0 };
         memory.set(bytes);
         memory
@@ -362,7 +362,7 @@ impl Connection {
 
 impl Memory {
     /// Changes the charge to `bytes`.
-    pub(super) fn set(&mut self, bytes: usize) {
+    pub fn set(&mut self, bytes: usize) {
         let Connection { id, pool, bytes: total, charged_bytes, .. } = &*self.connection;
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         if change == 0 {

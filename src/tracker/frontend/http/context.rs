@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderName};
-use tidings_config::{AllowedOrigins, Settings};
+use tidings_config::Settings;
 use tidings_protocol::ExternalAddrs;
 use tidings_telemetry::trace::Traces;
 use tokio::sync::mpsc;
@@ -16,12 +16,12 @@ use super::connections::Connections;
 use super::metrics::HttpMetrics;
 use super::scrape::FullScrapeSlots;
 use super::tls::Tls;
+use super::upgrade::UpgradeHandler;
 use crate::access::Access;
 use crate::gate::Gate;
 use crate::outcomes::Outcomes;
 use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
-use crate::webtorrent::WebTorrent;
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
 type Batches = mpsc::Receiver<router::FullScrapeBatch>;
@@ -54,8 +54,6 @@ pub struct HttpOptions {
     /// The setting `announce.batch_delay`.
     pub batch_delay: Duration,
     pub proxies: ProxyRules,
-    /// The web pages that may open WebSockets.
-    pub origins: AllowedOrigins,
     pub external: ExternalAddrs,
     /// Reported to probes.
     pub node_id: HeaderValue,
@@ -88,7 +86,6 @@ impl HttpOptions {
                 header: HeaderName::from_bytes(announce.proxy_header.as_bytes())?,
                 proxy_protocol: announce.proxy_protocol,
             },
-            origins: AllowedOrigins::new(&announce.webtorrent_origins),
             external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
             node_id: name(&node.id),
             region: name(&node.region),
@@ -122,7 +119,7 @@ pub struct HttpContext {
     /// `None` in public mode.
     pub private: Option<Arc<Private>>,
     /// If set, HTTP/1.1 connections may be upgraded to WebSockets.
-    pub webtorrent: Option<Arc<WebTorrent>>,
+    pub upgrades: Option<Arc<dyn UpgradeHandler>>,
     /// Random source for jitter and sampling; uniform over all of `u32`.
     pub random: fn() -> u32,
     pub traces: Traces,

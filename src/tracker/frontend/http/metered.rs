@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tidings_protocol::webtorrent::MAX_MESSAGE_BYTES;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connections::{Connection, Memory};
@@ -23,9 +22,11 @@ const BYTES_PER_TURN: usize = 16 << 10;
 const STALLED_BYTES: usize = 192 << 10;
 /// Bytes of a message beyond which each counts twice. A sender can make buffers double, or copy its fragments.
 const TYPICAL_MESSAGE_BYTES: usize = 16 << 10;
-/// Output buffer for which each protocol pays in advance. It holds the largest offer, so that strangers cannot raise the
-/// charge of a WebSocket that is read.
-pub(super) const PREPAID_WRITE_BYTES: usize = 12 << 10;
+/// The most that a connection is charged for an unfinished message. No protocol may buffer more.
+pub const MAX_BUFFERED_INPUT_BYTES: usize = 64 << 10;
+/// Output buffer for which each protocol pays in advance. It must hold the largest message that one client can have sent
+/// to another, so that strangers cannot raise the charge of a connection that is read.
+pub const PREPAID_WRITE_BYTES: usize = 12 << 10;
 /// Output that is discarded before a write fails: the responses that were waiting, and those to the requests that are
 /// left. The bound ends a full scrape, which never reads.
 const MAX_DISCARDED_BYTES: usize = 2 * MAX_UNSENT_BYTES;
@@ -75,8 +76,7 @@ impl<S: Accepted> Metered<S> {
             self.messages = messages;
             self.unfinished = 0;
         }
-        // No protocol keeps more.
-        self.unfinished = (self.unfinished + bytes).min(MAX_MESSAGE_BYTES);
+        self.unfinished = (self.unfinished + bytes).min(MAX_BUFFERED_INPUT_BYTES);
         self.longest_message = self.longest_message.max(self.unfinished);
         self.charge();
     }

@@ -1,4 +1,4 @@
-//! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS, and WebSockets.
+//! The HTTP frontend: BEP 3, 7, 21, 23, 24, 31 and 48 over HTTP/1.0, 1.1 and 2, plain and TLS.
 
 mod accept;
 mod activity;
@@ -10,10 +10,8 @@ mod connections;
 mod context;
 mod form;
 mod forwarded;
-mod frames;
 mod handshake;
 mod holdings;
-mod keepalive;
 mod late_end;
 mod listener;
 mod metered;
@@ -28,18 +26,20 @@ mod site;
 mod stream;
 mod tls;
 mod turns;
-mod websocket;
+mod upgrade;
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
+pub use activity::Activity;
 pub use client_addr::ProxyRules;
 use connection::Protocols;
-pub use connections::Connections;
+pub use connections::{Connection, Connections, Memory};
 pub use context::{FullScrape, HttpContext, HttpOptions, StatisticsPages};
 use listener::DeferredListener;
+pub use metered::{MAX_BUFFERED_INPUT_BYTES, PREPAID_WRITE_BYTES};
 pub use metrics::HttpMetrics;
 pub use pipeline::{Parsed, TrackerRequest};
 pub use scrape::FullScrapeSlots;
@@ -50,6 +50,7 @@ pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+pub use upgrade::{Upgrade, UpgradeHandler, Upgraded, UpgradedStream};
 
 /// A bound listening socket.
 pub enum HttpListener {

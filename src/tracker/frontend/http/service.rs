@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use hyper::header::{
-    ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_ACCEPT, UPGRADE,
+    ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, UPGRADE,
     USER_AGENT,
 };
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
@@ -24,12 +24,12 @@ use super::connections::Connection;
 use super::context::HttpContext;
 use super::form::UnreadableForm;
 use super::forwarded::ProxyHeaderError;
-use super::{form, scrape, site, websocket};
+use super::upgrade::{self, Upgrade};
+use super::{form, scrape, site};
 use crate::access::{RawAnnounce, Refusal};
 use crate::gate::{Address, Operation, Sender};
 use crate::net::yield_once;
 use crate::private::{AnnounceUrl, Channel, ClientCertificate, Credential, Private};
-use crate::webtorrent::{self, WebTorrentSession};
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -62,8 +62,8 @@ pub(super) struct Session {
     has_proxy_header: bool,
     /// Set by the handshake on the listener that requires one.
     pub(super) certificate: OnceLock<ClientCertificate>,
-    /// Set by the response that turns the connection into a WebSocket.
-    pub(super) upgraded: Mutex<Option<Box<WebTorrentSession>>>,
+    /// Set by the response that turns the connection into a WebSocket, with the address of its client.
+    pub(super) upgraded: Mutex<Option<(Upgrade, IpAddr)>>,
 }
 
 /// Marks the response to a client that is blocked or over its rate limit.
@@ -193,7 +193,7 @@ impl Session {
         }
         let sender = self.sender_of(request, client.ok());
         // At any path: PeerTube uses `/tracker/socket`.
-        if request.method() == Method::GET && websocket::is_wanted(headers) {
+        if request.method() == Method::GET && upgrade::is_wanted(headers) {
             return self.upgrade(request, sender, client.err()).unwrap_or_else(refusal_page);
         }
         let query = uri.query().unwrap_or_default();
@@ -269,7 +269,7 @@ impl Session {
         }
     }
 
-    /// Accepts a WebSocket.
+    /// Passes a request for a WebSocket to the upgrade handler.
     #[cold]
     fn upgrade(
         &self,
@@ -280,41 +280,26 @@ impl Session {
         sender.caller.transport = Transport::WebSocket;
         let gate = self.context.gate();
         let refuse = |refusal| Err(gate.refuse(&sender, Action::Connect, None, refusal));
-        let Some(tracker) = &self.context.webtorrent else { return refuse(Refusal::WebTorrentOff) };
+        let Some(handler) = &self.context.upgrades else { return refuse(Refusal::UpgradesOff) };
         if let Some(error) = proxy_error {
             return refuse(error.into());
         }
         let headers = request.headers();
-        if !websocket::is_upgrade(headers) {
+        if !upgrade::is_upgrade(headers) {
             let may_be_proxy = self.behind_proxy || has_forwarding_header(headers) || is_private(self.remote);
             return refuse(if may_be_proxy { Refusal::UpgradeStripped } else { BAD_UPGRADE });
         }
-        let is_well_formed = request.version() == Version::HTTP_11 && request.body().is_end_stream();
-        let accept = match websocket::accept_key(headers) {
-            Some(accept) if is_well_formed => accept,
-            _ => return refuse(BAD_UPGRADE),
-        };
-        let origin = headers.get(ORIGIN);
-        if origin.is_some_and(|origin| !self.context.options.origins.allows(origin.as_bytes())) {
-            return refuse(Refusal::DeniedOrigin);
+        if request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
+            return refuse(BAD_UPGRADE);
         }
-        gate.serve(&sender, Action::Connect)?;
-        let client = webtorrent::Client {
-            caller: sender.caller,
-            address: sender.address,
-            host: self.context.access.host(sender.caller.ip),
-            user_agent: headers.get(USER_AGENT).map(|agent| agent.as_bytes().into()),
-            is_browser: origin.is_some(),
-            parent: sender.parent,
-        };
-        let session = WebTorrentSession::open(tracker.clone(), self.context.access.clone(), client);
-        *self.upgraded.lock() = Some(Box::new(session));
+        let upgrade = handler.clone().accept(&gate, &sender, headers)?;
 
         let mut response = Response::new(ReplyBody::Full(Bytes::new()));
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         response.headers_mut().insert(UPGRADE, HeaderValue::from_static("websocket"));
-        response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
+        response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, upgrade.accept_key.clone());
+        *self.upgraded.lock() = Some((upgrade, sender.caller.ip));
         Ok(response)
     }
 
@@ -426,7 +411,7 @@ fn refusal_page(refusal: Refusal) -> Response<ReplyBody> {
         WRONG_METHOD => StatusCode::METHOD_NOT_ALLOWED,
         Refusal::BlockedNetwork | Refusal::DeniedOrigin => StatusCode::FORBIDDEN,
         // A server declines an upgrade by ignoring it (RFC 9110 §7.8).
-        Refusal::WebTorrentOff => StatusCode::OK,
+        Refusal::UpgradesOff => StatusCode::OK,
         _ if refusal.is_flood_control() => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::BAD_REQUEST,
     };

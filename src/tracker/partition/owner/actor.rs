@@ -31,7 +31,6 @@ use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow
 use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
-use super::webrtc::{SETTLE_TIME, WebRtcRequest, WebRtcSwarms};
 use crate::access::{Bans, Emergency, Freshness};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
@@ -79,7 +78,6 @@ pub struct OwnerState {
     common: Arc<OwnerContext>,
     status: Arc<OwnerStatus>,
     partitions: Partitions,
-    webrtc: WebRtcSwarms,
     random: SmallRng,
     /// Reusable buffer with one random number per announce of a batch.
     randoms: Vec<u64>,
@@ -142,10 +140,6 @@ impl Actor for Owner {
                 // The caller may have timed out.
                 let _ = reply.send(counts);
             }
-            OwnerMessage::WebRtc(request) => {
-                let WebRtcRequest { from, partition, command, reply } = *request;
-                reply(state.webrtc.apply(&from, partition, command, now.uptime, state.random.next_u64()));
-            }
             OwnerMessage::Tick => {
                 state.status.tick_pending.store(false, Relaxed);
                 state.tick(event_loop, now);
@@ -193,14 +187,10 @@ impl OwnerState {
             map_stores!(&mut partitions, |store| store.keep_in_region());
         }
         let sweep = Sweep::new(common.clock.uptime());
-        // A standalone node registers all its peers before its next announce.
-        let settle_time = if common.replication.is_some() { SETTLE_TIME } else { Duration::ZERO };
-        let webrtc = WebRtcSwarms::new(common.clock.uptime() + settle_time);
         Box::new(Self {
             common,
             status,
             partitions,
-            webrtc,
             random: SmallRng::seed_from_u64(seed),
             randoms: Vec::new(),
             peers: Vec::new(),
@@ -241,8 +231,6 @@ impl OwnerState {
         self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
         self.sweep.tick(&mut self.partitions, now);
         let is_filtered = hiding::advance(&mut self.partitions);
-        self.webrtc.expire(now.uptime);
-        self.webrtc.publish(&mut self.status.webrtc.lock());
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
         // Expiry and hiding advance by the tick.
         if self.has_unpublished_totals() || !is_filtered {

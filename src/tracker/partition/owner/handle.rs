@@ -1,6 +1,5 @@
 //! Owner handles with load shedding, and the registry that maps partitions to owners.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -18,7 +17,6 @@ use tokio::time::timeout;
 use super::actor::OwnerState;
 use super::message::OwnerMessage;
 use super::partitions::Partitions;
-use super::webrtc::WebRtcTotals;
 use crate::partition::merge::MergeTotals;
 use crate::partition::unconfirmed::Unconfirmed;
 
@@ -44,8 +42,6 @@ pub struct OwnerStatus {
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
-    /// The WebRTC swarms at the owner's last tick, by partition.
-    pub(crate) webrtc: Mutex<BTreeMap<u16, WebRtcTotals>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
 }

@@ -16,7 +16,6 @@ use super::actor::OwnerState;
 use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
-use super::webrtc::WebRtcRequest;
 use crate::access::{AnnounceIntervals, Freshness};
 use crate::net::Endpoint;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
@@ -29,8 +28,6 @@ pub enum OwnerMessage {
     Deltas(Box<DeltaBatch>),
     /// Requests the counts of the given torrents.
     Scrape(Vec<SwarmKey>, oneshot::Sender<Vec<Counts>>),
-    /// Changes or queries the swarms of WebRTC peers.
-    WebRtc(Box<WebRtcRequest>),
     /// Flushes deltas and expires peers.
     Tick,
     /// Runs a closure. Used by the scans and queries of anti-entropy, event replay, snapshots and the admin API.

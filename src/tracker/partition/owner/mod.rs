@@ -13,7 +13,6 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod torrent_count;
-mod webrtc;
 
 pub use actor::OwnerContext;
 pub(crate) use deltas::{DeltaAck, DeltaBatch};
@@ -26,8 +25,3 @@ pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, Cached
 pub use partitions::Partitions;
 pub(crate) use reply::{PartialReplies, ReplyData, ReplyWriter};
 pub use supervisor::{OwnerThread, Supervisor, SupervisorArguments, SupervisorMessage};
-pub(crate) use webrtc::{
-    ANSWERS_PER_ANNOUNCE, Answering, Cause, Command, HostHash, Offers, PeerKey, Recipient, Registration, SETTLE_TIME,
-    SocketId, Verdict, WebRtcRequest,
-};
-pub use webrtc::{MAX_LARGEST_SWARMS, SwarmSize, WebRtcTotals};

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tidings_api::{Answer, Holder, LookupReport, Problem, SubjectKind, Verdict};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_tracker::outcomes::Subject;
-use tidings_tracker::webtorrent::SwarmStatus;
+use tidings_webtorrent::SwarmStatus;
 
 pub(in crate::admin) use self::local::LocalLookup;
 use super::traces::merge_traces;
@@ -110,7 +110,7 @@ impl NamedSubject {
         }
         // Any 20 characters would do, so this comes last, and never where they could name a user.
         let Some(private) = &context.http.private else {
-            if context.http.webtorrent.is_none() {
+            if context.webtorrent.is_none() {
                 return Err(LookupError::Subject);
             }
             let info_hash = webtorrent_hash(untrimmed).or_else(|| webtorrent_hash(text));
@@ -240,7 +240,7 @@ fn add_client(report: &mut LookupReport, context: &Context, subject: Subject, pa
         Subject::Client(ip) => {
             report.pseudonym = Some(context.pseudonyms.name(ip, now).to_string());
             report.busiest_pseudonym = Some(context.http.access.stats().pseudonyms().name(ip, now).to_string());
-            if context.http.webtorrent.is_some() {
+            if context.webtorrent.is_some() {
                 report
                     .notes
                     .push("WebTorrent peers are not stored by address, so any that it has are not listed".into());
@@ -289,7 +289,7 @@ fn add_holders(report: &mut LookupReport, context: &Context, info_hash: &InfoHas
 
 /// Describes the torrent's WebRTC swarm, unless it is empty or WebTorrent is off. `report` must have its answers.
 async fn add_webrtc_swarm(report: &mut LookupReport, context: &Context, info_hash: InfoHash) {
-    let Some(tracker) = &context.http.webtorrent else { return };
+    let Some(tracker) = &context.webtorrent else { return };
     let SwarmStatus { owner, counts } = tracker.swarm_status(info_hash).await;
     let Some(Counts { seeders, leechers, .. }) = counts else {
         report.notes.push(format!("{owner}, which owns the separate WebTorrent swarm, did not respond"));
