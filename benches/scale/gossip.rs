@@ -11,7 +11,7 @@ use tidings_cluster::{
     Members, Membership, MembershipConfig, NodeDescriptor, PartitionSet, Placement, StableMember, StableMembers,
 };
 use tidings_common::clock::{Clock, Now};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_swarm::PartitionCount;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -12,7 +12,7 @@ use tidings_common::faults;
 
 use crate::completeness::LedgerIds;
 use crate::entry::LedgerTime;
-use crate::storage::settlement::Cut;
+use crate::storage::checkpoint_writer::Cut;
 use crate::timing::{CHECKPOINT_TIME, DELIVERY_TIME, HICCUP, REPAIR_TIME, SILENCE};
 
 /// Number of pulls that ask only for recent changes, before all accounts are compared.

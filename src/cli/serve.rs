@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tidings_common::clock::SystemClock;
-use tidings_common::site::SiteId;
+use tidings_common::identity::SiteId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::descriptors::{fit_connections, raise_limit};

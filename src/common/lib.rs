@@ -10,8 +10,8 @@ pub mod files;
 pub mod format;
 #[cfg(any(test, feature = "test-util"))]
 pub mod frozen;
+pub mod identity;
 pub mod record_log;
-pub mod site;
 pub mod systemd;
 pub mod tls;
 pub mod volume;

@@ -13,7 +13,7 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags};
 
-use crate::site::Label;
+use crate::identity::Label;
 
 /// Name of the file that holds reserved space.
 pub const RESERVE_FILE: &str = "reserve";

@@ -1,6 +1,6 @@
 //! Agents that steer clients to healthy tracker sites.
 //!
-//! - [`site`]: health checks and anycast route control through BIRD.
+//! - [`pop`]: health checks and anycast route control through BIRD.
 //! - [`dns`]: DNS failover across independent name servers.
 //! - [`certificate`]: ACME issuance of the certificate that all nodes share.
 //! - [`plans`]: signed changes that span several sites.
@@ -14,8 +14,8 @@ pub mod certificate;
 pub mod dns;
 mod http;
 pub mod plans;
+pub mod pop;
 mod settings;
-pub mod site;
 mod webhook;
 
 pub use http::HttpError;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use tidings_protocol::client::TrackerUrl;
 
 use crate::plans::{PlanError, PlanSettings};
-use crate::site::HealthPolicy;
+use crate::pop::HealthPolicy;
 
 /// Annotated example of the edge settings file.
 pub const EXAMPLE: &str = include_str!("example.toml");

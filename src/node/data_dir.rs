@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidings_common::site::{DataLabel, Mode, ModeSettings, SiteError};
+use tidings_common::identity::{DataLabel, Mode, ModeSettings, SiteError};
 use tidings_common::volume::Directory;
 use tidings_config::{Conversion, Settings};
 

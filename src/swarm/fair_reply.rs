@@ -11,9 +11,9 @@ use foldhash::HashMap;
 use tidings_protocol::LocalNetworks;
 
 use crate::hash::mix;
-use crate::holders::{Holder, Scope, host};
 use crate::large_swarm::{class, for_leechers, for_uploaders, start};
 use crate::peers::{Candidates, MAX_SMALL, PeerSelection, Peers};
+use crate::quota_key::{Holder, Scope, host};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 

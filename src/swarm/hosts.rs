@@ -14,7 +14,7 @@ use tidings_protocol::{Host, LocalNetworks};
 use zerocopy::FromZeros;
 
 use super::hash::mix;
-use super::holders::{Holder, Scope, host};
+use super::quota_key::{Holder, Scope, host};
 use super::record::{AddressFamily, Record};
 
 /// Columns of the node-wide sketch, 256 KiB in total. At 50 million peers it overestimates by about 3,000.

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_protocol::LocalNetworks;
 
-use super::holders::Holder;
 use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
+use super::quota_key::Holder;
 use super::record::{AddressFamily, Record};
 use super::stamp::Role;
 

@@ -14,7 +14,7 @@ use tidings_cluster::link::{
 };
 use tidings_cluster::rpc::{Hello, TrackerReply, TrackerRequest};
 use tidings_common::clock::{Clock, Now};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tokio::time::{Instant, sleep};
 use turmoil::net::{TcpListener, TcpStream};
 

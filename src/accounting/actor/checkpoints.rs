@@ -14,7 +14,7 @@ use super::{Ledger, Message, Shared};
 use crate::entry::LedgerTime;
 use crate::storage::Result;
 use crate::storage::accounts::Accounts;
-use crate::storage::settlement::{Cut, Sweep};
+use crate::storage::checkpoint_writer::{Cut, Sweep};
 use crate::timing::{CHECKPOINT_TIME, DELIVERY_TIME, REPAIR_TIME, SILENCE, TICK};
 
 /// Accounts per step. Queries wait for one step at most.

@@ -14,8 +14,8 @@ use tidings_common::record_log::{LogError, RecordLog, Tail};
 use tidings_common::volume::Volume;
 use tokio::sync::watch;
 
+use super::checkpoint_writer::Cut;
 use super::index::{Completions, Index, Modified, Row, Share};
-use super::settlement::Cut;
 use super::{ACCOUNTS_DIR, Result, StorageError, read_note};
 use crate::batch::encode;
 use crate::completeness::{Completeness, LedgerIds, limited};

@@ -11,8 +11,8 @@ use tidings_common::frozen::{Format, Tree};
 use tidings_common::volume::Directory;
 
 use super::Storage;
+use super::checkpoint_writer::{Cut, Sweep};
 use super::journal::Record;
-use super::settlement::{Cut, Sweep};
 use crate::batch::{Batch, encode};
 use crate::completeness::{Completeness, LedgerIds};
 use crate::entry::{AccountId, Entry, LedgerTime, Report};

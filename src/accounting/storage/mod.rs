@@ -2,11 +2,11 @@
 
 pub(crate) mod accounts;
 pub(crate) mod checkpoint;
+pub(crate) mod checkpoint_writer;
 #[cfg(test)]
 mod frozen;
 pub(crate) mod index;
 pub(crate) mod journal;
-pub(crate) mod settlement;
 #[cfg(test)]
 mod tests;
 mod unsettled;

@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
 use tidings_common::format::FormatError;
-use tidings_common::site::Origin;
+use tidings_common::identity::Origin;
 use tidings_config::{self as config, Settings};
 use tidings_node::backup::{self, Backup, BackupError, Kept, LocalNode, Source, Summary, series};
 use tidings_pki::PkiError;

@@ -19,7 +19,7 @@ use rcgen::KeyPair;
 use serde_json::json;
 use tidings_cluster::key_dir::{CA, READ_TOKEN};
 use tidings_common::format::{self, FormatError};
-use tidings_common::site::{DataLabel, Origin, SiteError};
+use tidings_common::identity::{DataLabel, Origin, SiteError};
 use tidings_common::volume::Directory;
 use tidings_config::Settings;
 use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};

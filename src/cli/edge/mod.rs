@@ -14,8 +14,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
 use tidings_edge::plans::Routes;
-use tidings_edge::site::SiteStatus;
-use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, site};
+use tidings_edge::pop::SiteStatus;
+use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, pop};
 use tidings_telemetry::logs::Logs;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{print, print_json};
@@ -112,7 +112,7 @@ impl Cli {
             Command::Run(config) => {
                 let settings = config.load()?;
                 run_agent(&settings.webhook_url, async |webhook, shutdown| {
-                    site::run(&settings, &webhook, Arc::new(SystemClock::start()), &shutdown).await.map_err(failed)
+                    pop::run(&settings, &webhook, Arc::new(SystemClock::start()), &shutdown).await.map_err(failed)
                 })
             }
             Command::Drain { config, wait } => {
@@ -121,7 +121,7 @@ impl Cli {
                 spinner.enable_steady_tick(Duration::from_millis(100));
                 let progress =
                     |rate| spinner.set_message(format!("Waiting for traffic to stop: {rate:.0} announces/s"));
-                let drained = block_on(site::drain(&config.load()?, wait, progress));
+                let drained = block_on(pop::drain(&config.load()?, wait, progress));
                 spinner.finish_and_clear();
                 drained?.map_err(failed)?;
                 print("Site drained. Run `tidings-edge resume` to return it to service.\n").map(drop)
@@ -139,7 +139,7 @@ impl Cli {
 }
 
 fn status(settings: &EdgeSettings, json: bool) -> Result<(), Failure> {
-    let status = block_on(site::status(settings))?.map_err(failed)?;
+    let status = block_on(pop::status(settings))?.map_err(failed)?;
     let routes = match (status.preferred, status.planned_routes) {
         (None, _) => "unknown",
         (Some(true), _) => "preferred",
@@ -156,8 +156,8 @@ fn status(settings: &EdgeSettings, json: bool) -> Result<(), Failure> {
 }
 
 fn resume(settings: &EdgeSettings) -> Result<(), Failure> {
-    site::resume(settings).map_err(failed)?;
-    let text = match block_on(site::status(settings))? {
+    pop::resume(settings).map_err(failed)?;
+    let text = match block_on(pop::status(settings))? {
         // The agent notices the removal in its next round.
         Ok(status) => match &(SiteStatus { drained_locally: false, ..status }).obstacles()[..] {
             [] => "Drain removed. Traffic is returning.\n".to_owned(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use tidings_common::faults;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 

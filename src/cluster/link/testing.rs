@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
 use tidings_common::frozen::Format;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 
 use super::net::SystemNet;
 use super::{Class, Dispatch, Link, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_common::site::{Label, Mode};
+use tidings_common::identity::{Label, Mode};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
@@ -234,7 +234,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
-    use tidings_common::site::SiteId;
+    use tidings_common::identity::SiteId;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use tidings_common::site::SiteId;
+use tidings_common::identity::SiteId;
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_swarm::MAX_SKEW;
 
 use crate::gossip::clocks::ClockReading;

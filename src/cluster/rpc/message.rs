@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 
 /// Identifies a service on the wire. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LogError;
 use super::segment::is_bad_sector;
-use crate::site::Label;
+use crate::identity::Label;
 use crate::volume::{File, Volume};
 
 /// A longer file is not read completely.

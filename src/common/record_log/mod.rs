@@ -23,7 +23,7 @@ use std::time::Duration;
 use self::manifest::{Contents, Manifest};
 use self::segment::{HEADER_BYTES, Segment};
 pub(crate) use self::survey::Survey;
-use crate::site::Label;
+use crate::identity::Label;
 use crate::volume::{Lock, Volume};
 
 /// A segment is full at an eighth of the log's size, within these bounds. That keeps the number of open files low.

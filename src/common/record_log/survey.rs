@@ -5,7 +5,7 @@ use std::io;
 use super::LogError;
 use super::manifest;
 use super::segment::Segment;
-use crate::site::Label;
+use crate::identity::Label;
 use crate::volume::Volume;
 
 /// What a log's directory holds. A missing directory holds nothing.

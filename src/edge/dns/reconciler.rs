@@ -18,7 +18,7 @@ use super::selection::select_addresses;
 use super::server::{DnsServer, next_serial};
 use super::settings::DnsSettings;
 use crate::plans::DesiredState;
-use crate::site::{Health, HealthPolicy};
+use crate::pop::{Health, HealthPolicy};
 use crate::webhook::{Subject, Webhook};
 
 /// Attempts per server while updates conflict with another writer.

@@ -11,7 +11,7 @@ use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
 use tidings_common::clock::Clock;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::pseudonyms::Pseudonyms;

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tidings_common::format::{self, VERSION};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 
 use super::{BackupError, io_error};
 use crate::admin::{BackupPart, Contents};

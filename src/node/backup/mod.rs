@@ -19,7 +19,7 @@ use tidings_accounting::StorageError;
 use tidings_api::{ApiClient, ClientError};
 use tidings_common::files::{TEMPORARY, sync_dir};
 use tidings_common::format::NewerFormat;
-use tidings_common::site::SiteError;
+use tidings_common::identity::SiteError;
 use tidings_config::Settings;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::partition::snapshot::DataDirError;

@@ -10,7 +10,7 @@ use tidings_accounting::Storage;
 use tidings_cluster::key_dir::CA;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
-use tidings_common::site::{DataLabel, Label, Mode, Origin};
+use tidings_common::identity::{DataLabel, Label, Mode, Origin};
 use tidings_common::volume::{Directory, Volume};
 use tidings_config::Settings;
 use tidings_tracker::access::{Access, Emergency, FileLists};

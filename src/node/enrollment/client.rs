@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
 use tidings_cluster::key_dir::{CA, CERT, KEY};
-use tidings_common::site::Requirement;
+use tidings_common::identity::Requirement;
 use tidings_pki::{ISSUER_NAME, Pin, pin};
 use tidings_tracker::net::families::{default_route_ip, source_ip};
 use tokio::net::TcpStream;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidings_common::site::{Label, Requirement};
+use tidings_common::identity::{Label, Requirement};
 use tidings_pki::{Credentials, TokenSecret};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tidings_cluster::NodeVerifier;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin};
 use tidings_telemetry::http::accept_with_backoff;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidings_cluster::KeyDir;
 use tidings_common::clock::Clock;
 use tidings_common::format::{self, FormatError};
-use tidings_common::site::SiteId;
+use tidings_common::identity::SiteId;
 use tidings_config::Settings;
 use tidings_tracker::access::FileLists;
 use tidings_tracker::frontend::http::{LoadedCertificate, Tls};

@@ -38,7 +38,7 @@ use ractor::ActorRef;
 use tidings_api::Token;
 use tidings_cluster::{Conflict, KeyDir};
 use tidings_common::clock::Clock;
-use tidings_common::site::SiteId;
+use tidings_common::identity::SiteId;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::TraceExport;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_cluster::{Conflict, Difference, Disagreement, NodeId};
-use tidings_common::site::{Claim, DataLabel, Label, SiteError, SiteId};
+use tidings_common::identity::{Claim, DataLabel, Label, SiteError, SiteId};
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_tracker::tables::Tables;

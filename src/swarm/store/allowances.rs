@@ -7,8 +7,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Limit, Store};
-use crate::holders::{Holder, Scope};
 use crate::index::MAX_POSITIONS;
+use crate::quota_key::{Holder, Scope};
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::Role;
 

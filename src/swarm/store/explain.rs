@@ -11,8 +11,8 @@ use tidings_protocol::PeerAddr;
 use super::Store;
 use crate::SwarmKey;
 use crate::fair_reply::SHARES;
-use crate::holders::{Holder, Scope};
 use crate::peers::PeerSelection;
+use crate::quota_key::{Holder, Scope};
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::Role;
 

@@ -3,7 +3,7 @@
 use tidings_protocol::InfoHash;
 
 use super::{AppliedAnnounce, Store};
-use crate::holders::Holder;
+use crate::quota_key::Holder;
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::{HlcTime, Role, Stamp};
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_config::{Ack, Settings};
 use tidings_node::server::{Cluster, ClusterParts, Core, Departure, Identity, MemberSource};
 use tidings_protocol::InfoHash;

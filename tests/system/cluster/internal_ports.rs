@@ -15,7 +15,7 @@ use tidings_cluster::node_verifier::server_name;
 use tidings_cluster::rpc::{self, Hello, Opening, TrackerRequest};
 use tidings_cluster::{KeyDir, NodeId, key_dir};
 use tidings_common::clock::SystemClock;
-use tidings_common::site::{Label, Mode, SiteId};
+use tidings_common::identity::{Label, Mode, SiteId};
 use tidings_config::Settings;
 use tidings_node::server::Secret;
 use tidings_protocol::InfoHash;

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_common::site::{Label, Mode, SiteId};
+use tidings_common::identity::{Label, Mode, SiteId};
 use tidings_config::Settings;
 use tidings_node::server::{Node, Secret};
 use tidings_swarm::PartitionCount;

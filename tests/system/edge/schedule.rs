@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use tidings_edge::plans::Routes;
-use tidings_edge::site::{Health, HealthPolicy, Steering};
+use tidings_edge::pop::{Health, HealthPolicy, Steering};
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;

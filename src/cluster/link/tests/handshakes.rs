@@ -1,6 +1,6 @@
 //! Compatibility checks, version negotiation and incarnation fencing.
 
-use tidings_common::site::{Label, Mode, SiteId};
+use tidings_common::identity::{Label, Mode, SiteId};
 
 use super::*;
 use crate::rpc::Hello;

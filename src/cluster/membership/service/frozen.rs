@@ -1,7 +1,7 @@
 //! Freezes the keys and values that a node publishes.
 
 use tidings_common::frozen::Format;
-use tidings_common::site::{Label, Mode, SiteId};
+use tidings_common::identity::{Label, Mode, SiteId};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 

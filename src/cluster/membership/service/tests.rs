@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, TransportExt};
 use tidings_common::clock::{Now, SystemClock};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_swarm::Partition;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};

@@ -1,4 +1,4 @@
-use tidings_common::site::{Label, Mode};
+use tidings_common::identity::{Label, Mode};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_bytes::ByteBuf;
 use tidings_common::frozen::Format;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_swarm::Partition;
 
 use super::*;

@@ -9,7 +9,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_accounting::{AccountId, BackupPage};
 use tidings_api::{MESSAGE_PACK, Problem};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_telemetry::trace::{SpanExt, names};
 use tidings_tracker::metadata::{MetadataError, TableCursor, TablePart};
 use tidings_tracker::workers::run_blocking;

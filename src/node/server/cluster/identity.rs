@@ -6,7 +6,7 @@ use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::rpc::Hello;
 use tidings_common::clock::Clock;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_config::Settings;
 
 use super::advertise::AdvertisedAddrs;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt;
 use tidings_accounting::Storage;
 use tidings_api::UserSpec;
-use tidings_common::site::{Claim, DataLabel, Label, Mode, ModeSettings, Origin, SiteError, SiteId};
+use tidings_common::identity::{Claim, DataLabel, Label, Mode, ModeSettings, Origin, SiteError, SiteId};
 use tidings_common::volume::Volume;
 use tidings_tracker::metadata::TableRestore;
 

@@ -10,7 +10,7 @@ use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Se
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember, Suspicions};
 use tidings_common::clock::SystemClock;
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;

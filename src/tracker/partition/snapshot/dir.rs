@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tidings_common::files;
 use tidings_common::format::{self, FormatError, NewerFormat};
-use tidings_common::site::Label;
+use tidings_common::identity::Label;
 
 /// The file that says whose peers the snapshots hold.
 const LABEL_FILE: &str = "site";
@@ -221,7 +221,7 @@ fn with_checksum(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidings_common::site::Mode;
+    use tidings_common::identity::Mode;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //!
 //! A *site* is one tracker: a standalone node or a cluster, with all the data that it has ever had. Its [`Label`] is on
 //! each data directory, log, backup and link, and data never passes between different labels unless an operator asks for
-//! it. `docs/design/sites.md` gives the rationale.
+//! it. `docs/design/cluster-identity.md` gives the rationale.
 
 mod data_label;
 #[cfg(test)]

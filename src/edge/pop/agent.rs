@@ -266,7 +266,7 @@ async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: Hea
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::HealthPolicy;
+    use crate::pop::HealthPolicy;
 
     #[tokio::test]
     async fn demotion_outlasts_missing_responses_until_it_expires() {
