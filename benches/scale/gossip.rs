@@ -96,7 +96,7 @@ impl Cluster {
             replicas: REPLICAS,
             peer_ttl: 2700,
             secret: 1,
-            site: Label::default(),
+            label: Label::default(),
             versions: [1, 1],
         };
         let config = MembershipConfig {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tidings_common::clock::SystemClock;
-use tidings_common::identity::SiteId;
+use tidings_common::identity::ClusterId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::descriptors::{fit_connections, raise_limit};
@@ -168,7 +168,7 @@ fn serve(
 }
 
 /// Replaces this process with one that is a part of the site `id`. Returns only if that fails.
-async fn restart_in(id: SiteId) -> anyhow::Error {
+async fn restart_in(id: ClusterId) -> anyhow::Error {
     tracing::info!(event = "site_adopted", site = %id, "this node has no data, and restarts as a part of its cluster's site");
     let error = match inherited::clear_store().await.and_then(|()| std::env::current_exe()) {
         Ok(program) => {
@@ -201,7 +201,7 @@ enum StopReason {
     Signal,
     Leave,
     NetworkLost,
-    OtherSite(SiteId),
+    OtherSite(ClusterId),
 }
 
 /// Reloads on SIGHUP until the node has to stop.

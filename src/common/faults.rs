@@ -62,8 +62,8 @@ pub static SKIP_REPEATED_WITHDRAWALS: Fault = Fault::new();
 pub static TRUST_EMPTY_DISK: Fault = Fault::new();
 /// Only scans verify records, and single reads do not.
 pub static TRUST_DISK: Fault = Fault::new();
-/// Nodes and data of another site or mode are accepted.
-pub static IGNORE_SITE: Fault = Fault::new();
+/// Nodes and data of another cluster or mode are accepted.
+pub static IGNORE_IDENTITY: Fault = Fault::new();
 /// A node starts on the data of an unfinished restore.
 pub static FORGET_RESTORE: Fault = Fault::new();
 /// Damage is found only when something reads it.

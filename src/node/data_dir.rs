@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidings_common::identity::{DataLabel, Mode, ModeSettings, SiteError};
+use tidings_common::identity::{DataLabel, IdentityError, Mode, ModeSettings};
 use tidings_common::volume::Directory;
 use tidings_config::{Conversion, Settings};
 
@@ -17,7 +17,7 @@ pub(crate) const fn mode_settings(settings: &Settings) -> ModeSettings {
 }
 
 /// Checks that the node may use its data directory, if it has one, without changing it.
-pub(crate) fn check_data(settings: &Settings) -> Result<Option<DataLabel>, SiteError> {
+pub(crate) fn check_data(settings: &Settings) -> Result<Option<DataLabel>, IdentityError> {
     let Some(dir) = &settings.node.data_dir else { return Ok(None) };
     let data = DataLabel::read(Arc::new(Directory(dir.clone())))?;
     data.check(mode_settings(settings))?;

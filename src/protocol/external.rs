@@ -8,7 +8,7 @@ use crate::{Family, PeerAddr, is_private, is_private_peer};
 /// An external address is one host, so other peers leave it only this fraction of a full reply.
 const SHARE_DIVISOR: usize = 10;
 
-/// The public addresses of the tracker's site, whose router forwards ports to the peers behind it.
+/// The public addresses of the tracker's LAN, whose router forwards ports to the peers behind it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExternalAddrs {
     /// Stands for all private IPv4 addresses.

@@ -13,8 +13,8 @@ use tidings_common::faults::{self, Fault};
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::sim::lifecycle::{
-    CONVERGED, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, GREEN_IS_RIGHT, Operation, RESTORED_WHOLE, Report, SCRUBBED,
-    SITES_APART, STAYS_REVOKED, has_failing_disks, run,
+    CLUSTERS_APART, CONVERGED, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, GREEN_IS_RIGHT, Operation, RESTORED_WHOLE, Report,
+    SCRUBBED, STAYS_REVOKED, has_failing_disks, run,
 };
 
 /// Runs the seeds below `end` on all cores.
@@ -126,7 +126,7 @@ fn green_empty_node_is_detected() {
 #[test]
 #[ignore = "needs fault-injection"]
 fn foreign_node_is_detected() {
-    assert_detected(&faults::IGNORE_SITE, SITES_APART);
+    assert_detected(&faults::IGNORE_IDENTITY, CLUSTERS_APART);
 }
 
 #[test]

@@ -83,7 +83,7 @@ async fn start(node: &str) -> Arc<Links> {
         replicas: 2,
         peer_ttl: 2400,
         secret: 1,
-        site: Label::default(),
+        label: Label::default(),
     };
     // Despite turmoil's default latency of up to 100 ms, the nodes are neighbours.
     let limits = LinkLimits { distant_round_trip: Duration::MAX, ..LinkLimits::default() };

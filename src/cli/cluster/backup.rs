@@ -65,7 +65,7 @@ pub(crate) struct RestoreArgs {
     /// Without a backup: go on with the data that this node still has, because no other node has the rest
     #[arg(long, conflicts_with = "file")]
     accept_loss: bool,
-    /// Merge a backup although it is of another site
+    /// Merge a backup although it is of another cluster
     #[arg(long, conflicts_with = "accept_loss")]
     force: bool,
     /// Settings file [default: /etc/tidings/tidings.toml]
@@ -146,7 +146,7 @@ impl RestoreArgs {
             None => config::load_node(config, &[])?,
         };
         let dir = prepare_data_dir(&settings)?;
-        let origin = if self.force { Origin::Any } else { Origin::SameSite };
+        let origin = if self.force { Origin::Any } else { Origin::SameCluster };
         let restore = backup.begin(&settings, origin).map_err(failure)?;
         let mut report = String::new();
         if let Some(text) = saved_settings {

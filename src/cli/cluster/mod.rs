@@ -19,7 +19,7 @@ use rcgen::KeyPair;
 use serde_json::json;
 use tidings_cluster::key_dir::{CA, READ_TOKEN};
 use tidings_common::format::{self, FormatError};
-use tidings_common::identity::{DataLabel, Origin, SiteError};
+use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::volume::Directory;
 use tidings_config::Settings;
 use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
@@ -129,7 +129,7 @@ enum Command {
         /// Replace the keys of a host that is in a cluster, keeping its data
         #[arg(long)]
         force: bool,
-        /// Join although this host has the data of another site, and merge its users, totals and lists into the
+        /// Join although this host has the data of another cluster, and merge its users, totals and lists into the
         /// cluster's. That cannot be undone
         #[arg(long)]
         merge: bool,
@@ -238,7 +238,7 @@ impl Args {
                 let file = config.path();
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
                 let token: JoinToken = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
-                let origin = if merge { Origin::Any } else { Origin::SameSite };
+                let origin = if merge { Origin::Any } else { Origin::SameCluster };
                 let has_issuer_moved = node::existing(&file)?.cluster.issuer.as_ref() != Some(&token.address);
                 if !force && has_joined(&file, &token)? && (has_issuer_moved || node.changes_settings(&file)?) {
                     node.check_reachable_from(&token.address)?;
@@ -420,8 +420,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     node::make_data_dir(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
     with_label(&data_dir, |mut data| {
         // A node that is still running may have stored something meanwhile.
-        data.requirement(origin)?.check(enrollment.site)?;
-        data.assign(enrollment.site)
+        data.requirement(origin)?.check(enrollment.label)?;
+        data.assign(enrollment.label)
     })?;
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
@@ -432,11 +432,11 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
 /// Runs `action` on the label of a data directory, as the directory's owner.
 fn with_label<T: Send>(
     dir: &Path,
-    action: impl FnOnce(DataLabel) -> Result<T, SiteError> + Send,
+    action: impl FnOnce(DataLabel) -> Result<T, IdentityError> + Send,
 ) -> Result<T, Failure> {
     pki::with_dir(dir, || {
         DataLabel::read(Arc::new(Directory(dir.to_owned()))).and_then(action).map_err(|error| match error {
-            SiteError::Log(_) => Failure::Run(error.into()),
+            IdentityError::Log(_) => Failure::Run(error.into()),
             error => Failure::Settings(error.into()),
         })
     })

@@ -57,7 +57,7 @@ pub(super) enum Mismatch {
     #[error("the nodes have different secrets; give both the same file (cluster.keys_dir or cluster.secret_file)")]
     Secret,
     #[error("the nodes belong to the {ours} and to the {theirs}")]
-    Site { ours: Label, theirs: Label },
+    Identity { ours: Label, theirs: Label },
     #[error("too many connections from non-members")]
     TooMany,
     #[error("too many parallel connections")]
@@ -152,8 +152,8 @@ pub(super) fn check(ours: &Hello, theirs: &Hello) -> Result<u16, Mismatch> {
     if ours.secret != theirs.secret {
         return Err(Mismatch::Secret);
     }
-    if !ours.site.matches(theirs.site) {
-        return Err(Mismatch::Site { ours: ours.site, theirs: theirs.site });
+    if !ours.label.matches(theirs.label) {
+        return Err(Mismatch::Identity { ours: ours.label, theirs: theirs.label });
     }
     Ok(version)
 }

@@ -28,7 +28,7 @@ pub fn hello(node: &str) -> Hello {
         replicas: 2,
         peer_ttl: 2400,
         secret: 1,
-        site: Label::default(),
+        label: Label::default(),
     }
 }
 

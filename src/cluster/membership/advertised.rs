@@ -30,8 +30,8 @@ pub struct NodeDescriptor {
     pub peer_ttl: u16,
     /// One-way fingerprint of the placement key. Must match on all nodes.
     pub secret: u64,
-    /// The site and its mode. Must match on all nodes.
-    pub site: Label,
+    /// The cluster's identity and mode. Must match on all nodes.
+    pub label: Label,
     /// Lowest and highest supported RPC protocol version. The ranges of any two nodes must overlap.
     pub versions: [u16; 2],
 }
@@ -86,7 +86,7 @@ impl Advertised {
             ("replicas", me.replicas.to_string()),
             ("peer_ttl", me.peer_ttl.to_string()),
             ("secret", format!("{:016x}", me.secret)),
-            ("site", format!("{}-{}", me.site.mode, me.site.id)),
+            ("site", format!("{}-{}", me.label.mode, me.label.id)),
             ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
@@ -122,7 +122,7 @@ impl Advertised {
             replicas: parse("replicas", get("replicas")?)?,
             peer_ttl: parse("peer_ttl", get("peer_ttl")?)?,
             secret: u64::from_str_radix(get("secret")?, 16).map_err(|_| AdvertisedError::Malformed("secret"))?,
-            site: site(get("site")?).ok_or(AdvertisedError::Malformed("site"))?,
+            label: parse_label(get("site")?).ok_or(AdvertisedError::Malformed("site"))?,
             versions: versions(get("versions")?).ok_or(AdvertisedError::Malformed("versions"))?,
         };
         let leaving = match get(LEAVING)? {
@@ -161,7 +161,7 @@ fn replicate(text: &str) -> Option<Replicate> {
     Replicate::ALL.into_iter().find(|replicate| replicate.as_str() == text)
 }
 
-fn site(text: &str) -> Option<Label> {
+fn parse_label(text: &str) -> Option<Label> {
     let (mode, id) = text.split_once('-')?;
     let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.as_str() == mode)?;
     Some(Label { id: id.parse().ok()?, mode })
@@ -234,7 +234,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
-    use tidings_common::identity::SiteId;
+    use tidings_common::identity::ClusterId;
 
     use super::*;
 
@@ -250,7 +250,7 @@ mod tests {
             replicas: 2,
             peer_ttl: 2400,
             secret: 0xfedc_ba98_7654_3210,
-            site: Label { id: SiteId(0x0123_4567_89ab_cdef), mode: Mode::Private },
+            label: Label { id: ClusterId(0x0123_4567_89ab_cdef), mode: Mode::Private },
             versions: [1, 2],
         };
         Advertised { leaving: true, held, ..Advertised::new(me) }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use tidings_common::identity::SiteId;
+use tidings_common::identity::ClusterId;
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
@@ -57,8 +57,8 @@ pub enum Difference {
     Secret,
     /// One node is in private mode.
     Private,
-    /// The site whose data the node has.
-    Site { theirs: SiteId, ours: SiteId },
+    /// The cluster whose data the node has.
+    Identity { theirs: ClusterId, ours: ClusterId },
     /// Disjoint ranges of RPC protocol versions.
     Versions { theirs: [u16; 2], ours: [u16; 2] },
     /// Clock offset in milliseconds; positive if the other node is ahead.
@@ -163,9 +163,9 @@ impl fmt::Display for Disagreement {
                 "only one of node {node} and this node is in private mode: set private.enabled to the same value on \
                  all nodes"
             )?,
-            Difference::Site { theirs, ours } => write!(
+            Difference::Identity { theirs, ours } => write!(
                 f,
-                "node {node} has the data of site {theirs} and this node of site {ours}: move away the data directory \
+                "node {node} has the data of cluster {theirs} and this node of cluster {ours}: move away the data directory \
                  that does not belong here, or merge a backup of it with `tidings cluster restore --force`"
             )?,
             Difference::Versions { theirs, ours } => write!(

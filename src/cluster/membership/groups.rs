@@ -106,7 +106,7 @@ impl IncompatibleGroups {
 
 /// The settings that are compared cluster-wide.
 fn shared_settings(me: &NodeDescriptor) -> (u16, u8, u16, u64, Label, [u16; 2]) {
-    (me.partitions, me.replicas, me.peer_ttl, me.secret, me.site, me.versions)
+    (me.partitions, me.replicas, me.peer_ttl, me.secret, me.label, me.versions)
 }
 
 /// Groups nodes whose clocks are close to each other.

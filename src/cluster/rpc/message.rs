@@ -92,6 +92,7 @@ pub struct Hello {
     pub peer_ttl: u16,
     /// Fingerprint of the placement key.
     pub secret: u64,
-    /// The site and its mode.
-    pub site: Label,
+    /// The cluster's identity and mode.
+    #[serde(rename = "site")]
+    pub label: Label,
 }

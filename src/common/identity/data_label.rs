@@ -10,20 +10,20 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::labelled::Labelled;
-use super::{Label, Mode, SiteId};
+use super::{ClusterId, Label, Mode};
 use crate::faults;
 use crate::record_log::{LogError, RecordLog, Survey, Tail};
 use crate::volume::Volume;
 
 const LABEL_LOG: &str = "site";
-/// The logs that hold a site's data.
+/// The logs that hold a cluster's data.
 const DATA_LOGS: [&str; 3] = ["tables", "journal", "accounts"];
 /// The label of data that has lost every copy of its own. It may be private, so it counts as that.
-const UNKNOWN: Label = Label { id: SiteId(0), mode: Mode::Private };
+const UNKNOWN: Label = Label { id: ClusterId(0), mode: Mode::Private };
 
 /// A reason not to use a data directory. Only [`Log`](Self::Log) can follow a change to it.
 #[derive(Debug, thiserror::Error)]
-pub enum SiteError {
+pub enum IdentityError {
     /// The directory and the settings have different modes.
     #[error(
         "{} holds a {found} tracker, but private.enabled is {}; correct that setting or, to make the tracker {wanted}, \
@@ -39,9 +39,9 @@ pub enum SiteError {
         /// The mode of the settings.
         wanted: Mode,
     },
-    /// A log has come from another site's directory.
+    /// A log has come from another cluster's directory.
     #[error(
-        "{} belongs to the {found}, but the data directory to the {own}; move it out again. To merge the sites, back \
+        "{} belongs to the {found}, but the data directory to the {own}; move it out again. To merge the clusters, back \
          up the other one, and run `tidings cluster restore --force` here",
         path.display()
     )]
@@ -53,17 +53,17 @@ pub enum SiteError {
         /// The data directory's label.
         own: Label,
     },
-    /// A backup is of another site, or of another mode.
-    #[error("the backup is of another site: the {found}, not the {own}; to merge its data anyway, add --force")]
+    /// A backup is of another cluster, or of another mode.
+    #[error("the backup is of another cluster: the {found}, not the {own}; to merge its data anyway, add --force")]
     ForeignBackup {
         /// The backup's label.
         found: Label,
         /// The data directory's label.
         own: Label,
     },
-    /// A joining host has the data of another site.
+    /// A joining host has the data of another cluster.
     #[error(
-        "the joining host has data of another site: the {own}, not the {cluster}; move its data directory away or, to \
+        "the joining host has data of another cluster: the {own}, not the {cluster}; move its data directory away or, to \
          merge its users, totals and lists into the cluster's for good, add --merge"
     )]
     ForeignCluster {
@@ -104,22 +104,22 @@ pub struct ModeSettings {
     pub convert_to: Option<Mode>,
 }
 
-/// How a starting node chooses its site.
+/// How a starting node chooses its cluster identity.
 #[derive(Clone, Copy, Debug)]
 pub enum Claim {
-    /// A standalone node or an issuer keeps its site. This is the site of a new directory.
-    Founder(SiteId),
-    /// Any other node takes this site, unless it has data or was assigned one.
-    Member(SiteId),
-    /// The node has found that its cluster is this site.
-    Adopted(SiteId),
+    /// A standalone node or an issuer keeps its identity. This is the identity of a new directory.
+    Founder(ClusterId),
+    /// Any other node takes this identity, unless it has data or was assigned one.
+    Member(ClusterId),
+    /// The node has found that its cluster has this identity.
+    Adopted(ClusterId),
 }
 
-/// The sites whose data a command accepts.
+/// The clusters whose data a command accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// Only the directory's own.
-    SameSite,
+    SameCluster,
     /// The operator has asked for a merge.
     Any,
 }
@@ -153,9 +153,9 @@ pub(super) struct Record {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 enum State {
-    /// The node has derived the site from its key.
+    /// The node has derived the identity from its key.
     Derived,
-    /// The site comes from an issuer, a backup or the cluster.
+    /// The identity comes from an issuer, a backup or the cluster.
     Assigned,
     /// Like `Assigned`, but the logs have only a part of a backup.
     Restoring,
@@ -165,11 +165,11 @@ impl Requirement {
     /// Checks a cluster.
     ///
     /// # Errors
-    /// If joining it would mix two sites, or publish a private one.
-    pub fn check(self, cluster: Label) -> Result<(), SiteError> {
+    /// If joining it would mix two clusters, or publish a private one.
+    pub fn check(self, cluster: Label) -> Result<(), IdentityError> {
         match self.data {
-            _ if cluster.mode < self.mode => Err(SiteError::PublicCluster),
-            Some(own) if !own.matches(cluster) => Err(SiteError::ForeignCluster { cluster, own }),
+            _ if cluster.mode < self.mode => Err(IdentityError::PublicCluster),
+            Some(own) if !own.matches(cluster) => Err(IdentityError::ForeignCluster { cluster, own }),
             _ => Ok(()),
         }
     }
@@ -190,21 +190,21 @@ impl DataLabel {
     /// Reads the label of a directory, which need not exist, without changing anything.
     ///
     /// # Errors
-    /// If the directory is unreadable, has a malformed label, or has the logs of several sites.
-    pub fn read(volume: Arc<dyn Volume>) -> Result<Self, SiteError> {
+    /// If the directory is unreadable, has a malformed label, or has the logs of several clusters.
+    pub fn read(volume: Arc<dyn Volume>) -> Result<Self, IdentityError> {
         let mut logs = Vec::new();
         for name in DATA_LOGS {
             logs.push((name, Survey::take(&*volume, name)?));
         }
         let note = Survey::take(&*volume, LABEL_LOG)?.note;
         let stored = (!note.is_empty()).then(|| rmp_serde::from_slice(&note)).transpose();
-        let stored: Option<Record> = stored.map_err(|_| SiteError::Malformed { path: volume.path(LABEL_LOG) })?;
+        let stored: Option<Record> = stored.map_err(|_| IdentityError::Malformed { path: volume.path(LABEL_LOG) })?;
         let record = stored.clone().or_else(|| infer(&logs));
         let read = Self { volume, record, original: stored, logs };
         if let (Some((name, found)), Some(record)) = (read.foreign_logs().next(), &read.record)
             && !read.is_blank()
         {
-            return Err(SiteError::ForeignLog { path: read.volume.path(name), found, own: record.label });
+            return Err(IdentityError::ForeignLog { path: read.volume.path(name), found, own: record.label });
         }
         Ok(read)
     }
@@ -234,32 +234,32 @@ impl DataLabel {
     ///
     /// # Errors
     /// If a restore is unfinished, or the directory has another mode and is not to be converted.
-    pub fn check(&self, settings: ModeSettings) -> Result<(), SiteError> {
+    pub fn check(&self, settings: ModeSettings) -> Result<(), IdentityError> {
         self.check_restore()?;
         self.check_mode(settings)
     }
 
-    fn check_restore(&self) -> Result<(), SiteError> {
+    fn check_restore(&self) -> Result<(), IdentityError> {
         if self.is_restoring() && !faults::FORGET_RESTORE.is_on() {
-            return Err(SiteError::UnfinishedRestore { path: self.volume.path("") });
+            return Err(IdentityError::UnfinishedRestore { path: self.volume.path("") });
         }
         Ok(())
     }
 
-    fn check_mode(&self, ModeSettings { mode, convert_to }: ModeSettings) -> Result<(), SiteError> {
+    fn check_mode(&self, ModeSettings { mode, convert_to }: ModeSettings) -> Result<(), IdentityError> {
         let Some(Record { label, .. }) = &self.record else { return Ok(()) };
         let is_harmless = mode == Mode::Private && self.is_blank();
         if label.matches(Label { mode, ..*label }) || is_harmless || convert_to == Some(mode) {
             return Ok(());
         }
-        Err(SiteError::Mode { path: self.volume.path(""), found: label.mode, wanted: mode })
+        Err(IdentityError::Mode { path: self.volume.path(""), found: label.mode, wanted: mode })
     }
 
     /// Labels the directory for a starting node. Returns the label, and the volume on which to open the logs.
     ///
     /// # Errors
     /// If [`check`](Self::check) fails, or a file cannot be written.
-    pub fn claim(mut self, settings: ModeSettings, claim: Claim) -> Result<(Label, Arc<dyn Volume>), SiteError> {
+    pub fn claim(mut self, settings: ModeSettings, claim: Claim) -> Result<(Label, Arc<dyn Volume>), IdentityError> {
         self.check(settings)?;
         let kept = match claim {
             Claim::Founder(_) => self.record.as_ref().filter(|record| record.label != UNKNOWN),
@@ -280,10 +280,10 @@ impl DataLabel {
     ///
     /// # Errors
     /// If a restore is unfinished.
-    pub fn requirement(&self, origin: Origin) -> Result<Requirement, SiteError> {
+    pub fn requirement(&self, origin: Origin) -> Result<Requirement, IdentityError> {
         self.check_restore()?;
         let label = self.record.as_ref().map(|record| record.label);
-        let data = label.filter(|_| origin == Origin::SameSite && !self.is_blank());
+        let data = label.filter(|_| origin == Origin::SameCluster && !self.is_blank());
         Ok(Requirement { mode: label.unwrap_or_default().mode, data })
     }
 
@@ -291,22 +291,27 @@ impl DataLabel {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn assign(&mut self, cluster: Label) -> Result<(), SiteError> {
+    pub fn assign(&mut self, cluster: Label) -> Result<(), IdentityError> {
         self.relabel(cluster, State::Assigned)
     }
 
-    /// Makes the directory unusable for a node until [`finish_restore`](Self::finish_restore). A directory without a site
+    /// Makes the directory unusable for a node until [`finish_restore`](Self::finish_restore). A directory without an identity
     /// gets that of the `backup`. Returns the directory's label.
     ///
     /// # Errors
     /// If the backup has another origin, the directory has another mode, or a file cannot be written.
-    pub fn begin_restore(&mut self, settings: ModeSettings, backup: Label, origin: Origin) -> Result<Label, SiteError> {
+    pub fn begin_restore(
+        &mut self,
+        settings: ModeSettings,
+        backup: Label,
+        origin: Origin,
+    ) -> Result<Label, IdentityError> {
         self.check_mode(settings)?;
         let record = self.binding();
         let own = Label { id: record.map_or(backup.id, |record| record.label.id), mode: settings.mode };
-        let is_same_site = record.is_none_or(|record| record.labels().any(|label| label.id == backup.id));
-        if origin == Origin::SameSite && !(is_same_site && backup.mode == own.mode) {
-            return Err(SiteError::ForeignBackup { found: backup, own });
+        let is_same_cluster = record.is_none_or(|record| record.labels().any(|label| label.id == backup.id));
+        if origin == Origin::SameCluster && !(is_same_cluster && backup.mode == own.mode) {
+            return Err(IdentityError::ForeignBackup { found: backup, own });
         }
         self.relabel(own, State::Restoring)?;
         Ok(own)
@@ -316,7 +321,7 @@ impl DataLabel {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn cancel_restore(mut self) -> Result<(), SiteError> {
+    pub fn cancel_restore(mut self) -> Result<(), IdentityError> {
         self.record = self.original.take();
         self.store()
     }
@@ -325,7 +330,7 @@ impl DataLabel {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn finish_restore(mut self) -> Result<(), SiteError> {
+    pub fn finish_restore(mut self) -> Result<(), IdentityError> {
         if let Some(record) = &mut self.record {
             record.state = State::Assigned;
         }
@@ -335,8 +340,8 @@ impl DataLabel {
     /// Returns the volume on which to open the logs.
     ///
     /// # Errors
-    /// If the empty logs of an earlier site cannot be removed. Their notes would declare the new site's data complete.
-    pub fn open(&self) -> Result<Arc<dyn Volume>, SiteError> {
+    /// If the empty logs of an earlier cluster cannot be removed. Their notes would declare the new cluster's data complete.
+    pub fn open(&self) -> Result<Arc<dyn Volume>, IdentityError> {
         for (name, _) in self.foreign_logs() {
             let failed = |error: io::Error| LogError::Io { path: self.volume.path(name), error };
             for file in self.volume.list(name).map_err(failed)? {
@@ -350,7 +355,7 @@ impl DataLabel {
         })
     }
 
-    fn relabel(&mut self, label: Label, state: State) -> Result<(), SiteError> {
+    fn relabel(&mut self, label: Label, state: State) -> Result<(), IdentityError> {
         let mut former = Vec::new();
         if let Some(record) = self.record.as_ref().filter(|_| !self.is_blank()) {
             former.extend(record.labels().filter(|old| **old != label));
@@ -360,7 +365,7 @@ impl DataLabel {
     }
 
     /// Also repairs a damaged copy.
-    fn store(&self) -> Result<(), SiteError> {
+    fn store(&self) -> Result<(), IdentityError> {
         let encode = |record| rmp_serde::to_vec(record).expect("these types always serialize");
         let note = self.record.as_ref().map(encode).unwrap_or_default();
         let mut log = RecordLog::open(self.volume.clone(), LABEL_LOG, Tail::Discard)?;

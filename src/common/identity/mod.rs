@@ -1,8 +1,11 @@
-//! The site that data belongs to.
+//! Cluster identity, which keeps the data of different trackers apart.
 //!
-//! A *site* is one tracker: a standalone node or a cluster, with all the data that it has ever had. Its [`Label`] is on
-//! each data directory, log, backup and link, and data never passes between different labels unless an operator asks for
-//! it. `docs/design/cluster-identity.md` gives the rationale.
+//! Tables and accounts merge, so any two copies that meet become one. To prevent that from happening by accident, each
+//! cluster has a permanent [`ClusterId`]. A standalone node counts as a cluster of one.
+//!
+//! The identity and the cluster's [`Mode`] form a [`Label`], which is on each data directory, log, backup and link.
+//! Data never passes between different labels unless an operator asks for it. `docs/design/cluster-identity.md` gives
+//! the rationale.
 
 mod data_label;
 #[cfg(test)]
@@ -17,14 +20,14 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::data_label::{Claim, DataLabel, ModeSettings, Origin, Requirement, SiteError};
+pub use self::data_label::{Claim, DataLabel, IdentityError, ModeSettings, Origin, Requirement};
 use crate::faults;
 
-/// Identifies a site for its whole life, whatever happens to its keys. Displays as 16 hexadecimal digits.
+/// Identifies a cluster for its whole life, whatever happens to its keys. Displays as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct SiteId(pub u64);
+pub struct ClusterId(pub u64);
 
-/// Whom a site serves. The greater mode is the stricter one.
+/// Whom a cluster serves. The greater mode is the stricter one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Mode {
     /// Anyone.
@@ -34,11 +37,11 @@ pub enum Mode {
     Private,
 }
 
-/// A site and its mode. Displays as `private site 0123456789abcdef`.
+/// A cluster's identity and mode, with which all its data is marked. Displays as `private cluster 0123456789abcdef`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Label {
-    /// The site.
-    pub id: SiteId,
+    /// The cluster that has written the data.
+    pub id: ClusterId,
     /// Its mode when the data was written.
     pub mode: Mode,
 }
@@ -46,7 +49,7 @@ pub struct Label {
 impl Label {
     /// Whether nodes with these labels may exchange data.
     pub fn matches(self, other: Self) -> bool {
-        self == other || faults::IGNORE_SITE.is_on()
+        self == other || faults::IGNORE_IDENTITY.is_on()
     }
 }
 
@@ -65,13 +68,13 @@ impl Mode {
     }
 }
 
-impl fmt::Display for SiteId {
+impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-impl FromStr for SiteId {
+impl FromStr for ClusterId {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
@@ -87,6 +90,6 @@ impl fmt::Display for Mode {
 
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} site {}", self.mode, self.id)
+        write!(f, "{} cluster {}", self.mode, self.id)
     }
 }

@@ -10,8 +10,8 @@ use super::*;
 use crate::record_log::{RecordLog, Tail};
 use crate::volume::Directory;
 
-const A: SiteId = SiteId(0xa);
-const B: SiteId = SiteId(0xb);
+const A: ClusterId = ClusterId(0xa);
+const B: ClusterId = ClusterId(0xb);
 
 struct Host(TempDir);
 
@@ -19,7 +19,7 @@ const fn settings(mode: Mode) -> ModeSettings {
     ModeSettings { mode, convert_to: None }
 }
 
-const fn label(id: SiteId, mode: Mode) -> Label {
+const fn label(id: ClusterId, mode: Mode) -> Label {
     Label { id, mode }
 }
 
@@ -28,7 +28,7 @@ impl Host {
         Self(TempDir::new().unwrap())
     }
 
-    fn with_data(id: SiteId, mode: Mode) -> Self {
+    fn with_data(id: ClusterId, mode: Mode) -> Self {
         let host = Self::new();
         let (_, volume) = host.read().unwrap().claim(settings(mode), Claim::Founder(id)).unwrap();
         for name in ["tables", "accounts"] {
@@ -41,17 +41,17 @@ impl Host {
         self.0.path().join(name)
     }
 
-    fn read(&self) -> Result<DataLabel, SiteError> {
+    fn read(&self) -> Result<DataLabel, IdentityError> {
         DataLabel::read(Arc::new(Directory(self.path(""))))
     }
 
-    fn start_with(&self, settings: ModeSettings, claim: Claim) -> Result<Label, SiteError> {
+    fn start_with(&self, settings: ModeSettings, claim: Claim) -> Result<Label, IdentityError> {
         let (label, volume) = self.read()?.claim(settings, claim)?;
         RecordLog::open(volume, "tables", Tail::Keep)?;
         Ok(label)
     }
 
-    fn start(&self, mode: Mode, key: SiteId) -> Result<Label, SiteError> {
+    fn start(&self, mode: Mode, key: ClusterId) -> Result<Label, IdentityError> {
         self.start_with(settings(mode), Claim::Member(key))
     }
 
@@ -62,12 +62,12 @@ impl Host {
 }
 
 #[test]
-fn data_keeps_its_site_under_new_keys() {
+fn data_keeps_its_identity_under_new_keys() {
     assert_eq!(Host::with_data(A, Private).start(Private, B).unwrap(), label(A, Private));
 }
 
 #[test]
-fn blank_directory_follows_its_key_unless_it_has_founded_or_joined_a_site() {
+fn blank_directory_follows_its_key_unless_it_has_founded_or_joined_a_cluster() {
     let host = Host::new();
     assert_eq!(host.start_with(settings(Public), Claim::Founder(A)).unwrap().id, A);
     assert_eq!(host.start_with(settings(Public), Claim::Founder(B)).unwrap().id, A);
@@ -77,7 +77,7 @@ fn blank_directory_follows_its_key_unless_it_has_founded_or_joined_a_site() {
 }
 
 #[test]
-fn empty_ledger_of_an_earlier_site_is_not_complete() {
+fn empty_ledger_of_an_earlier_cluster_is_not_complete() {
     let host = Host::new();
     let open = |key| {
         let (_, volume) = host.read().unwrap().claim(settings(Private), Claim::Member(key)).unwrap();
@@ -95,7 +95,7 @@ fn other_mode_changes_nothing_until_it_is_converted() {
         let before = host.files();
         for convert_to in [None, Some(from)] {
             let result = host.start_with(ModeSettings { mode: to, convert_to }, Claim::Member(A));
-            assert!(matches!(result, Err(SiteError::Mode { .. })), "{result:?}");
+            assert!(matches!(result, Err(IdentityError::Mode { .. })), "{result:?}");
         }
         assert_eq!(host.files(), before);
         host.start_with(ModeSettings { mode: to, convert_to: Some(to) }, Claim::Member(B)).unwrap();
@@ -115,7 +115,7 @@ fn no_loss_makes_a_private_directory_public() {
             bytes[10] ^= 1;
             fs::write(host.path(name), bytes).unwrap();
         }
-        assert!(matches!(host.start(Public, B), Err(SiteError::Mode { .. })), "{lost:b}");
+        assert!(matches!(host.start(Public, B), Err(IdentityError::Mode { .. })), "{lost:b}");
         let is_all_lost = lost == (1 << manifests.len()) - 1;
         assert_eq!(host.start(Private, B).unwrap().id, if is_all_lost { B } else { A }, "{lost:b}");
     }
@@ -128,19 +128,19 @@ fn log_from_elsewhere_is_refused() {
         fs::remove_dir_all(host.path("accounts")).unwrap();
         fs::rename(Host::with_data(other.id, other.mode).path("accounts"), host.path("accounts")).unwrap();
         let error = host.start(own.mode, A).unwrap_err();
-        assert!(matches!(&error, SiteError::ForeignLog { path, .. } if path.ends_with("accounts")), "{error}");
+        assert!(matches!(&error, IdentityError::ForeignLog { path, .. } if path.ends_with("accounts")), "{error}");
     }
 }
 
 #[test]
-fn host_joins_only_its_own_site_unless_it_merges() {
+fn host_joins_only_its_own_cluster_unless_it_merges() {
     let joins = |host: &Host, origin, cluster| host.read().unwrap().requirement(origin).unwrap().check(cluster).is_ok();
     let trial = Host::with_data(A, Private);
-    assert!(joins(&Host::new(), Origin::SameSite, label(B, Private)));
-    assert!(joins(&trial, Origin::SameSite, label(A, Private)));
-    assert!(!joins(&trial, Origin::SameSite, label(B, Private)));
+    assert!(joins(&Host::new(), Origin::SameCluster, label(B, Private)));
+    assert!(joins(&trial, Origin::SameCluster, label(A, Private)));
+    assert!(!joins(&trial, Origin::SameCluster, label(B, Private)));
     assert!(!joins(&trial, Origin::Any, label(A, Public)));
-    assert!(!joins(&Host::with_data(A, Public), Origin::SameSite, label(A, Private)));
+    assert!(!joins(&Host::with_data(A, Public), Origin::SameCluster, label(A, Private)));
     assert!(joins(&trial, Origin::Any, label(B, Private)));
 
     let before = trial.files().len();
@@ -154,15 +154,15 @@ fn unfinished_restore_is_refused_until_it_is_repeated() {
     let host = Host::new();
     let begin = |backup| {
         let mut data = host.read()?;
-        data.begin_restore(settings(Private), backup, Origin::SameSite).map(|_| data)
+        data.begin_restore(settings(Private), backup, Origin::SameCluster).map(|_| data)
     };
     begin(label(B, Private)).unwrap().cancel_restore().unwrap();
     drop(begin(label(A, Private)).unwrap());
     begin(label(A, Private)).unwrap().cancel_restore().unwrap();
-    assert!(matches!(host.start(Private, B), Err(SiteError::UnfinishedRestore { .. })));
+    assert!(matches!(host.start(Private, B), Err(IdentityError::UnfinishedRestore { .. })));
     assert!(host.read().unwrap().requirement(Origin::Any).is_err());
     for other in [label(B, Private), label(A, Public)] {
-        assert!(matches!(begin(other), Err(SiteError::ForeignBackup { .. })));
+        assert!(matches!(begin(other), Err(IdentityError::ForeignBackup { .. })));
     }
     begin(label(A, Private)).unwrap().finish_restore().unwrap();
     assert_eq!(host.start(Private, B).unwrap().id, A);

@@ -26,7 +26,7 @@ pub(super) struct Contents {
     #[serde(with = "serde_bytes")]
     pub note: Vec<u8>,
     pub label: Option<Label>,
-    /// Part of every record's checksum, so that a segment from another site is damage.
+    /// Part of every record's checksum, so that a segment from another cluster is damage.
     pub salt: u64,
 }
 

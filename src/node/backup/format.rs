@@ -148,7 +148,7 @@ fn read_header(input: impl Read, path: &Path) -> Result<(Header, impl Read), Bac
 pub(super) fn read_start(input: impl Read, path: &Path) -> Result<(Header, Label), BackupError> {
     let (header, mut input) = read_header(input, path)?;
     let part: BackupPart = read_record(&mut input).ok_or_else(|| BackupError::Malformed(path.to_owned()))?;
-    Ok((header, part.site))
+    Ok((header, part.label))
 }
 
 /// Reads a whole backup, passing each part to `visit`. The checksum is verified only at the end.

@@ -19,7 +19,7 @@ use tidings_accounting::StorageError;
 use tidings_api::{ApiClient, ClientError};
 use tidings_common::files::{TEMPORARY, sync_dir};
 use tidings_common::format::NewerFormat;
-use tidings_common::identity::SiteError;
+use tidings_common::identity::IdentityError;
 use tidings_config::Settings;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::partition::snapshot::DataDirError;
@@ -63,7 +63,7 @@ pub enum BackupError {
     #[error(transparent)]
     DataDir(DataDirError),
     #[error(transparent)]
-    Site(#[from] SiteError),
+    Site(#[from] IdentityError),
     #[error(transparent)]
     Keys(#[from] tidings_pki::PkiError),
     #[error(transparent)]
@@ -141,7 +141,7 @@ impl Source<'_> {
         loop {
             let bytes = self.client.backup_part(cursor.as_deref()).await?;
             let part: BackupPart = tidings_cluster::rpc::decode(&bytes).map_err(|_| BackupError::UnexpectedReply)?;
-            let origin = (part.site, part.node.clone());
+            let origin = (part.label, part.node.clone());
             if *first.get_or_insert_with(|| origin.clone()) != origin {
                 return Err(BackupError::NodeChanged);
             }

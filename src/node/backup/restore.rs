@@ -28,7 +28,7 @@ pub struct Backup {
     file: File,
     path: PathBuf,
     header: Header,
-    site: Label,
+    label: Label,
 }
 
 /// A restore of a verified backup that has begun. No node starts on the data directory until it has finished.
@@ -38,7 +38,7 @@ pub struct Restore<'a> {
     dir: &'a Path,
     data: DataLabel,
     /// The data directory's.
-    site: Label,
+    label: Label,
     /// Whether an earlier attempt was interrupted.
     is_repeated: bool,
     /// What the backup contains.
@@ -90,8 +90,8 @@ impl Backup {
     }
 
     fn from_file(file: File, path: &Path) -> Result<Self, BackupError> {
-        let (header, site) = format::read_start(&file, path)?;
-        Ok(Self { file, path: path.to_owned(), header, site })
+        let (header, label) = format::read_start(&file, path)?;
+        Ok(Self { file, path: path.to_owned(), header, label })
     }
 
     /// Returns the ID of the node whose keys the backup has, if any.
@@ -110,7 +110,7 @@ impl Backup {
     /// If the node is running, the backup is damaged or has another origin, or a file cannot be written. The data is
     /// then unchanged.
     pub fn begin<'a>(&'a self, settings: &'a Settings, origin: Origin) -> Result<Restore<'a>, BackupError> {
-        if self.site.mode == Mode::Private && !settings.private.enabled {
+        if self.label.mode == Mode::Private && !settings.private.enabled {
             return Err(BackupError::NotPrivate);
         }
         let dir = settings.node.data_dir.as_deref().ok_or(BackupError::NoDataDir)?;
@@ -119,10 +119,10 @@ impl Backup {
             let mut data = DataLabel::read(Arc::new(Directory(dir.to_owned())))?;
             let is_repeated = data.is_restoring();
             // Before the verification, which is slow, so that a kill during it leaves no directory that looks new.
-            let site = data.begin_restore(mode_settings(settings), self.site, origin)?;
+            let label = data.begin_restore(mode_settings(settings), self.label, origin)?;
             match self.verify() {
                 Ok(summary) => {
-                    Ok(Restore { backup: self, settings, dir, data, site, is_repeated, summary, _lock: lock })
+                    Ok(Restore { backup: self, settings, dir, data, label, is_repeated, summary, _lock: lock })
                 }
                 Err(error) => {
                     data.cancel_restore()?;
@@ -172,9 +172,9 @@ impl Restore<'_> {
     }
 
     fn restore_identity(&self) -> Result<Restored, BackupError> {
-        let Self { backup: Backup { header, site, .. }, settings, .. } = self;
+        let Self { backup: Backup { header, label, .. }, settings, .. } = self;
         let mut restored = Restored::default();
-        if header.node.as_ref() != Some(&settings.node.id) || site.id != self.site.id {
+        if header.node.as_ref() != Some(&settings.node.id) || label.id != self.label.id {
             return Ok(restored);
         }
         for (root, dir) in [

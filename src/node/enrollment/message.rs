@@ -33,8 +33,9 @@ pub(super) type Reply = Result<Enrollment, String>;
 #[derive(Deserialize, Serialize)]
 pub struct Enrollment {
     pub credentials: Credentials,
-    /// The cluster's site and mode.
-    pub site: Label,
+    /// The cluster's identity and mode.
+    #[serde(rename = "site")]
+    pub label: Label,
     /// Gossip addresses of current members.
     pub seeds: Vec<String>,
     /// The issuer's [`CLUSTER_WIDE_SETTINGS`](super::CLUSTER_WIDE_SETTINGS), as `section.key=value`.

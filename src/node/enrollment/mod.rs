@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
         let issuer = server::Issuer {
             dir: dir.clone(),
             settings: settings.clone(),
-            site: context.label,
+            label: context.label,
             status: cluster.status.clone(),
             verifier: cluster.verifier.clone(),
         };

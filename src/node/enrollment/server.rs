@@ -35,7 +35,7 @@ pub(super) struct Issuer {
     /// `cluster.authority_dir`.
     pub dir: PathBuf,
     pub settings: Arc<Settings>,
-    pub site: Label,
+    pub label: Label,
     pub status: Arc<SharedStatus>,
     pub verifier: Option<Arc<ArcSwap<NodeVerifier>>>,
 }
@@ -77,11 +77,11 @@ impl Issuer {
 
     fn reply(&self, request: &Request, address: IpAddr, certificate: Option<&CertificateDer<'_>>) -> Reply {
         if let Request::Join { requirement, .. } = request {
-            requirement.check(self.site).map_err(|error| error.to_string())?;
+            requirement.check(self.label).map_err(|error| error.to_string())?;
         }
         match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
             Ok(credentials) => {
-                Ok(Enrollment { credentials, site: self.site, seeds: self.seeds(), settings: self.shared_settings() })
+                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings: self.shared_settings() })
             }
             Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
             Err(error) => {

@@ -6,7 +6,7 @@ use hyper::header::InvalidHeaderName;
 use tidings_accounting::StorageError;
 use tidings_api::TokenError;
 use tidings_cluster::KeyDirError;
-use tidings_common::identity::SiteError;
+use tidings_common::identity::IdentityError;
 use tidings_common::record_log::LogError;
 use tidings_events::ExportError;
 use tidings_tracker::access::ListError;
@@ -66,7 +66,7 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Site(#[from] SiteError),
+    Site(#[from] IdentityError),
     #[error(transparent)]
     AdminToken(#[from] TokenError),
     /// The operating system denied a thread, a socket option or a similar resource.
@@ -86,7 +86,7 @@ impl StartError {
             | Self::Secret(SecretError::Read { error, .. } | SecretError::Write { error, .. })
             | Self::DataDir(DataDirError::Unusable { error, .. } | DataDirError::Unreadable { error, .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Read { error, .. }))
-            | Self::Site(SiteError::Log(LogError::Io { error, .. }))
+            | Self::Site(IdentityError::Log(LogError::Io { error, .. }))
             | Self::AdminToken(TokenError::Io { error, .. })
             | Self::Events(ExportError::Dir { error, .. })
             | Self::Metadata(MetadataError::Storage(LogError::Io { error, .. }))
@@ -94,7 +94,7 @@ impl StartError {
             | Self::System(error) => is_transient(error),
             // A stopping node may close its logs shortly after it has released the data directory.
             Self::DataDir(DataDirError::InUse { .. })
-            | Self::Site(SiteError::Log(LogError::InUse { .. }))
+            | Self::Site(IdentityError::Log(LogError::InUse { .. }))
             | Self::Accounting(StorageError::Log(LogError::InUse { .. }))
             | Self::Metadata(MetadataError::InUse { .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Clock { .. })) => true,

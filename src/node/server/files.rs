@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidings_cluster::KeyDir;
 use tidings_common::clock::Clock;
 use tidings_common::format::{self, FormatError};
-use tidings_common::identity::SiteId;
+use tidings_common::identity::ClusterId;
 use tidings_config::Settings;
 use tidings_tracker::access::FileLists;
 use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
@@ -35,7 +35,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    pub(crate) fn load(settings: &Settings, clock: &dyn Clock, adopted: Option<SiteId>) -> Result<Self, StartError> {
+    pub(crate) fn load(settings: &Settings, clock: &dyn Clock, adopted: Option<ClusterId>) -> Result<Self, StartError> {
         let on_reload = FileSet::read(settings, Applied::OnReload);
         let lists = FileLists::load(settings)?;
         // An issuer serves despite any other fault of its CA.

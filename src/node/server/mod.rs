@@ -38,7 +38,7 @@ use ractor::ActorRef;
 use tidings_api::Token;
 use tidings_cluster::{Conflict, KeyDir};
 use tidings_common::clock::Clock;
-use tidings_common::identity::SiteId;
+use tidings_common::identity::ClusterId;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::TraceExport;
@@ -86,7 +86,7 @@ const OWNER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Launch {
     /// The site that [`Node::other_site`] has returned before a restart.
-    pub adopted: Option<SiteId>,
+    pub adopted: Option<ClusterId>,
     /// The source of the settings, which is watched for changes.
     pub settings_file: Option<SettingsFile>,
     pub warnings: Warnings,
@@ -302,7 +302,7 @@ impl Node {
 
     /// Waits until a node without data finds that its cluster is another site than its key implies. It must then stop,
     /// and [launch](Self::launch) in that one.
-    pub async fn other_site(&self) -> SiteId {
+    pub async fn other_site(&self) -> ClusterId {
         match &self.context.cluster {
             Some(view) => self.site.find_other(&self.context, view).await,
             None => std::future::pending().await,

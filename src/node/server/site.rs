@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_cluster::{Conflict, Difference, Disagreement, NodeId};
-use tidings_common::identity::{Claim, DataLabel, Label, SiteError, SiteId};
+use tidings_common::identity::{Claim, ClusterId, DataLabel, IdentityError, Label};
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_tracker::tables::Tables;
@@ -32,10 +32,10 @@ impl Site {
         settings: &Settings,
         data: Option<DataLabel>,
         secret: &Secret,
-        adopted: Option<SiteId>,
-    ) -> Result<Self, SiteError> {
+        adopted: Option<ClusterId>,
+    ) -> Result<Self, IdentityError> {
         let modes = mode_settings(settings);
-        let derived = SiteId(secret.fingerprint());
+        let derived = ClusterId(secret.fingerprint());
         let is_founder = settings.cluster.gossip_listen.is_none() || settings.cluster.join_listen.is_some();
         let claim = match adopted {
             Some(id) => Claim::Adopted(id),
@@ -55,7 +55,7 @@ impl Site {
     }
 
     /// Waits until the node meets the site that it should be a part of instead.
-    pub(super) async fn find_other(&self, context: &Context, view: &ClusterView) -> SiteId {
+    pub(super) async fn find_other(&self, context: &Context, view: &ClusterView) -> ClusterId {
         let mut conflicts = view.conflict.clone();
         loop {
             let conflict = conflicts.borrow_and_update().clone();
@@ -69,9 +69,9 @@ impl Site {
     }
 }
 
-const fn other_site(conflict: &Conflict) -> Option<(SiteId, &Disagreement)> {
+const fn other_site(conflict: &Conflict) -> Option<(ClusterId, &Disagreement)> {
     match conflict {
-        Conflict::Disagreement(it @ Disagreement { difference: Difference::Site { theirs, .. }, .. }) => {
+        Conflict::Disagreement(it @ Disagreement { difference: Difference::Identity { theirs, .. }, .. }) => {
             Some((*theirs, it))
         }
         _ => None,

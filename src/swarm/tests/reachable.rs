@@ -6,7 +6,7 @@ use super::*;
 
 const EXTERNAL: [u8; 4] = [203, 0, 113, 7];
 
-fn site(ipv4: Option<[u8; 4]>) -> Tracker<V4> {
+fn tracker_in_lan(ipv4: Option<[u8; 4]>) -> Tracker<V4> {
     let external = ExternalAddrs { ipv4: ipv4.map(Ipv4Addr::from), ipv6: None };
     let local = LocalNetworks::new(["192.0.2.0/24".parse().unwrap()]).with_external(external);
     Tracker::with_quota(Arc::new(Quota::new(usize::MAX, usize::MAX, usize::MAX).with_local_networks(local)))
@@ -35,7 +35,7 @@ fn addresses(compact: &[u8]) -> Vec<[u8; 4]> {
 
 #[test]
 fn only_local_networks_get_private_addresses() {
-    let mut tracker = site(None);
+    let mut tracker = tracker_in_lan(None);
     announce(&mut tracker, [10, 9, 0, 1]);
     assert_eq!(announce(&mut tracker, [192, 0, 2, 1]), [[10, 9, 0, 1]]);
     assert_eq!(announce(&mut tracker, [198, 51, 100, 1]), [[192, 0, 2, 1]]);
@@ -43,7 +43,7 @@ fn only_local_networks_get_private_addresses() {
 
 #[test]
 fn a_lan_is_one_peer_per_port_and_hides_no_other() {
-    let mut tracker = site(Some(EXTERNAL));
+    let mut tracker = tracker_in_lan(Some(EXTERNAL));
     for number in 0..100 {
         announce(&mut tracker, [10, 9, 0, number]);
     }

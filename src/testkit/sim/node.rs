@@ -118,7 +118,7 @@ fn identity(
         replicas: settings.cluster.replicas_per_region,
         peer_ttl: settings.announce.peer_ttl_secs(),
         secret: 7,
-        site: Label::default(),
+        label: Label::default(),
         versions,
     }
 }

@@ -15,7 +15,7 @@ use tidings_cluster::node_verifier::server_name;
 use tidings_cluster::rpc::{self, Hello, Opening, TrackerRequest};
 use tidings_cluster::{KeyDir, NodeId, key_dir};
 use tidings_common::clock::SystemClock;
-use tidings_common::identity::{Label, Mode, SiteId};
+use tidings_common::identity::{ClusterId, Label, Mode};
 use tidings_config::Settings;
 use tidings_node::server::Secret;
 use tidings_protocol::InfoHash;
@@ -141,7 +141,7 @@ impl Insider {
                 replicas: 2,
                 peer_ttl: settings.announce.peer_ttl_secs(),
                 secret,
-                site: Label { id: SiteId(secret), mode: Mode::Public },
+                label: Label { id: ClusterId(secret), mode: Mode::Public },
             },
             class: tidings_cluster::link::Class::Request,
             index: 0,

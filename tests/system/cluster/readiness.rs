@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_common::identity::{Label, Mode, SiteId};
+use tidings_common::identity::{ClusterId, Label, Mode};
 use tidings_config::Settings;
 use tidings_node::server::{Node, Secret};
 use tidings_swarm::PartitionCount;
@@ -157,7 +157,7 @@ async fn gossip_without_rpc_fails_readiness() {
             replicas: 2,
             peer_ttl: settings.announce.peer_ttl_secs(),
             secret,
-            site: Label { id: SiteId(secret), mode: Mode::Public },
+            label: Label { id: ClusterId(secret), mode: Mode::Public },
             versions: VERSIONS,
         },
         listen: addr,

@@ -171,7 +171,7 @@ fn slips_with_backups_change_nothing() {
     let without_keys = format!("--admin {} --token-file {}", us.addr(7070), us.path("data/admin-token").display());
     for flags in [&*without_keys, ""] {
         us.succeed(&format!("cluster backup {} {flags}", backup.display()));
-        assert!(eu.run(&format!("cluster restore {}", backup.display())).1.contains("of another site"), "{flags}");
+        assert!(eu.run(&format!("cluster restore {}", backup.display())).1.contains("of another cluster"), "{flags}");
     }
     eu.start();
     eu.wait_until_ready();

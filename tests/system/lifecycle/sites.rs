@@ -1,4 +1,4 @@
-//! Data of another site or mode, new keys, and interrupted restores.
+//! Data of another cluster or mode, new keys, and interrupted restores.
 
 use std::fs;
 use std::path::PathBuf;
@@ -123,7 +123,7 @@ fn trial_host_joins_only_if_it_is_asked_to_merge() {
     let before = state();
     for flags in ["", "--force"] {
         let (code, text) = trial.run(&format!("{join} {flags}"));
-        assert!(code == 2 && text.contains("data of another site") && text.contains("--merge"), "{code} {text}");
+        assert!(code == 2 && text.contains("data of another cluster") && text.contains("--merge"), "{code} {text}");
     }
     assert!(state() == before, "the refusal has changed a file");
 
@@ -173,7 +173,7 @@ fn shared_secret_admits_neither_another_site_nor_the_other_mode() {
 
     trial.run_trial();
     trial.bootstrap("5a", &eu, "");
-    trial.assert_refuses(&["has the data of site", "tidings cluster restore --force"]);
+    trial.assert_refuses(&["has the data of cluster", "tidings cluster restore --force"]);
     assert_totals(&[&eu, &pod], TOTAL);
     assert!(!eu.has_tester() && !pod.has_tester());
 
@@ -181,7 +181,7 @@ fn shared_secret_admits_neither_another_site_nor_the_other_mode() {
     for name in ["data/accounts", "data/journal", "data/tables"] {
         fs::rename(pod.path(name), pod.path("own")).unwrap();
         fs::rename(trial.path(name), pod.path(name)).unwrap();
-        pod.assert_refuses(&[name, "belongs to the private site"]);
+        pod.assert_refuses(&[name, "belongs to the private cluster"]);
         fs::remove_dir_all(pod.path(name)).unwrap();
         fs::rename(pod.path("own"), pod.path(name)).unwrap();
     }

@@ -1,6 +1,6 @@
 //! Compatibility checks, version negotiation and incarnation fencing.
 
-use tidings_common::identity::{Label, Mode, SiteId};
+use tidings_common::identity::{ClusterId, Label, Mode};
 
 use super::*;
 use crate::rpc::Hello;
@@ -31,8 +31,8 @@ async fn incompatible_nodes_report_reason() {
     assert_rejected(Hello { replicas: 3, ..b.clone() }, "b", "3 and 2 replicas").await;
     assert_rejected(Hello { peer_ttl: 60, ..b.clone() }, "b", "60 s and 2400 s").await;
     assert_rejected(Hello { secret: 2, ..b.clone() }, "b", "different secrets; give both the same file").await;
-    for site in [Label { id: SiteId(2), ..b.site }, Label { mode: Mode::Private, ..b.site }] {
-        assert_rejected(Hello { site, ..b.clone() }, "b", "the nodes belong to the").await;
+    for label in [Label { id: ClusterId(2), ..b.label }, Label { mode: Mode::Private, ..b.label }] {
+        assert_rejected(Hello { label, ..b.clone() }, "b", "the nodes belong to the").await;
     }
     assert_rejected(Hello { versions: [9, 10], ..b.clone() }, "b", "9-10 and 1-1; upgrade the older node").await;
     assert_rejected(Hello { incarnation: 2, ..b.clone() }, "b", "has incarnation 2, expected 1").await;

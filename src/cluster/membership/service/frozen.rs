@@ -1,7 +1,7 @@
 //! Freezes the keys and values that a node publishes.
 
 use tidings_common::frozen::Format;
-use tidings_common::identity::{Label, Mode, SiteId};
+use tidings_common::identity::{ClusterId, Label, Mode};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
@@ -22,7 +22,7 @@ fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertise
         replicas: 2,
         peer_ttl: 2400,
         secret: 0xfedc_ba98_7654_3210,
-        site: Label { id: SiteId(0x0123_4567_89ab_cdef), mode },
+        label: Label { id: ClusterId(0x0123_4567_89ab_cdef), mode },
         versions: [1, 2],
     };
     let suspicion = |node: &str, percent| (NodeId::from(node), Suspicion { level: Level::FULL, percent });

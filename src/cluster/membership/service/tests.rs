@@ -57,7 +57,7 @@ fn config(id: &str, seed: Option<SocketAddr>, interval: u64) -> MembershipConfig
         replicas: 2,
         peer_ttl: 2400,
         secret: 1,
-        site: Label::default(),
+        label: Label::default(),
         versions: [1, 1],
     };
     let addr = free_addr();

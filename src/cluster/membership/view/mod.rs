@@ -230,12 +230,12 @@ impl View {
             Some(Difference::Replicas { theirs: theirs.replicas, ours: ours.replicas })
         } else if ours.peer_ttl != theirs.peer_ttl {
             Some(Difference::PeerTtl { theirs: theirs.peer_ttl, ours: ours.peer_ttl })
-        } else if ours.site.mode != theirs.site.mode {
+        } else if ours.label.mode != theirs.label.mode {
             Some(Difference::Private)
         } else if ours.secret != theirs.secret {
             Some(Difference::Secret)
-        } else if ours.site.id != theirs.site.id {
-            Some(Difference::Site { theirs: theirs.site.id, ours: ours.site.id })
+        } else if ours.label.id != theirs.label.id {
+            Some(Difference::Identity { theirs: theirs.label.id, ours: ours.label.id })
         } else if !overlap {
             Some(Difference::Versions { theirs: theirs.versions, ours: ours.versions })
         } else if ours.region == theirs.region && ours.replicate != theirs.replicate {

@@ -23,7 +23,7 @@ fn state(id: &str, incarnation: u64) -> Advertised {
         replicas: 2,
         peer_ttl: 2400,
         secret: 1,
-        site: Label::default(),
+        label: Label::default(),
         versions: [1, 2],
     };
     Advertised::new(me)
@@ -191,8 +191,8 @@ fn rejects_and_reports_incompatible_settings() {
         (|me| me.replicas = 3, "node b keeps 3 replicas per region and this node 2: set cluster.replicas_per_region"),
         (|me| me.peer_ttl = 60, "node b has a peer TTL of 60 s and this node 2400 s: set announce.peer_ttl"),
         (|me| me.secret = 2, "node b has a different cluster secret: give all nodes the same file"),
-        (|me| me.site.mode = Mode::Private, "only one of node b and this node is in private mode"),
-        (|me| me.site.id.0 = 2, "node b has the data of site 0000000000000002 and this node of site"),
+        (|me| me.label.mode = Mode::Private, "only one of node b and this node is in private mode"),
+        (|me| me.label.id.0 = 2, "node b has the data of cluster 0000000000000002 and this node of cluster"),
         (|me| me.versions = [3, 9], "node b supports RPC protocol versions 3-9 and this node 1-2: upgrade"),
     ];
     for (change, message) in cases {

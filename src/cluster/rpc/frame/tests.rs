@@ -25,7 +25,7 @@ fn hello() -> Hello {
         replicas: 2,
         peer_ttl: 2400,
         secret: 0xfedc_ba98_7654_3210,
-        site: Label::default(),
+        label: Label::default(),
     }
 }
 

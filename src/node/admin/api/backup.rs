@@ -27,7 +27,8 @@ use crate::admin::state::AdminState;
 #[derive(Deserialize, Serialize)]
 pub(crate) struct BackupPart {
     /// The same in all parts.
-    pub site: Label,
+    #[serde(rename = "site")]
+    pub label: Label,
     /// The ID of the node that has read it. A table's parts are complete only if they all come from one.
     pub node: String,
     pub contents: Contents,
@@ -161,7 +162,7 @@ async fn read(context: &Context, cursor: Cursor) -> Result<BackupPart, ApiError>
     // The read itself may have found damage.
     check_source(context)?;
     Ok(BackupPart {
-        site: context.label,
+        label: context.label,
         node: context.settings.node.id.clone(),
         contents,
         next: next.as_ref().map(Cursor::to_text),

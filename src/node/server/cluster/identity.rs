@@ -32,7 +32,7 @@ impl Identity {
     pub async fn new(
         settings: &Settings,
         secret: &Secret,
-        site: Label,
+        label: Label,
         clock: &dyn Clock,
         warnings: &mut Warnings,
     ) -> Result<Option<Self>, ClusterError> {
@@ -53,7 +53,7 @@ impl Identity {
             replicas: cluster.replicas_per_region,
             peer_ttl: settings.announce.peer_ttl_secs(),
             secret: secret.fingerprint(),
-            site,
+            label,
             versions: VERSIONS,
         };
         Ok(Some(Self { me, gossip, gossip_advertised: advertised.gossip, link }))
@@ -71,7 +71,7 @@ impl Identity {
             replicas: self.me.replicas,
             peer_ttl: self.me.peer_ttl,
             secret: self.me.secret,
-            site: self.me.site,
+            label: self.me.label,
         }
     }
 }

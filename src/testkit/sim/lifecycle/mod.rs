@@ -45,8 +45,8 @@ pub const GREEN_IS_RIGHT: &str = "green is right";
 pub const SCRUBBED: &str = "scrubbed";
 /// A torn write is never taken for damage.
 pub const CRASH_IS_NO_DAMAGE: &str = "a crash is no damage";
-/// No data passes between sites or modes.
-pub const SITES_APART: &str = "sites stay apart";
+/// No data passes between clusters or modes.
+pub const CLUSTERS_APART: &str = "clusters stay apart";
 /// No node starts on a part of a backup.
 pub const RESTORED_WHOLE: &str = "restored whole";
 
@@ -105,7 +105,7 @@ struct Simulation {
     /// When a disk was last stalled.
     stalled_at: Option<Duration>,
     leaving: Option<Leave>,
-    /// The process of another site that runs in place of a node, and that gossip has failed to keep out.
+    /// The process of another cluster that runs in place of a node, and that gossip has failed to keep out.
     stranger: Option<(usize, u64)>,
     backup: Option<Backup>,
     clients: Clients,

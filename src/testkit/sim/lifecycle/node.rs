@@ -103,7 +103,7 @@ impl Host {
             replicas: 2,
             peer_ttl: 2400,
             secret: 7,
-            site: label,
+            label,
         };
         let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
         let services = Arc::new(Services::new(|_| true));

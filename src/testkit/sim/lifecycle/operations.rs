@@ -44,7 +44,7 @@ pub enum Operation {
     Restore,
     /// Power fails during `tidings cluster restore`, which is then repeated.
     InterruptRestore,
-    /// A node that is down is started in the wrong mode, and then with the disk of another site.
+    /// A node that is down is started in the wrong mode, and then with the disk of another cluster.
     StartStranger,
     SkipDays,
     StepClock,

@@ -7,21 +7,21 @@ use std::time::Duration;
 use rand::RngExt;
 use tidings_accounting::Storage;
 use tidings_api::UserSpec;
-use tidings_common::identity::{Claim, DataLabel, Label, Mode, ModeSettings, Origin, SiteError, SiteId};
+use tidings_common::identity::{Claim, ClusterId, DataLabel, IdentityError, Label, Mode, ModeSettings, Origin};
 use tidings_common::volume::Volume;
 use tidings_tracker::metadata::TableRestore;
 
 use super::node::{Backup, Host, Process};
-use super::{NODES, RESTORED_WHOLE, SITES_APART, STEP, Simulation};
+use super::{CLUSTERS_APART, NODES, RESTORED_WHOLE, STEP, Simulation};
 use crate::sim::disk::{Condition, Disk};
 
-const SITE: Label = Label { id: SiteId(7), mode: Mode::Private };
-const OTHER_SITE: Label = Label { id: SiteId(8), ..SITE };
+const LABEL: Label = Label { id: ClusterId(7), mode: Mode::Private };
+const OTHER_LABEL: Label = Label { id: ClusterId(8), ..LABEL };
 const PRIVATE: ModeSettings = ModeSettings { mode: Mode::Private, convert_to: None };
 const PUBLIC: ModeSettings = ModeSettings { mode: Mode::Public, convert_to: None };
-/// A user that only the other site has.
+/// A user that only the other cluster has.
 const STRANGER: &str = "stranger";
-/// Long enough for two nodes of one site to exchange their tables.
+/// Long enough for two nodes of one cluster to exchange their tables.
 const VISIT: Duration = Duration::from_secs(3);
 /// About the number of writes in a restore.
 const RESTORE_WRITES: u32 = 24;
@@ -29,11 +29,11 @@ const RESTORE_WRITES: u32 = 24;
 impl Host {
     /// Mounts the disk as a starting node does.
     pub(super) fn claim(&self) -> (Label, Arc<dyn Volume>) {
-        let claimed = self.read_label().and_then(|data| data.claim(PRIVATE, Claim::Member(SITE.id)));
-        claimed.expect("the disk works, and has one site's data")
+        let claimed = self.read_label().and_then(|data| data.claim(PRIVATE, Claim::Member(LABEL.id)));
+        claimed.expect("the disk works, and has one cluster's data")
     }
 
-    fn read_label(&self) -> Result<DataLabel, SiteError> {
+    fn read_label(&self) -> Result<DataLabel, IdentityError> {
         self.disk.set_condition(Condition::Working);
         DataLabel::read(self.disk.mount())
     }
@@ -49,7 +49,7 @@ impl Host {
 
     fn restore_backup(&mut self, backup: &Backup) -> Result<(), Box<dyn Error>> {
         let mut data = self.read_label()?;
-        data.begin_restore(PRIVATE, SITE, Origin::SameSite)?;
+        data.begin_restore(PRIVATE, LABEL, Origin::SameCluster)?;
         self.merge(backup, data.open()?)?;
         Ok(data.finish_restore()?)
     }
@@ -83,7 +83,7 @@ impl Simulation {
         host.kill();
         let mut data = host.read_label().expect("the disk works");
         host.disk.lose_power_after(self.random.random_range(0..RESTORE_WRITES), &mut self.random);
-        let volume = data.begin_restore(PRIVATE, SITE, Origin::SameSite).and_then(|_| data.open());
+        let volume = data.begin_restore(PRIVATE, LABEL, Origin::SameCluster).and_then(|_| data.open());
         let is_partial = volume.is_ok_and(|volume| host.merge(backup, volume).is_err());
         if !is_partial {
             // Whether the power lasts or not, the node has all of the backup or nothing.
@@ -91,13 +91,13 @@ impl Simulation {
         }
         host.disk.keep_power();
         let check = host.read_label().and_then(|data| data.check(PRIVATE));
-        if is_partial && !matches!(check, Err(SiteError::UnfinishedRestore { .. })) {
+        if is_partial && !matches!(check, Err(IdentityError::UnfinishedRestore { .. })) {
             self.violated(RESTORED_WHOLE, format!("n{node} starts with {check:?}"));
         }
         self.restore(node);
     }
 
-    /// Tries to start a node that is down in public mode. Then runs another site's node in its place for a while.
+    /// Tries to start a node that is down in public mode. Then runs another cluster's node in its place for a while.
     pub(super) fn start_stranger(&mut self, node: usize) {
         let host = &mut self.hosts[node];
         let may_start = host.read_label().and_then(|data| data.check(PUBLIC)).is_ok();
@@ -111,7 +111,7 @@ impl Simulation {
             process: None,
             starts: host.starts,
         };
-        stranger.read_label().and_then(|mut data| data.assign(OTHER_SITE)).expect("the disk works");
+        stranger.read_label().and_then(|mut data| data.assign(OTHER_LABEL)).expect("the disk works");
         stranger.restore(None);
         stranger.start(&self.network);
         host.starts = stranger.starts;
@@ -133,10 +133,10 @@ impl Simulation {
         let users = |process: &Process| process.private.directory.users.snapshot();
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         if users(process).row_count() > 1 || processes.any(|it| !users(it).index().find_name(STRANGER).is_empty()) {
-            self.violated(SITES_APART, format!("the stranger at n{node} has exchanged users"));
+            self.violated(CLUSTERS_APART, format!("the stranger at n{node} has exchanged users"));
         }
         if may_start && is_private {
-            self.violated(SITES_APART, format!("n{node} starts in public mode"));
+            self.violated(CLUSTERS_APART, format!("n{node} starts in public mode"));
         }
     }
 

@@ -84,7 +84,7 @@ pub(crate) async fn links(node: &str, incarnation: u64) -> Arc<Links> {
         replicas: 2,
         peer_ttl: 2400,
         secret: 1,
-        site: Label::default(),
+        label: Label::default(),
     };
     let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
     let any = ([127, 0, 0, 1], 0).into();
