@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
     Condition, EmergencyReport, EmergencyRequest, EventsReport, LookupReport, MESSAGE_PACK, NodeReport, NodesReport,
-    PartitionsReport, PlanRequest, PlansReport, Problem, ReplayReport, ReplayRequest, SiteReport, Token, TraceReport,
+    PartitionsReport, PlanRequest, PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TraceReport,
     TracesReport, WatchReport, WatchRequest,
 };
 
@@ -222,8 +222,8 @@ impl ApiClient {
         self.post("/api/v1/plans", request).await
     }
 
-    /// Reports the state of the node's site on behalf of its edge agent.
-    pub async fn report_site(&self, report: &SiteReport) -> Result<SiteReport, ClientError> {
+    /// Reports the state of the node's PoP on behalf of its edge agent.
+    pub async fn report_pop(&self, report: &PopReport) -> Result<PopReport, ClientError> {
         self.post("/api/v1/site", report).await
     }
 

@@ -1,4 +1,4 @@
-//! Resources used by the edge agents: the shared certificate, change plans and site reports.
+//! Resources used by the edge agents: the shared certificate, change plans and PoP reports.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -65,13 +65,14 @@ pub struct PlanRequest {
     pub reason: String,
 }
 
-/// State of a site, as reported by its edge agent (`tidings-edge run`).
+/// State of a PoP, as reported by its edge agent (`tidings-edge run`).
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
-pub struct SiteReport {
-    /// Hex digest of the last desired state that the site applied; empty if unknown.
+#[schema(as = SiteReport)]
+pub struct PopReport {
+    /// Hex digest of the last desired state that the PoP applied; empty if unknown.
     #[schema(pattern = "^([0-9a-f]{64})?$")]
     pub state_digest: String,
-    /// Whether the site's clients are steered to other sites.
+    /// Whether the PoP's clients are steered to other PoPs.
     #[serde(default)]
     pub depreferenced: bool,
 }

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ClientProgram, Condition, MemberState, RecentChange, SiteReport, Transfer, WebTorrentSummary};
+use crate::{ClientProgram, Condition, MemberState, PopReport, RecentChange, Transfer, WebTorrentSummary};
 
 /// Response of `GET /api/v1/nodes`, which one node collects from all others.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -119,8 +119,8 @@ pub struct NodeSummary {
     pub under_replicated: u64,
     /// Inbound handoffs in progress.
     pub transfers: Vec<Transfer>,
-    /// Last report of the site's edge agent; null without an agent.
-    pub site: Option<SiteReport>,
+    /// Last report of the PoP's edge agent; null without an agent.
+    pub site: Option<PopReport>,
     /// Links to other nodes, at most 1,024.
     pub links: Vec<LinkSummary>,
     /// How clients reach the node.

@@ -1,9 +1,9 @@
-//! Agents that steer clients to healthy tracker sites.
+//! Agents that steer clients to healthy points of presence (PoPs). A PoP is a tracker node with its router and agent.
 //!
 //! - [`pop`]: health checks and anycast route control through BIRD.
 //! - [`dns`]: DNS failover across independent name servers.
 //! - [`certificate`]: ACME issuance of the certificate that all nodes share.
-//! - [`plans`]: signed changes that span several sites.
+//! - [`plans`]: signed changes that span several PoPs.
 //!
 //! The agents are not on the request path, and they fail static: routes, records and certificates stay in place when
 //! an agent stops. No health check can remove the last route or the last address.

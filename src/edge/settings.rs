@@ -16,7 +16,7 @@ use crate::pop::HealthPolicy;
 /// Annotated example of the edge settings file.
 pub const EXAMPLE: &str = include_str!("example.toml");
 
-/// Settings of a site agent, documented in [`EXAMPLE`].
+/// Settings of a PoP agent, documented in [`EXAMPLE`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EdgeSettings {
@@ -160,7 +160,7 @@ mod tests {
         // Uncomment the optional section.
         let (before, plans) = EXAMPLE.split_once("# [plans]").unwrap();
         let with_plans = format!("{before}[plans]{}", plans.replace("\n# ", "\n"));
-        assert_eq!(load(&with_plans).unwrap().plans.unwrap().sites().len(), 3);
+        assert_eq!(load(&with_plans).unwrap().plans.unwrap().pops().len(), 3);
         let error = load(&with_plans.replace("node = \"eu-1\"", "node = \"eu-2\"")).unwrap_err().to_string();
         assert!(error.contains("plans.sites must include"), "{error}");
         for (from, to, expected) in [

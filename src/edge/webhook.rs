@@ -19,8 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Category of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
-    /// A site was preferred or depreferenced.
-    Site,
+    /// A PoP was preferred or depreferenced.
+    Pop,
     /// The health of a tracker address changed.
     Address,
     /// A name server could not be updated.
@@ -49,7 +49,7 @@ impl Subject {
     /// Value of the payload's `subject` field.
     const fn name(self) -> &'static str {
         match self {
-            Self::Site => "site",
+            Self::Pop => "site",
             Self::Address => "address",
             Self::Records => "records",
             Self::Certificate => "certificate",
@@ -60,7 +60,7 @@ impl Subject {
     /// Related section, relative to `docs/guide/`.
     const fn section(self) -> &'static str {
         match self {
-            Self::Site => "runbook.md#tidingssitedepreferenced",
+            Self::Pop => "runbook.md#tidingssitedepreferenced",
             Self::Address => "runbook.md#tidingsprobefailing",
             Self::Records => "edge.md#dns-failover",
             Self::Certificate => "runbook.md#tidingshttpscertificateexpiring",
@@ -165,12 +165,12 @@ mod tests {
             })
         });
         let webhook = Webhook::start(&url).unwrap();
-        webhook.notify(Subject::Site, "site eu-1 is now depreferenced".into());
+        webhook.notify(Subject::Pop, "PoP eu-1 is now depreferenced".into());
         webhook.flush().await;
         for request in server.join().unwrap() {
             assert!(
                 request.starts_with("POST /hook ")
-                    && request.contains("\"text\":\"site eu-1 is now depreferenced Runbook: http"),
+                    && request.contains("\"text\":\"PoP eu-1 is now depreferenced Runbook: http"),
                 "{request}"
             );
         }
@@ -179,12 +179,12 @@ mod tests {
     #[tokio::test]
     async fn url_must_be_http_or_empty() {
         assert!(Webhook::start("chat.example.org").unwrap_err().to_string().contains("webhook_url must be"));
-        Webhook::start("").unwrap().notify(Subject::Site, "discarded".into());
+        Webhook::start("").unwrap().notify(Subject::Pop, "discarded".into());
     }
 
     #[test]
     fn runbook_links_resolve() {
-        for subject in [Subject::Site, Subject::Address, Subject::Records, Subject::Certificate, Subject::Plan] {
+        for subject in [Subject::Pop, Subject::Address, Subject::Records, Subject::Certificate, Subject::Plan] {
             let (page, anchor) = subject.section().split_once('#').unwrap();
             let text =
                 std::fs::read_to_string(format!("{}/../../docs/guide/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();

@@ -3,9 +3,9 @@
 use super::metrics::{Metric, catalogue, counter, gauge};
 
 catalogue! {
-pub const HEALTHY: Metric = gauge("tidings_edge_healthy", &[], "1 if this site's tracker is healthy.");
-pub const PREFERRED: Metric = gauge("tidings_edge_preferred", &[], "1 if this site advertises its preferred routes.");
-pub const DRAINED: Metric = gauge("tidings_edge_drained", &[], "1 if an operator has drained this site.");
+pub const HEALTHY: Metric = gauge("tidings_edge_healthy", &[], "1 if this PoP's tracker is healthy.");
+pub const PREFERRED: Metric = gauge("tidings_edge_preferred", &[], "1 if this PoP advertises its preferred routes.");
+pub const DRAINED: Metric = gauge("tidings_edge_drained", &[], "1 if an operator has drained this PoP.");
 pub const CHECKS: Metric = counter("tidings_edge_checks_total", &["outcome"], "Health checks by outcome.");
 pub const CHANGES: Metric =
     counter("tidings_edge_route_changes_total", &[], "Times the preferred routes were advertised or withdrawn.");

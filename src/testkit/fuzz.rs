@@ -13,7 +13,7 @@ use hyper::{Method, Response, Version};
 use hyper_util::rt::TokioIo;
 use tidings_accounting::{AccountId, AccountingRequest, Batch, History, LedgerTime};
 use tidings_api::{
-    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, ReplayRequest, Revocation, SiteReport,
+    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, PopReport, ReplayRequest, Revocation,
     TokenRequest, TorrentsRequest, UsersRequest,
 };
 use tidings_cluster::rpc::{
@@ -261,7 +261,7 @@ pub fn access_list(input: &[u8]) {
             // Requests that change something other than a list.
             let _ = serde_json::from_slice::<EmergencyRequest>(input);
             let _ = serde_json::from_slice::<PlanRequest>(input);
-            let _ = serde_json::from_slice::<SiteReport>(input);
+            let _ = serde_json::from_slice::<PopReport>(input);
             let _ = serde_json::from_slice::<CertificateRequest>(input);
         }
         _ => {

@@ -39,7 +39,7 @@ pub(crate) struct CertificateArgs {
 enum Command {
     /// Run the renewal agent
     ///
-    /// Run it at two or more sites for redundancy. Only one agent orders at a time.
+    /// Run it at two or more PoPs for redundancy. Only one agent orders at a time.
     Run {
         /// Interval between expiry checks
         #[arg(long, value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
@@ -50,7 +50,7 @@ enum Command {
     },
     /// Replace the certificate and its private key now
     ///
-    /// Run this once, at any site; agents can keep running. If a node was compromised, exclude it first with
+    /// Run this once, at any PoP; agents can keep running. If a node was compromised, exclude it first with
     /// `tidings cluster keys revoke`, or it will receive the new key too.
     Rotate {
         /// Also revoke the replaced certificate, with reason keyCompromise
@@ -92,7 +92,7 @@ async fn rotate(mut agent: CertificateAgent, names: &[String], revoke: bool) -> 
     agent.rotate(revoke).await.map_err(failure)?;
     print("Installed a new certificate and private key.\n")?;
     if revoke {
-        let hint = "revocation failed; retry with `tidings-edge certificate revoke FILE`, here or at the site that \
+        let hint = "revocation failed; retry with `tidings-edge certificate revoke FILE`, here or at the PoP that \
                     ordered the certificate";
         agent.revoke_replaced().await.context(hint).map_err(Failure::Unfinished)?;
         print("Revoked the previous certificate.\n")?;

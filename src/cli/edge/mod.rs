@@ -14,7 +14,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
 use tidings_edge::plans::Routes;
-use tidings_edge::pop::SiteStatus;
+use tidings_edge::pop::PopStatus;
 use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, pop};
 use tidings_telemetry::logs::Logs;
 use tidings_tools::failure::Failure;
@@ -27,7 +27,7 @@ use crate::manual::Manual;
 /// Anycast, DNS failover and ACME agents for Tidings
 ///
 /// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is healthy,
-/// BIRD advertises the site's preferred routes. The fallback route is never withdrawn.
+/// BIRD advertises the PoP's preferred routes. The fallback route is never withdrawn.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidings-edge",
@@ -36,9 +36,9 @@ use crate::manual::Manual;
 Examples:
   tidings-edge config > /etc/tidings/edge.toml    create a settings file
   tidings-edge run                                run the agent; stopping it leaves routes unchanged
-  tidings-edge status                             show the site's health and routes
-  tidings-edge drain                              move traffic to other sites before maintenance
-  tidings-edge resume                             return this site to service
+  tidings-edge status                             show the PoP's health and routes
+  tidings-edge drain                              move traffic to other PoPs before maintenance
+  tidings-edge resume                             return this PoP to service
 
 Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings."
 )]
@@ -51,10 +51,10 @@ struct Cli {
 enum Command {
     /// Print an annotated settings file
     Config,
-    /// Run the site agent: check the local tracker and control the anycast routes
+    /// Run the PoP agent: check the local tracker and control the anycast routes
     Run(ConfigArg),
-    /// Show whether this site attracts traffic, and if not, why
-    #[command(after_help = "Exit codes: 0 the site is preferred, 1 it is not or the agent is unreachable.")]
+    /// Show whether this PoP attracts traffic, and if not, why
+    #[command(after_help = "Exit codes: 0 the PoP is preferred, 1 it is not or the agent is unreachable.")]
     Status {
         #[command(flatten)]
         config: ConfigArg,
@@ -62,7 +62,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Depreference this site and wait for its traffic to stop
+    /// Depreference this PoP and wait for its traffic to stop
     Drain {
         #[command(flatten)]
         config: ConfigArg,
@@ -70,7 +70,7 @@ enum Command {
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
         wait: Duration,
     },
-    /// Return this site to service
+    /// Return this PoP to service
     Resume(ConfigArg),
     Plan(plan::PlanArgs),
     Execute(plan::ExecuteArgs),
@@ -124,7 +124,7 @@ impl Cli {
                 let drained = block_on(pop::drain(&config.load()?, wait, progress));
                 spinner.finish_and_clear();
                 drained?.map_err(failed)?;
-                print("Site drained. Run `tidings-edge resume` to return it to service.\n").map(drop)
+                print("PoP drained. Run `tidings-edge resume` to return it to service.\n").map(drop)
             }
             Command::Status { config, json } => status(&config.load()?, json),
             Command::Resume(config) => resume(&config.load()?),
@@ -152,14 +152,14 @@ fn status(settings: &EdgeSettings, json: bool) -> Result<(), Failure> {
         let health = status.healthy.map_or("unknown", |healthy| if healthy { "healthy" } else { "unhealthy" });
         print(&format!("Tracker: {health}\nRoutes:  {routes}\n{}", bullets(&status.obstacles())))?;
     }
-    if status.preferred == Some(true) { Ok(()) } else { Err(failed(anyhow!("the site is not preferred"))) }
+    if status.preferred == Some(true) { Ok(()) } else { Err(failed(anyhow!("the PoP is not preferred"))) }
 }
 
 fn resume(settings: &EdgeSettings) -> Result<(), Failure> {
     pop::resume(settings).map_err(failed)?;
     let text = match block_on(pop::status(settings))? {
         // The agent notices the removal in its next round.
-        Ok(status) => match &(SiteStatus { drained_locally: false, ..status }).obstacles()[..] {
+        Ok(status) => match &(PopStatus { drained_locally: false, ..status }).obstacles()[..] {
             [] => "Drain removed. Traffic is returning.\n".to_owned(),
             obstacles => format!("Drain removed, but traffic does not return yet:\n{}", bullets(obstacles)),
         },

@@ -39,7 +39,7 @@ pub(crate) struct PlanArgs {
     /// Author of the change, recorded in the audit log
     #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
     by: String,
-    /// Require only one approval and allow withdrawing all but one site. Site changes revert after 15 minutes
+    /// Require only one approval and allow withdrawing all but one PoP. PoP changes revert after 15 minutes
     #[arg(long)]
     break_glass: bool,
     #[command(subcommand)]
@@ -48,18 +48,18 @@ pub(crate) struct PlanArgs {
 
 #[derive(Debug, Subcommand)]
 enum PlanCommand {
-    /// Depreference sites, keeping their fallback routes
-    Drain(Sites),
-    /// Restore the routes of drained or withdrawn sites
-    Resume(Sites),
-    /// Withdraw all routes of sites, including the fallback routes
-    Withdraw(Sites),
-    /// Move all anycast and DNS traffic to the given sites
-    Promote(Sites),
+    /// Depreference PoPs, keeping their fallback routes
+    Drain(Pops),
+    /// Restore the routes of drained or withdrawn PoPs
+    Resume(Pops),
+    /// Withdraw all routes of PoPs, including the fallback routes
+    Withdraw(Pops),
+    /// Move all anycast and DNS traffic to the given PoPs
+    Promote(Pops),
     /// Set DNS weights
     Weights {
-        /// Site and weight from 0 to 100, such as eu-1=50
-        #[arg(required = true, value_name = "SITE=WEIGHT", value_parser = parse_weight)]
+        /// PoP and weight from 0 to 100, such as eu-1=50
+        #[arg(required = true, value_name = "POP=WEIGHT", value_parser = parse_weight)]
         weights: Vec<(String, u8)>,
     },
     /// Start emergency mode on all nodes
@@ -71,15 +71,15 @@ enum PlanCommand {
 }
 
 #[derive(Debug, clap::Args)]
-struct Sites {
-    /// Site names from plans.sites
-    #[arg(required = true, value_name = "SITE")]
-    sites: Vec<String>,
+struct Pops {
+    /// PoP names from plans.sites
+    #[arg(required = true, value_name = "POP")]
+    pops: Vec<String>,
 }
 
 fn parse_weight(text: &str) -> Result<(String, u8), &'static str> {
-    let parsed = text.split_once('=').and_then(|(site, weight)| Some((site.to_owned(), weight.parse().ok()?)));
-    parsed.filter(|(_, weight)| *weight <= 100).ok_or("expected SITE=WEIGHT with a weight from 0 to 100")
+    let parsed = text.split_once('=').and_then(|(pop, weight)| Some((pop.to_owned(), weight.parse().ok()?)));
+    parsed.filter(|(_, weight)| *weight <= 100).ok_or("expected POP=WEIGHT with a weight from 0 to 100")
 }
 
 impl PlanArgs {
@@ -88,18 +88,18 @@ impl PlanArgs {
         // Nodes apply this check at publication, which would be after the plan was signed.
         check_note(&self.by, &self.reason).map_err(invalid)?;
         let operation = match self.command {
-            PlanCommand::Drain(Sites { sites }) => Operation::SetRoutes(Routes::Depreferenced, sites),
-            PlanCommand::Resume(Sites { sites }) => Operation::SetRoutes(Routes::Preferred, sites),
-            PlanCommand::Withdraw(Sites { sites }) => Operation::SetRoutes(Routes::Withdrawn, sites),
-            PlanCommand::Promote(Sites { sites }) => Operation::Promote(sites),
+            PlanCommand::Drain(Pops { pops }) => Operation::SetRoutes(Routes::Depreferenced, pops),
+            PlanCommand::Resume(Pops { pops }) => Operation::SetRoutes(Routes::Preferred, pops),
+            PlanCommand::Withdraw(Pops { pops }) => Operation::SetRoutes(Routes::Withdrawn, pops),
+            PlanCommand::Promote(Pops { pops }) => Operation::Promote(pops),
             PlanCommand::Weights { weights } => Operation::SetWeights(weights),
             PlanCommand::Emergency { duration } => Operation::Emergency(duration),
         };
         let now = SystemClock::start().now().wall_millis;
         let plans = settings.plans().map_err(failure)?;
         let draft = Draft::new(plans, &operation, self.by, self.reason, self.break_glass, now).map_err(failure)?;
-        for site in draft.plan.changes.keys() {
-            eprintln!("{site}: {} → {}", draft.before.site(site), draft.after.site(site));
+        for pop in draft.plan.changes.keys() {
+            eprintln!("{pop}: {} → {}", draft.before.pop(pop), draft.after.pop(pop));
         }
         match draft.required_approvals {
             0 => eprintln!("No approval needed. Valid for one hour."),
@@ -109,14 +109,14 @@ impl PlanArgs {
     }
 }
 
-/// Publish an approved change plan and wait for the sites to apply it
+/// Publish an approved change plan and wait for the PoPs to apply it
 ///
-/// Each site verifies the signatures independently. It is safe to repeat an interrupted command.
+/// Each PoP verifies the signatures independently. It is safe to repeat an interrupted command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example: tidings-edge execute plan.json ann.sig bob.sig
 
-Exit codes: 0 applied at all affected sites, 1 failed or still pending, 2 plan rejected or invalid settings.")]
+Exit codes: 0 applied at all affected PoPs, 1 failed or still pending, 2 plan rejected or invalid settings.")]
 pub(crate) struct ExecuteArgs {
     #[command(flatten)]
     config: ConfigArg,
@@ -127,7 +127,7 @@ pub(crate) struct ExecuteArgs {
     /// Validate the plan and its signatures without publishing
     #[arg(long)]
     dry_run: bool,
-    /// Maximum time to wait for the sites
+    /// Maximum time to wait for the PoPs
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     wait: Duration,
 }
@@ -156,7 +156,7 @@ impl ExecuteArgs {
     }
 }
 
-/// Show or verify this site's audit log of change plans
+/// Show or verify this PoP's audit log of change plans
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit codes: 0 log intact, 1 log modified or unreadable, 2 invalid arguments or settings.")]
 pub(crate) struct AuditArgs {

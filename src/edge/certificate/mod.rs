@@ -1,6 +1,6 @@
 //! ACME (RFC 8555) issuance of the certificate that all nodes share.
 //!
-//! DNS-01 challenges work no matter which anycast site the CA reaches. A lease on the name servers lets one agent
+//! DNS-01 challenges work no matter which anycast PoP the CA reaches. A lease on the name servers lets one agent
 //! order at a time.
 
 mod agent;

@@ -192,7 +192,7 @@ impl DnsSettings {
 
     fn weight(&self, address: &IpAddr, state: &DesiredState) -> u8 {
         let region = self.region.iter().find(|region| region.addresses.contains(address));
-        region.map_or(100, |region| state.site(&region.name).weight)
+        region.map_or(100, |region| state.pop(&region.name).weight)
     }
 
     /// Reads the secret of each server and creates its client. Makes no connections.

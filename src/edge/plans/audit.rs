@@ -33,7 +33,7 @@ impl AuditRecord {
     }
 }
 
-/// A site's audit log, open for appending.
+/// A PoP's audit log, open for appending.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     file: File,

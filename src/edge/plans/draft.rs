@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::PlanError;
-use super::plan::{Plan, Routes, SiteChange};
+use super::plan::{Plan, PopChange, Routes};
 use super::settings::PlanSettings;
 use super::state::{DesiredState, MAX_EMERGENCY_SECS, PLAN_TTL_MILLIS, PlanRejection};
 use super::store::SavedState;
@@ -11,11 +11,11 @@ use super::store::SavedState;
 /// A change requested by an operator.
 #[derive(Debug)]
 pub enum Operation {
-    /// Sets the routes of the named sites.
+    /// Sets the routes of the named PoPs.
     SetRoutes(Routes, Vec<String>),
-    /// Prefers the named sites with weight 100, and depreferences all others with weight 0.
+    /// Prefers the named PoPs with weight 100, and depreferences all others with weight 0.
     Promote(Vec<String>),
-    /// Sets the DNS weights of the named sites.
+    /// Sets the DNS weights of the named PoPs.
     SetWeights(Vec<(String, u8)>),
     /// Starts emergency mode. The duration is clamped to between one second and one day.
     Emergency(Duration),
@@ -31,30 +31,30 @@ pub struct Draft {
 }
 
 impl Operation {
-    fn change_for(&self, site: &String) -> SiteChange {
+    fn change_for(&self, pop: &String) -> PopChange {
         let (routes, weight) = match self {
-            Self::SetRoutes(routes, sites) => (sites.contains(site).then_some(*routes), None),
-            Self::Promote(sites) if sites.contains(site) => (Some(Routes::Preferred), Some(100)),
+            Self::SetRoutes(routes, pops) => (pops.contains(pop).then_some(*routes), None),
+            Self::Promote(pops) if pops.contains(pop) => (Some(Routes::Preferred), Some(100)),
             Self::Promote(_) => (Some(Routes::Depreferenced), Some(0)),
             Self::SetWeights(weights) => {
-                (None, weights.iter().find(|(name, _)| name == site).map(|(_, weight)| *weight))
+                (None, weights.iter().find(|(name, _)| name == pop).map(|(_, weight)| *weight))
             }
             Self::Emergency(_) => (None, None),
         };
-        SiteChange { routes, weight }
+        PopChange { routes, weight }
     }
 
-    fn named_sites(&self) -> Vec<&String> {
+    fn named_pops(&self) -> Vec<&String> {
         match self {
-            Self::SetRoutes(_, sites) | Self::Promote(sites) => sites.iter().collect(),
-            Self::SetWeights(weights) => weights.iter().map(|(site, _)| site).collect(),
+            Self::SetRoutes(_, pops) | Self::Promote(pops) => pops.iter().collect(),
+            Self::SetWeights(weights) => weights.iter().map(|(pop, _)| pop).collect(),
             Self::Emergency(_) => Vec::new(),
         }
     }
 }
 
 impl Draft {
-    /// Drafts a plan against this site's desired state as of `now`, in Unix milliseconds.
+    /// Drafts a plan against this PoP's desired state as of `now`, in Unix milliseconds.
     ///
     /// # Errors
     /// Fails if the state is unreadable, or if the plan would be rejected even with enough approvals.
@@ -66,16 +66,16 @@ impl Draft {
         break_glass: bool,
         now: u64,
     ) -> Result<Self, PlanError> {
-        let sites = settings.sites();
-        if let Some(unknown) = operation.named_sites().into_iter().find(|site| !sites.contains(*site)) {
-            return Err(PlanRejection::UnknownSite(unknown.clone()).into());
+        let pops = settings.pops();
+        if let Some(unknown) = operation.named_pops().into_iter().find(|pop| !pops.contains(*pop)) {
+            return Err(PlanRejection::UnknownPop(unknown.clone()).into());
         }
         let before = SavedState::read(&settings.state_file())?.state.at(now);
         // Making a break-glass override permanent also counts as a change.
-        let has_effect = |(site, change): &(String, SiteChange)| {
-            [before.permanent(site), before.site(site)].into_iter().any(|state| state.changed(change) != state)
+        let has_effect = |(pop, change): &(String, PopChange)| {
+            [before.permanent(pop), before.pop(pop)].into_iter().any(|state| state.changed(change) != state)
         };
-        let changes = sites.iter().map(|site| (site.clone(), operation.change_for(site))).filter(has_effect).collect();
+        let changes = pops.iter().map(|pop| (pop.clone(), operation.change_for(pop))).filter(has_effect).collect();
         let emergency = match operation {
             Operation::Emergency(duration) => duration.as_secs().clamp(1, MAX_EMERGENCY_SECS.into()) as u32,
             _ => 0,
@@ -83,7 +83,7 @@ impl Draft {
         let plan = Plan {
             author,
             reason,
-            sites,
+            pops,
             changes,
             emergency,
             break_glass,

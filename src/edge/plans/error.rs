@@ -37,14 +37,14 @@ pub enum PlanError {
     Json(#[from] serde_json::Error),
     #[error("plan evaluation failed")]
     Task(#[from] JoinError),
-    #[error("the node lacks plans that this site has evaluated; waiting for it to sync with the cluster")]
+    #[error("the node lacks plans that this PoP has evaluated; waiting for it to sync with the cluster")]
     IncompleteHistory,
-    #[error("plan published, but not yet evaluated at this site; check that `tidings-edge run` is running")]
+    #[error("plan published, but not yet evaluated at this PoP; check that `tidings-edge run` is running")]
     NotEvaluated,
     #[error("plan published, but emergency mode has not started; see the log of `tidings-edge run`")]
     EmergencyPending,
     #[error("plan published, but still pending at {}", .0.join(", "))]
-    SitesPending(Vec<String>),
+    PopsPending(Vec<String>),
 }
 
 impl PlanError {

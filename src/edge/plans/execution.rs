@@ -1,4 +1,4 @@
-//! Publishes a signed plan and waits for the sites to apply it. Every step is idempotent.
+//! Publishes a signed plan and waits for the PoPs to apply it. Every step is idempotent.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl<'a> Execution<'a> {
     /// Validates a submission without publishing it. Blocks while `ssh-keygen` runs.
     ///
     /// # Errors
-    /// Returns [`PlanError::Rejected`] if this site would reject the plan.
+    /// Returns [`PlanError::Rejected`] if this PoP would reject the plan.
     pub fn new(edge: &'a EdgeSettings, submission: &Submission, clock: &'a dyn Clock) -> Result<Self, PlanError> {
         let settings = edge.plans()?;
         format::check_dir(&settings.state_dir)?;
@@ -47,17 +47,17 @@ impl<'a> Execution<'a> {
             };
             SavedState::read(&settings.state_file())?.state.execute(&submission.plan, now, &approvers)?
         };
-        if plan.sites != settings.sites() {
-            return Err(PlanError::Rejected("its site list differs from plans.sites".into()));
+        if plan.pops != settings.pops() {
+            return Err(PlanError::Rejected("its PoP list differs from plans.sites".into()));
         }
         let client = ApiClient::new(&edge.admin, Some(Token::read(&settings.token_file)?));
         Ok(Self { settings, clock, client, plan, text })
     }
 
-    /// Publishes the plan and returns it once all affected sites have applied it.
+    /// Publishes the plan and returns it once all affected PoPs have applied it.
     ///
     /// # Errors
-    /// Fails if the plan is rejected or still pending after `wait`. Sites apply a published plan regardless.
+    /// Fails if the plan is rejected or still pending after `wait`. PoPs apply a published plan regardless.
     pub async fn run(self, wait: Duration) -> Result<Plan, PlanError> {
         let Plan { author, reason, .. } = self.plan.clone();
         self.client.publish_plan(&PlanRequest { text: self.text.clone(), author, reason }).await?;
@@ -71,7 +71,7 @@ impl<'a> Execution<'a> {
     async fn wait_applied(&self) -> Result<(), PlanError> {
         loop {
             match self.check_applied().await {
-                Err(PlanError::NotEvaluated | PlanError::EmergencyPending | PlanError::SitesPending(_)) => {}
+                Err(PlanError::NotEvaluated | PlanError::EmergencyPending | PlanError::PopsPending(_)) => {}
                 result => return result,
             }
             sleep(POLL_INTERVAL).await;
@@ -93,16 +93,16 @@ impl<'a> Execution<'a> {
         }
         let nodes = self.client.nodes().await?.nodes;
         let digest = state.at(self.clock.now().wall_millis).digest();
-        let has_applied = |site: &String| {
-            let report = nodes.iter().find(|node| node.id == *site).and_then(|node| node.report.as_ref());
-            report.and_then(|report| report.site.as_ref()).is_some_and(|site| site.state_digest == digest)
+        let has_applied = |pop: &String| {
+            let report = nodes.iter().find(|node| node.id == *pop).and_then(|node| node.report.as_ref());
+            report.and_then(|report| report.site.as_ref()).is_some_and(|pop| pop.state_digest == digest)
         };
-        let pending: Vec<_> = self.plan.changes.keys().filter(|site| !has_applied(site)).cloned().collect();
-        if pending.is_empty() { Ok(()) } else { Err(PlanError::SitesPending(pending)) }
+        let pending: Vec<_> = self.plan.changes.keys().filter(|pop| !has_applied(pop)).cloned().collect();
+        if pending.is_empty() { Ok(()) } else { Err(PlanError::PopsPending(pending)) }
     }
 }
 
-/// Returns the latest outcome of a submission in this site's audit log.
+/// Returns the latest outcome of a submission in this PoP's audit log.
 fn recorded_outcome(settings: &PlanSettings, text: &str) -> Result<Option<PlanOutcome>, PlanError> {
     if !settings.audit_file().exists() {
         return Ok(None);

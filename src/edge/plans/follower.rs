@@ -1,9 +1,9 @@
-//! Background task that polls the node for plans and derives this site's desired state.
+//! Background task that polls the node for plans and derives this PoP's desired state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_api::{ApiClient, EmergencyRequest, SiteReport, Token};
+use tidings_api::{ApiClient, EmergencyRequest, PopReport, Token};
 use tidings_common::clock::Clock;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -28,7 +28,7 @@ const EMERGENCY_MARGIN_SECS: u64 = 5;
 /// The control loop's interface to the follower task.
 pub(crate) struct FollowerHandle {
     desired: watch::Receiver<DesiredState>,
-    applied: watch::Sender<SiteReport>,
+    applied: watch::Sender<PopReport>,
 }
 
 struct Follower {
@@ -38,7 +38,7 @@ struct Follower {
     clock: Arc<dyn Clock>,
     webhook: Webhook,
     desired: watch::Sender<DesiredState>,
-    applied: watch::Receiver<SiteReport>,
+    applied: watch::Receiver<PopReport>,
 }
 
 impl FollowerHandle {
@@ -51,7 +51,7 @@ impl FollowerHandle {
         shutdown: &CancellationToken,
     ) -> Result<Self, PlanError> {
         let (desired_tx, desired_rx) = watch::channel(DesiredState::default());
-        let (applied_tx, applied_rx) = watch::channel(SiteReport::default());
+        let (applied_tx, applied_rx) = watch::channel(PopReport::default());
         if let Some(plans) = &settings.plans {
             let store = PlanStore::open(plans)?;
             desired_tx.send_replace(store.state().clone());
@@ -74,9 +74,9 @@ impl FollowerHandle {
         self.desired.borrow().at(now)
     }
 
-    /// Records that the site's routes match `state`.
+    /// Records that the PoP's routes match `state`.
     pub(crate) fn mark_applied(&self, state: &DesiredState, depreferenced: bool) {
-        self.applied.send_replace(SiteReport { state_digest: state.digest(), depreferenced });
+        self.applied.send_replace(PopReport { state_digest: state.digest(), depreferenced });
     }
 }
 
@@ -111,9 +111,9 @@ impl Follower {
         }
         self.desired.send_replace(store.state().clone());
         self.start_emergency(&client, store).await?;
-        // Sent in every round, because the node does not persist site reports.
+        // Sent in every round, because the node does not persist PoP reports.
         let applied = self.applied.borrow().clone();
-        client.report_site(&applied).await?;
+        client.report_pop(&applied).await?;
         Ok(())
     }
 
@@ -121,9 +121,9 @@ impl Follower {
         self.clock.now().wall_millis
     }
 
-    /// Logs an outcome. Notifies operators of recent plans that were rejected, affect this site or are urgent.
+    /// Logs an outcome. Notifies operators of recent plans that were rejected, affect this PoP or are urgent.
     fn report(&self, evaluation: &Evaluation) {
-        // A new site replays the whole history, which must not flood the webhook.
+        // A new PoP replays the whole history, which must not flood the webhook.
         let is_recent = self.now() < evaluation.published.saturating_add(PLAN_TTL_MILLIS);
         let notify = |text| {
             if is_recent {
@@ -144,7 +144,7 @@ impl Follower {
         }
     }
 
-    /// Starts a planned emergency. All sites try, with the same end time, so one success is enough.
+    /// Starts a planned emergency. All PoPs try, with the same end time, so one success is enough.
     async fn start_emergency(&self, client: &ApiClient, store: &mut PlanStore) -> Result<(), PlanError> {
         let Some(emergency) = store.emergency(self.now()) else { return Ok(()) };
         let duration_seconds = (emergency.until.saturating_sub(self.now()) / 1000) as u32;

@@ -33,7 +33,7 @@ fn plans_and_state_are_written_and_read_as_released() {
     assert_frozen::<SavedState>("state");
 }
 
-/// Sites evaluate the published plans again, which works only while they verify and chain them as their authors did.
+/// PoPs evaluate the published plans again, which works only while they verify and chain them as their authors did.
 #[test]
 fn plans_are_signed_and_chained_as_released() {
     let text = Schema::<Plan>::trace().examples[0].text();

@@ -1,6 +1,6 @@
-//! Change plans: coordinated changes to several sites, such as promoting a region or withdrawing its routes.
+//! Change plans: coordinated changes to several PoPs, such as promoting a region or withdrawing its routes.
 //!
-//! An operator drafts a plan, approvers sign it, and the tracker cluster distributes it. Every site evaluates the same
+//! An operator drafts a plan, approvers sign it, and the tracker cluster distributes it. Every PoP evaluates the same
 //! plans in the same order and reaches the same [`DesiredState`], so there is no controller to lose or compromise.
 
 mod audit;
@@ -23,7 +23,7 @@ pub use error::PlanError;
 pub use evaluate::{Approvals, PlanOutcome, Submission};
 pub use execution::Execution;
 pub(crate) use follower::FollowerHandle;
-pub use plan::{Plan, Routes, SiteChange, SiteState};
+pub use plan::{Plan, PopChange, PopState, Routes};
 pub use settings::PlanSettings;
 pub use signature::{NAMESPACE, SignatureError};
 pub use state::{DesiredState, PlanRejection, PlannedEmergency};

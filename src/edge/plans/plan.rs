@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The routes that a site may announce.
+/// The routes that a PoP may announce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Routes {
@@ -18,18 +18,18 @@ pub enum Routes {
     Withdrawn,
 }
 
-/// Desired state of one site.
+/// Desired state of one PoP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct SiteState {
+pub struct PopState {
     pub routes: Routes,
     /// Relative DNS weight, from 0 to 100.
     pub weight: u8,
 }
 
-/// A partial update of a [`SiteState`].
+/// A partial update of a [`PopState`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct SiteChange {
+pub struct PopChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routes: Option<Routes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,12 +42,13 @@ pub struct SiteChange {
 pub struct Plan {
     pub author: String,
     pub reason: String,
-    /// All sites of the deployment, including unchanged ones.
-    pub sites: BTreeSet<String>,
-    pub changes: BTreeMap<String, SiteChange>,
+    /// All PoPs of the deployment, including unchanged ones.
+    #[serde(rename = "sites")]
+    pub pops: BTreeSet<String>,
+    pub changes: BTreeMap<String, PopChange>,
     /// Duration of cluster-wide emergency mode in seconds, at most a day; 0 for none.
     pub emergency: u32,
-    /// Requires only one approval, but site changes revert after 15 minutes.
+    /// Requires only one approval, but PoP changes revert after 15 minutes.
     pub break_glass: bool,
     /// Digest of the latest plan that required approvals, as of drafting.
     pub after: String,
@@ -59,14 +60,14 @@ pub struct Plan {
     pub expires: u64,
 }
 
-impl Default for SiteState {
+impl Default for PopState {
     fn default() -> Self {
         Self { routes: Routes::Preferred, weight: 100 }
     }
 }
 
-impl SiteState {
-    pub fn changed(self, change: &SiteChange) -> Self {
+impl PopState {
+    pub fn changed(self, change: &PopChange) -> Self {
         Self { routes: change.routes.unwrap_or(self.routes), weight: change.weight.unwrap_or(self.weight) }
     }
 }
@@ -81,13 +82,13 @@ impl Routes {
     }
 }
 
-impl fmt::Display for SiteState {
+impl fmt::Display for PopState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}, weight {}", self.routes.as_str(), self.weight)
     }
 }
 
-impl fmt::Display for SiteChange {
+impl fmt::Display for PopChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let routes = self.routes.map(|routes| routes.as_str().to_owned());
         let parts: Vec<_> = routes.into_iter().chain(self.weight.map(|weight| format!("weight {weight}"))).collect();
@@ -103,8 +104,8 @@ impl Plan {
 
     /// Describes the changes, for example "eu-1: depreferenced, weight 0; us-1: preferred".
     pub fn summary(&self) -> String {
-        let sites = self.changes.iter().map(|(site, change)| format!("{site}: {change}"));
+        let pops = self.changes.iter().map(|(pop, change)| format!("{pop}: {change}"));
         let emergency = (self.emergency > 0).then(|| format!("emergency mode for {} s", self.emergency));
-        sites.chain(emergency).collect::<Vec<_>>().join("; ")
+        pops.chain(emergency).collect::<Vec<_>>().join("; ")
     }
 }

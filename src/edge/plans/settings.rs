@@ -11,7 +11,8 @@ use super::signature::Signers;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlanSettings {
-    sites: Vec<String>,
+    #[serde(rename = "sites")]
+    pops: Vec<String>,
     signers_file: PathBuf,
     pub(super) state_dir: PathBuf,
     pub(super) token_file: PathBuf,
@@ -19,14 +20,14 @@ pub struct PlanSettings {
 
 impl PlanSettings {
     pub(crate) fn check(&self, node: &str) -> Result<(), String> {
-        match self.sites.iter().any(|site| site == node) {
+        match self.pops.iter().any(|pop| pop == node) {
             true => Ok(()),
-            false => Err(format!("plans.sites must include this site's node, {node:?}")),
+            false => Err(format!("plans.sites must include this PoP's node, {node:?}")),
         }
     }
 
-    pub(crate) fn sites(&self) -> BTreeSet<String> {
-        self.sites.iter().cloned().collect()
+    pub(crate) fn pops(&self) -> BTreeSet<String> {
+        self.pops.iter().cloned().collect()
     }
 
     pub(super) fn signers(&self) -> Signers {

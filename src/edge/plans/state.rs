@@ -1,10 +1,10 @@
-//! Desired state and the rules for executing plans. Deterministic, so that all sites agree.
+//! Desired state and the rules for executing plans. Deterministic, so that all PoPs agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Plan, Routes, SiteState};
+use super::plan::{Plan, PopState, Routes};
 
 /// Maximum time from drafting a plan to publishing it.
 pub(crate) const PLAN_TTL_MILLIS: u64 = 3_600_000;
@@ -13,12 +13,13 @@ const BREAK_GLASS_TTL_MILLIS: u64 = 15 * 60_000;
 const MAX_CLOCK_SKEW_MILLIS: u64 = 60_000;
 pub(crate) const MAX_EMERGENCY_SECS: u32 = 86_400;
 
-/// Desired state of all sites: the result of all executed plans.
+/// Desired state of all PoPs: the result of all executed plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct DesiredState {
-    sites: BTreeMap<String, SiteState>,
+    #[serde(rename = "sites")]
+    pops: BTreeMap<String, PopState>,
     /// Break-glass overrides, each with its expiry in Unix milliseconds.
-    overrides: BTreeMap<String, (u64, SiteState)>,
+    overrides: BTreeMap<String, (u64, PopState)>,
     emergency: Option<PlannedEmergency>,
     /// Nonces of all executed plans.
     nonces: BTreeSet<String>,
@@ -44,8 +45,8 @@ pub enum PlanRejection {
     Malformed,
     #[error("no changes")]
     Empty,
-    #[error("unknown site {0:?}")]
-    UnknownSite(String),
+    #[error("unknown PoP {0:?}")]
+    UnknownPop(String),
     #[error("nonce already used")]
     Replayed,
     #[error("expired; create a new plan")]
@@ -56,9 +57,9 @@ pub enum PlanRejection {
     Stale,
     #[error("{given} of {needed} required approvals")]
     Approvals { needed: usize, given: usize },
-    #[error("would leave {left} of {all} sites with a route; the minimum is {min}")]
-    TooFewSites { left: usize, all: usize, min: usize },
-    #[error("would set the weight of every site to 0")]
+    #[error("would leave {left} of {all} PoPs with a route; the minimum is {min}")]
+    TooFewPops { left: usize, all: usize, min: usize },
+    #[error("would set the weight of every PoP to 0")]
     NoWeight,
     #[error("weight exceeds 100")]
     Weight,
@@ -72,14 +73,14 @@ pub(super) fn digest(text: &str) -> String {
 }
 
 impl DesiredState {
-    /// Returns the effective state of a site, including any break-glass override.
-    pub fn site(&self, name: &str) -> SiteState {
+    /// Returns the effective state of a PoP, including any break-glass override.
+    pub fn pop(&self, name: &str) -> PopState {
         self.overrides.get(name).map_or_else(|| self.permanent(name), |(_, state)| *state)
     }
 
-    /// Returns the state of a site without break-glass overrides.
-    pub(crate) fn permanent(&self, name: &str) -> SiteState {
-        self.sites.get(name).copied().unwrap_or_default()
+    /// Returns the state of a PoP without break-glass overrides.
+    pub(crate) fn permanent(&self, name: &str) -> PopState {
+        self.pops.get(name).copied().unwrap_or_default()
     }
 
     /// Returns the state as of `now`, in Unix milliseconds.
@@ -104,7 +105,7 @@ impl DesiredState {
         self.nonces.contains(&plan.nonce)
     }
 
-    /// Returns a hash that sites report to show which state they have applied.
+    /// Returns a hash that PoPs report to show which state they have applied.
     pub fn digest(&self) -> String {
         digest(&serde_json::to_string(self).expect("all map keys are strings"))
     }
@@ -120,17 +121,17 @@ impl DesiredState {
     /// Returns the number of approvals that a plan requires, based on its effect on this state.
     pub fn required_approvals(&self, plan: &Plan) -> usize {
         // Overrides are compared too, so that one operator cannot undo a break-glass weight change.
-        let requires_two = |(site, change): (&String, _)| {
-            [self.permanent(site), self.site(site)].into_iter().any(|from| {
+        let requires_two = |(pop, change): (&String, _)| {
+            [self.permanent(pop), self.pop(pop)].into_iter().any(|from| {
                 let to = from.changed(change);
                 to.weight != from.weight || to.routes == Routes::Withdrawn && from.routes != Routes::Withdrawn
             })
         };
-        // Adding sites would raise the number that can be withdrawn.
-        let has_other_sites = !self.sites.is_empty() && !plan.sites.iter().eq(self.sites.keys());
+        // Adding PoPs would raise the number that can be withdrawn.
+        let has_other_pops = !self.pops.is_empty() && !plan.pops.iter().eq(self.pops.keys());
         match plan {
-            Plan { break_glass: true, .. } if !has_other_sites => 1,
-            _ if has_other_sites || plan.changes.iter().any(requires_two) => 2,
+            Plan { break_glass: true, .. } if !has_other_pops => 1,
+            _ if has_other_pops || plan.changes.iter().any(requires_two) => 2,
             _ => usize::from(plan.emergency > 0),
         }
     }
@@ -149,12 +150,12 @@ impl DesiredState {
         self.check(&plan, published, signers.len())?;
         let mut next = self.clone();
         next.apply(&plan, published);
-        next.check_sites(&plan)?;
+        next.check_pops(&plan)?;
         // The service must also stay up when each override expires, regardless of the number of approvals.
         for (until, _) in next.overrides.values() {
             let mut later = next.clone();
             later.expire(*until);
-            later.check_sites(&plan)?;
+            later.check_pops(&plan)?;
         }
         next.nonces.insert(plan.nonce.clone());
         if self.required_approvals(&plan) > 0 {
@@ -165,16 +166,15 @@ impl DesiredState {
     }
 
     fn apply(&mut self, plan: &Plan, published: u64) {
-        self.sites = plan.sites.iter().map(|site| (site.clone(), self.permanent(site))).collect();
-        self.overrides.retain(|site, _| plan.sites.contains(site));
-        for (site, change) in &plan.changes {
+        self.pops = plan.pops.iter().map(|pop| (pop.clone(), self.permanent(pop))).collect();
+        self.overrides.retain(|pop, _| plan.pops.contains(pop));
+        for (pop, change) in &plan.changes {
             if plan.break_glass {
-                self.overrides
-                    .insert(site.clone(), (published + BREAK_GLASS_TTL_MILLIS, self.site(site).changed(change)));
+                self.overrides.insert(pop.clone(), (published + BREAK_GLASS_TTL_MILLIS, self.pop(pop).changed(change)));
             } else {
-                self.sites.insert(site.clone(), self.permanent(site).changed(change));
+                self.pops.insert(pop.clone(), self.permanent(pop).changed(change));
                 // The rest of an override stays in effect until it expires.
-                if let Some((_, state)) = self.overrides.get_mut(site) {
+                if let Some((_, state)) = self.overrides.get_mut(pop) {
                     *state = state.changed(change);
                 }
             }
@@ -194,8 +194,8 @@ impl DesiredState {
         if plan.emergency > MAX_EMERGENCY_SECS {
             return Err(PlanRejection::Emergency);
         }
-        if let Some(site) = plan.changes.keys().find(|site| !plan.sites.contains(*site)) {
-            return Err(PlanRejection::UnknownSite(site.clone()));
+        if let Some(pop) = plan.changes.keys().find(|pop| !plan.pops.contains(*pop)) {
+            return Err(PlanRejection::UnknownPop(pop.clone()));
         }
         if self.has_executed(plan) {
             return Err(PlanRejection::Replayed);
@@ -213,20 +213,20 @@ impl DesiredState {
         if given < needed { Err(PlanRejection::Approvals { needed, given }) } else { Ok(()) }
     }
 
-    /// Checks that enough sites remain in service.
-    fn check_sites(&self, plan: &Plan) -> Result<(), PlanRejection> {
-        let sites: Vec<SiteState> = self.sites.keys().map(|site| self.site(site)).collect();
-        if sites.iter().any(|site| site.weight > 100) {
+    /// Checks that enough PoPs remain in service.
+    fn check_pops(&self, plan: &Plan) -> Result<(), PlanRejection> {
+        let pops: Vec<PopState> = self.pops.keys().map(|pop| self.pop(pop)).collect();
+        if pops.iter().any(|pop| pop.weight > 100) {
             return Err(PlanRejection::Weight);
         }
-        if sites.iter().all(|site| site.weight == 0) {
+        if pops.iter().all(|pop| pop.weight == 0) {
             return Err(PlanRejection::NoWeight);
         }
         let withdraws = plan.changes.values().any(|change| change.routes == Some(Routes::Withdrawn));
-        let min = if withdraws && !plan.break_glass { sites.len().div_ceil(2).max(2) } else { 1 };
-        let left = sites.iter().filter(|site| site.routes != Routes::Withdrawn).count();
+        let min = if withdraws && !plan.break_glass { pops.len().div_ceil(2).max(2) } else { 1 };
+        let left = pops.iter().filter(|pop| pop.routes != Routes::Withdrawn).count();
         if left < min {
-            return Err(PlanRejection::TooFewSites { left, all: sites.len(), min });
+            return Err(PlanRejection::TooFewPops { left, all: pops.len(), min });
         }
         Ok(())
     }
@@ -237,25 +237,25 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::plans::SiteChange;
+    use crate::plans::PopChange;
 
     const NOW: u64 = 1_800_000_000_000;
-    const SITES: [&str; 4] = ["ap", "eu", "sa", "us"];
+    const POPS: [&str; 4] = ["ap", "eu", "sa", "us"];
 
-    const DRAIN: SiteChange = SiteChange { routes: Some(Routes::Depreferenced), weight: None };
-    const WITHDRAW: SiteChange = SiteChange { routes: Some(Routes::Withdrawn), weight: None };
+    const DRAIN: PopChange = PopChange { routes: Some(Routes::Depreferenced), weight: None };
+    const WITHDRAW: PopChange = PopChange { routes: Some(Routes::Withdrawn), weight: None };
 
-    fn weight(weight: u8) -> SiteChange {
-        SiteChange { routes: None, weight: Some(weight) }
+    fn weight(weight: u8) -> PopChange {
+        PopChange { routes: None, weight: Some(weight) }
     }
 
     /// Drafts a plan against `state`.
-    fn plan(state: &DesiredState, changes: &[(&str, SiteChange)], now: u64) -> Plan {
+    fn plan(state: &DesiredState, changes: &[(&str, PopChange)], now: u64) -> Plan {
         Plan {
             author: "ann".into(),
             reason: "an exercise".into(),
-            sites: SITES.map(str::to_owned).into(),
-            changes: changes.iter().map(|(site, change)| ((*site).to_owned(), *change)).collect(),
+            pops: POPS.map(str::to_owned).into(),
+            changes: changes.iter().map(|(pop, change)| ((*pop).to_owned(), *change)).collect(),
             emergency: 0,
             break_glass: false,
             after: state.last().into(),
@@ -278,7 +278,7 @@ mod tests {
         let mut state = DesiredState::default();
         let drained = plan(&state, &[("eu", DRAIN)], NOW);
         execute(&mut state, &drained, 0).unwrap();
-        assert_eq!(state.site("eu").routes, Routes::Depreferenced);
+        assert_eq!(state.pop("eu").routes, Routes::Depreferenced);
 
         let withdrawn = plan(&state, &[("eu", WITHDRAW)], NOW);
         let rejected = execute(&mut state, &withdrawn, 1).unwrap_err();
@@ -289,9 +289,9 @@ mod tests {
         let emergency = Plan { emergency: 60, ..plan(&state, &[], NOW) };
         assert_eq!(execute(&mut state, &emergency, 0), Err(PlanRejection::Approvals { needed: 1, given: 0 }));
         execute(&mut state, &emergency, 1).unwrap();
-        // With more sites, more could be withdrawn.
+        // With more PoPs, more could be withdrawn.
         let mut more = plan(&state, &[("eu", DRAIN)], NOW + 1);
-        more.sites.insert("made up".into());
+        more.pops.insert("made up".into());
         assert_eq!(execute(&mut state, &more, 1), Err(PlanRejection::Approvals { needed: 2, given: 1 }));
         execute(&mut state, &more, 2).unwrap();
     }
@@ -302,7 +302,7 @@ mod tests {
         let good = plan(&state, &[("eu", weight(50))], NOW);
         let rejected = |plan: &Plan, now| state.clone().execute(&plan.text(), now, &approvers(2)).unwrap_err();
         assert_eq!(rejected(&plan(&state, &[], NOW), NOW), PlanRejection::Empty);
-        assert_eq!(rejected(&plan(&state, &[("xx", DRAIN)], NOW), NOW), PlanRejection::UnknownSite("xx".into()));
+        assert_eq!(rejected(&plan(&state, &[("xx", DRAIN)], NOW), NOW), PlanRejection::UnknownPop("xx".into()));
         assert_eq!(rejected(&plan(&state, &[("eu", weight(101))], NOW), NOW), PlanRejection::Weight);
         assert_eq!(rejected(&Plan { emergency: 86_401, ..good.clone() }, NOW), PlanRejection::Emergency);
         assert_eq!(rejected(&good, NOW + PLAN_TTL_MILLIS + 1), PlanRejection::Expired);
@@ -329,19 +329,19 @@ mod tests {
     fn unsigned_plan_cannot_supersede_approved_plan() {
         let approved = plan(&DesiredState::default(), &[("us", weight(50))], NOW);
         let drain = plan(&DesiredState::default(), &[("eu", DRAIN)], NOW - 1);
-        // The approved plan was drafted at a site that had not seen the drain.
+        // The approved plan was drafted at a PoP that had not seen the drain.
         let mut state = DesiredState::default();
         execute(&mut state, &drain, 0).unwrap();
         execute(&mut state, &approved, 2).unwrap();
-        assert_eq!((state.site("eu").routes, state.site("us").weight), (Routes::Depreferenced, 50));
+        assert_eq!((state.pop("eu").routes, state.pop("us").weight), (Routes::Depreferenced, 50));
     }
 
     #[test]
     fn plans_cannot_take_service_down() {
         let mut state = DesiredState::default();
         let three = plan(&state, &[("ap", WITHDRAW), ("eu", WITHDRAW), ("sa", WITHDRAW)], NOW);
-        assert_eq!(execute(&mut state, &three, 5), Err(PlanRejection::TooFewSites { left: 1, all: 4, min: 2 }));
-        let none = plan(&state, &SITES.map(|name| (name, weight(0))), NOW);
+        assert_eq!(execute(&mut state, &three, 5), Err(PlanRejection::TooFewPops { left: 1, all: 4, min: 2 }));
+        let none = plan(&state, &POPS.map(|name| (name, weight(0))), NOW);
         assert_eq!(execute(&mut state, &none, 5), Err(PlanRejection::NoWeight));
         execute(&mut state, &Plan { break_glass: true, ..three }, 1).unwrap();
     }
@@ -357,9 +357,9 @@ mod tests {
         let depreferenced = plan(&state, &[("us", DRAIN)], NOW + 1);
         execute(&mut state, &depreferenced, 0).unwrap();
         state.expire(NOW + BREAK_GLASS_TTL_MILLIS - 1);
-        assert_eq!(state.site("eu").routes, Routes::Withdrawn);
+        assert_eq!(state.pop("eu").routes, Routes::Withdrawn);
         state.expire(NOW + BREAK_GLASS_TTL_MILLIS);
-        assert_eq!((state.site("eu"), state.site("us").routes), (SiteState::default(), Routes::Depreferenced));
+        assert_eq!((state.pop("eu"), state.pop("us").routes), (PopState::default(), Routes::Depreferenced));
     }
 
     #[test]
@@ -369,7 +369,7 @@ mod tests {
         execute(&mut state, &glass, 1).unwrap();
         let drained = plan(&state, &[("eu", DRAIN)], NOW + 1);
         execute(&mut state, &drained, 0).unwrap();
-        assert_eq!(state.site("eu"), SiteState { routes: Routes::Depreferenced, weight: 0 });
+        assert_eq!(state.pop("eu"), PopState { routes: Routes::Depreferenced, weight: 0 });
         let back = plan(&state, &[("eu", weight(100))], NOW + 2);
         assert_eq!(execute(&mut state, &back, 1), Err(PlanRejection::Approvals { needed: 2, given: 1 }));
     }
@@ -392,7 +392,7 @@ mod tests {
         #![proptest_config(crate::proptest_config())]
 
         #[test]
-        fn some_site_keeps_route_and_weight(
+        fn some_pop_keeps_route_and_weight(
             plans in prop::collection::vec(
                 (0usize..4, 0u8..3, 0u8..3, 0usize..3, any::<bool>(), 0u64..1_000_000),
                 0..40,
@@ -404,13 +404,13 @@ mod tests {
                 now += later;
                 state.expire(now);
                 let serves = |state: &DesiredState| {
-                    let sites = SITES.map(|site| state.site(site));
-                    sites.iter().any(|site| site.routes != Routes::Withdrawn)
-                        && sites.iter().any(|site| site.weight > 0)
+                    let pops = POPS.map(|pop| state.pop(pop));
+                    pops.iter().any(|pop| pop.routes != Routes::Withdrawn)
+                        && pops.iter().any(|pop| pop.weight > 0)
                 };
                 prop_assert!(serves(&state));
                 let routes = [Routes::Preferred, Routes::Depreferenced, Routes::Withdrawn][usize::from(routes)];
-                let change = [(SITES[at], SiteChange { routes: Some(routes), weight: Some(weight) })];
+                let change = [(POPS[at], PopChange { routes: Some(routes), weight: Some(weight) })];
                 let plan = Plan { break_glass, ..plan(&state, &change, now) };
                 let _ = execute(&mut state, &plan, approvals);
                 prop_assert!(serves(&state));

@@ -1,4 +1,4 @@
-//! Durable plan state of a site, which stays in effect while the node is unreachable.
+//! Durable plan state of a PoP, which stays in effect while the node is unreachable.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::evaluate::{Evaluation, PlanOutcome, Submission, evaluate};
 use super::settings::PlanSettings;
 use super::state::{DesiredState, PlannedEmergency};
 
-/// Maximum delay from publication to starting emergency mode. After a longer outage of this site, an operator may
+/// Maximum delay from publication to starting emergency mode. After a longer outage of this PoP, an operator may
 /// already have stopped the emergency.
 const EMERGENCY_START_WINDOW_MILLIS: u64 = 120_000;
 
@@ -23,7 +23,7 @@ pub struct SavedState {
     pub state: DesiredState,
     /// The digest of the last line of the audit log.
     pub audit: String,
-    /// End of the last emergency that this site started, in Unix milliseconds.
+    /// End of the last emergency that this PoP started, in Unix milliseconds.
     pub started_emergency: u64,
 }
 
@@ -64,7 +64,7 @@ impl PlanStore {
         &self.saved.state
     }
 
-    /// Returns an emergency that this site has yet to start. `now` is in Unix milliseconds.
+    /// Returns an emergency that this PoP has yet to start. `now` is in Unix milliseconds.
     pub(crate) fn emergency(&self, now: u64) -> Option<PlannedEmergency> {
         let is_due = |emergency: &&PlannedEmergency| {
             now < emergency.until.min(emergency.published.saturating_add(EMERGENCY_START_WINDOW_MILLIS))
@@ -116,7 +116,7 @@ impl PlanStore {
     }
 }
 
-/// Verifies a site's audit log against its state file. Returns the records and the saved digest of the last one.
+/// Verifies a PoP's audit log against its state file. Returns the records and the saved digest of the last one.
 pub fn verify_audit_log(settings: &PlanSettings) -> Result<(Vec<AuditRecord>, String), PlanError> {
     let head = SavedState::read(&settings.state_file())?.audit;
     Ok((AuditLog::verify(&settings.audit_file(), Some(&head))?, head))
@@ -145,9 +145,9 @@ mod tests {
         let years_later = now + 1000 * 86_400_000;
         let mut store = PlanStore::open(&settings).unwrap();
         assert!(matches!(store.update(Vec::new(), years_later), Err(PlanError::IncompleteHistory)));
-        assert_eq!(store.state().site("eu").routes, Routes::Depreferenced);
+        assert_eq!(store.state().pop("eu").routes, Routes::Depreferenced);
         assert_eq!(store.update(vec![(now, text)], years_later).unwrap(), []);
-        assert_eq!(store.state().site("eu").routes, Routes::Depreferenced);
+        assert_eq!(store.state().pop("eu").routes, Routes::Depreferenced);
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
         let plan = Plan {
             author: "ann".into(),
             reason: "an exercise".into(),
-            sites: settings.sites(),
+            pops: settings.pops(),
             changes: [].into(),
             emergency: 6 * 3600,
             break_glass: false,

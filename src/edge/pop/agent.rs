@@ -1,4 +1,4 @@
-//! The site agent's control loop and HTTP endpoints.
+//! The PoP agent's control loop and HTTP endpoints.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::bird::{Bird, BirdError};
 use super::health::Health;
-use super::status::SiteStatus;
+use super::status::PopStatus;
 use super::steering::Steering;
 use crate::plans::{FollowerHandle, PlanError};
 use crate::settings::{BirdSettings, EdgeSettings};
@@ -37,7 +37,7 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(60);
 const DEMOTION_TTL: Duration = Duration::from_secs(60);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Failure to start the site agent.
+/// Failure to start the PoP agent.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     #[error("cannot listen on {addr}: {error}")]
@@ -50,14 +50,14 @@ pub enum AgentError {
 
 #[derive(Default)]
 struct AgentStatus {
-    site: SiteStatus,
+    pop: PopStatus,
     checks_passed: u64,
     checks_failed: u64,
     route_changes: u64,
     bird_errors: u64,
 }
 
-/// Runs the site agent until `shutdown` is cancelled. Routes are left unchanged on exit.
+/// Runs the PoP agent until `shutdown` is cancelled. Routes are left unchanged on exit.
 ///
 /// # Errors
 /// Fails only at startup. Later errors are logged and retried.
@@ -99,7 +99,7 @@ pub async fn run(
         }
         let desired = plans.desired_state(clock.now().wall_millis);
         let drained_locally = settings.drain_file.exists();
-        let planned_routes = desired.site(&settings.node).routes;
+        let planned_routes = desired.pop(&settings.node).routes;
         let steering = Steering::new(health.verdict(), drained_locally, planned_routes);
         if steering.drained {
             health.reset_damping();
@@ -115,7 +115,7 @@ pub async fn run(
         bird_failing = applied.is_err();
         {
             let mut status = status.lock();
-            status.site = SiteStatus {
+            status.pop = PopStatus {
                 healthy: health.verdict(),
                 check_error: check.as_ref().err().map(ToString::to_string),
                 hold_down_seconds: health.hold_down(now).as_secs(),
@@ -180,14 +180,14 @@ fn report_transition(
 ) {
     let Some(preferred) = steering.preferred.filter(|preferred| previous != Some(*preferred)) else { return };
     let state = if preferred { "preferred" } else { "depreferenced" };
-    tracing::info!(event = "site_steered", preferred, drained = steering.drained, "site is now {state}");
+    tracing::info!(event = "site_steered", preferred, drained = steering.drained, "PoP is now {state}");
     if previous.is_some() {
         let reason = match check {
             _ if steering.drained => "drained by an operator".to_owned(),
             Err(error) => error.to_string(),
             Ok(()) => "health checks pass".to_owned(),
         };
-        webhook.notify(Subject::Site, format!("Site {node} is now {state}: {reason}."));
+        webhook.notify(Subject::Pop, format!("PoP {node} is now {state}: {reason}."));
     }
 }
 
@@ -244,17 +244,17 @@ fn router(status: Arc<Mutex<AgentStatus>>) -> Router {
         .with_state(status)
 }
 
-async fn get_state(State(status): State<Arc<Mutex<AgentStatus>>>) -> Json<SiteStatus> {
-    Json(status.lock().site.clone())
+async fn get_state(State(status): State<Arc<Mutex<AgentStatus>>>) -> Json<PopStatus> {
+    Json(status.lock().pop.clone())
 }
 
 async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: HeaderMap) -> Response {
     metrics_response(&headers, |format| {
         let status = status.lock();
         let mut out = Exposition::new(format);
-        out.single(&metric::HEALTHY, f64::from(status.site.healthy == Some(true)));
-        out.single(&metric::PREFERRED, f64::from(status.site.preferred == Some(true)));
-        out.single(&metric::DRAINED, f64::from(status.site.is_drained()));
+        out.single(&metric::HEALTHY, f64::from(status.pop.healthy == Some(true)));
+        out.single(&metric::PREFERRED, f64::from(status.pop.preferred == Some(true)));
+        out.single(&metric::DRAINED, f64::from(status.pop.is_drained()));
         let checks = [(["passed"], status.checks_passed as f64), (["failed"], status.checks_failed as f64)];
         out.by_label(&metric::CHECKS, checks);
         out.single(&metric::CHANGES, status.route_changes as f64);

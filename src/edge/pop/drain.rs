@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 use super::status::status;
 use crate::settings::EdgeSettings;
 
-/// A site counts as drained at this fraction of its peak announce rate.
+/// A PoP counts as drained at this fraction of its peak announce rate.
 const DRAINED_FRACTION: f64 = 0.01;
-/// Announces per second attributed to external monitoring, which continues on a drained site.
+/// Announces per second attributed to external monitoring, which continues on a drained PoP.
 const MONITORING_RATE: f64 = 5.0;
 /// The tracker averages its rates over five seconds.
 const TRACKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,16 +20,16 @@ const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Fixed wait for an agent that has no listener to poll.
 const AGENT_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// Failure to drain or resume a site.
+/// Failure to drain or resume a PoP.
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
     #[error("cannot update {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    #[error("timed out waiting for the site to be depreferenced; check that `tidings-edge run` and BIRD are running")]
+    #[error("timed out waiting for the PoP to be depreferenced; check that `tidings-edge run` and BIRD are running")]
     NotDepreferenced,
-    #[error("site is depreferenced, but its announce rate is unavailable")]
+    #[error("PoP is depreferenced, but its announce rate is unavailable")]
     Admin(#[from] ClientError),
-    #[error("site still receives traffic; check that `tidings-edge run` is running and that another site is preferred")]
+    #[error("PoP still receives traffic; check that `tidings-edge run` is running and that another PoP is preferred")]
     TrafficRemains,
 }
 

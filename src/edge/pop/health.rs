@@ -21,7 +21,7 @@ const FLAP_WINDOW: Duration = Duration::from_secs(15 * 60);
 /// Hold-down after the first, second and later transitions to unhealthy. Limits route changes to six in ten minutes.
 const HOLD_DOWNS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(2 * 60), Duration::from_secs(10 * 60)];
 
-/// Health of a site or address, derived from a sequence of check results.
+/// Health of a PoP or address, derived from a sequence of check results.
 #[derive(Debug)]
 pub struct Health {
     policy: HealthPolicy,

@@ -10,5 +10,5 @@ mod steering;
 pub use agent::{AgentError, run};
 pub use drain::{DrainError, drain, resume};
 pub use health::{Health, HealthPolicy};
-pub use status::{SiteStatus, StatusError, status};
+pub use status::{PopStatus, StatusError, status};
 pub use steering::Steering;

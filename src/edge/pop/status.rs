@@ -1,4 +1,4 @@
-//! The state of a site, as reported by its agent.
+//! The state of a PoP, as reported by its agent.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::settings::EdgeSettings;
 
 /// Response of the agent's `GET /state`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct SiteStatus {
+pub struct PopStatus {
     /// Verdict of the health checks; `None` until enough checks agree after the agent's start.
     pub healthy: Option<bool>,
     /// Error of the last health check.
     pub check_error: Option<String>,
-    /// Remaining time for which flap damping keeps the site depreferenced.
+    /// Remaining time for which flap damping keeps the PoP depreferenced.
     pub hold_down_seconds: u64,
     /// Whether `drain_file` exists.
     pub drained_locally: bool,
@@ -29,7 +29,7 @@ pub struct SiteStatus {
     pub bird_error: Option<String>,
 }
 
-/// Failure to query the site agent.
+/// Failure to query the PoP agent.
 #[derive(Debug, thiserror::Error)]
 pub enum StatusError {
     #[error("the agent cannot be queried, because metrics_listen is disabled")]
@@ -39,19 +39,19 @@ pub enum StatusError {
 }
 
 /// Queries the agent at `metrics_listen`.
-pub async fn status(settings: &EdgeSettings) -> Result<SiteStatus, StatusError> {
+pub async fn status(settings: &EdgeSettings) -> Result<PopStatus, StatusError> {
     let addr = settings.metrics_listen.ok_or(StatusError::Disabled)?;
     let status = ApiClient::new(&addr.to_string(), None).get("/state").await;
     status.map_err(|error| StatusError::Unreachable { addr, error })
 }
 
-impl SiteStatus {
-    /// Whether an operator has drained the site, locally or through a change plan.
+impl PopStatus {
+    /// Whether an operator has drained the PoP, locally or through a change plan.
     pub fn is_drained(&self) -> bool {
         self.drained_locally || self.planned_routes != Routes::Preferred
     }
 
-    /// Lists everything that keeps traffic away from the site, each with its remedy.
+    /// Lists everything that keeps traffic away from the PoP, each with its remedy.
     pub fn obstacles(&self) -> Vec<String> {
         let hold_down = format_duration(Duration::from_secs(self.hold_down_seconds));
         let unhealthy = match (self.healthy, &self.check_error) {

@@ -1,11 +1,11 @@
-//! Routing decision for a site.
+//! Routing decision for a PoP.
 
 use crate::plans::Routes;
 
-/// The routes that a site must announce.
+/// The routes that a PoP must announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Steering {
-    /// Whether an operator has drained the site, locally or through a change plan.
+    /// Whether an operator has drained the PoP, locally or through a change plan.
     pub drained: bool,
     /// Whether to announce the preferred routes. `None` leaves them unchanged.
     pub preferred: Option<bool>,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_api::{ReplayCounts, SiteReport};
+use tidings_api::{PopReport, ReplayCounts};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
@@ -71,8 +71,8 @@ pub struct Context {
     pub workers: WorkerRegistry,
     /// The cluster-wide HTTPS certificate.
     pub certificate: Arc<SharedCertificate>,
-    /// Last report of the site's edge agent.
-    pub site: Mutex<Option<SiteReport>>,
+    /// Last report of the PoP's edge agent.
+    pub site: Mutex<Option<PopReport>>,
     /// Notified by a request to leave the cluster.
     pub leave: Arc<Notify>,
     pub clock: Arc<dyn Clock>,

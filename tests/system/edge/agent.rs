@@ -77,7 +77,7 @@ fn quiet_site_drains() {
         uptime > 6.0 && checks > 5.0 * uptime
     });
     let (code, text) = site.edge(&["drain", "--wait", "20s"]);
-    assert!(code == Some(0) && text.contains("Site drained"), "{text}");
+    assert!(code == Some(0) && text.contains("PoP drained"), "{text}");
     let (code, text) = site.edge(&["status"]);
     assert!(code == Some(1) && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
 }

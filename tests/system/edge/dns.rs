@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_edge::dns::{ChangeSet, DnsError, DnsServer, DnsSettings};
-use tidings_edge::plans::{DesiredState, Plan, SavedState, SiteChange};
+use tidings_edge::plans::{DesiredState, Plan, PopChange, SavedState};
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::wait::wait_until;
@@ -240,7 +240,7 @@ pub fn two_regions(dir: &Path, server: &str) -> PathBuf {
 pub fn set_weights(dir: &Path, weights: [u8; 2]) {
     let mut state = DesiredState::default();
     let sites = ["eu", "us"].map(str::to_owned);
-    let change = |weight| SiteChange { routes: None, weight: Some(weight) };
+    let change = |weight| PopChange { routes: None, weight: Some(weight) };
     let plan = Plan {
         author: "ann".into(),
         reason: "a test".into(),

@@ -186,7 +186,7 @@ fn commands_report_the_effect_of_a_plan() {
     let output = |arguments: &[&str]| run(sites.sites[2].edge_command(arguments)).1;
     let [resume, show, verify] = [&["resume"][..], &["audit", "show"], &["audit", "verify"]].map(output);
     // `audit verify` reads only local files, so it cannot speak for other sites.
-    let checks = [resume.contains("change plan"), show.contains("site-3"), !verify.contains("all sites")];
+    let checks = [resume.contains("change plan"), show.contains("site-3"), !verify.contains("all PoPs")];
     assert_eq!(checks, [true; 3], "{resume}{show}{verify}");
 }
 
@@ -214,7 +214,7 @@ fn assert_rejections(sites: &Sites, approvers: &Approvers) {
         });
     }
     let (code, _, error) = run(site.edge_command(&["plan", "--reason", "x", "withdraw", "site-1", "site-2"]));
-    assert!(code == Some(2) && error.contains("would leave 1 of 3 sites with a route"), "{error}");
+    assert!(code == Some(2) && error.contains("would leave 1 of 3 PoPs with a route"), "{error}");
 }
 
 /// Withdraws and restores the fallback route of a site.

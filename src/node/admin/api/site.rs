@@ -1,22 +1,22 @@
-//! `/api/v1/site`: status reports from the site's edge agent.
+//! `/api/v1/site`: status reports from the PoP's edge agent.
 
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use tidings_api::SiteReport;
+use tidings_api::PopReport;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
 use crate::admin::state::AdminState;
 
-/// Report the state of this node's site, for display in `/api/v1/nodes`.
+/// Report the state of this node's PoP, for display in `/api/v1/nodes`.
 #[utoipa::path(
     post,
     path = "/api/v1/site",
     params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
-    request_body = SiteReport,
-    responses((status = OK, body = SiteReport), AuthResponses, BodyResponses)
+    request_body = PopReport,
+    responses((status = OK, body = PopReport), AuthResponses, BodyResponses)
 )]
 pub(super) async fn report_site(
     _: Authorized,
@@ -31,8 +31,8 @@ pub(super) async fn report_site(
     .await
 }
 
-fn parse(body: &[u8]) -> Result<SiteReport, ApiError> {
-    let report: SiteReport = json::parse(body)?;
+fn parse(body: &[u8]) -> Result<PopReport, ApiError> {
+    let report: PopReport = json::parse(body)?;
     let digest = &report.state_digest;
     let is_hex = digest.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     if is_hex && matches!(digest.len(), 0 | 64) { Ok(report) } else { Err(ApiError::Digest) }

@@ -79,7 +79,7 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         raised.about(Kind::EmergencyMode, "cluster", cause);
     }
     if context.site.lock().as_ref().is_some_and(|site| site.depreferenced) {
-        raised.own(Kind::SiteDepreferenced, format!("the site of {me} is depreferenced: traffic goes to other sites"));
+        raised.own(Kind::SiteDepreferenced, format!("the PoP of {me} is depreferenced: traffic goes to other PoPs"));
     }
 }
 
