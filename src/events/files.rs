@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::log::{Lines, Segment, Tail};
+use crate::log::{Lines, LogReader, Segment};
 use crate::source::{Gap, Item, Offsets, ReadOptions, Source, SourceError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ struct Input {
 }
 
 enum Reader {
-    Dir(Tail),
+    Dir(LogReader),
     File(Lines),
 }
 
@@ -49,7 +49,7 @@ impl FileSource {
                 next = starts.map(|it| it.first).fold(next, u64::max);
                 let from = segments.iter().rposition(|it| it.first <= next).unwrap_or_default();
                 source.total_bytes += segments[from..].iter().map(|it| it.bytes).sum::<u64>();
-                Reader::Dir(Tail::new(path, next))
+                Reader::Dir(LogReader::new(path, next))
             } else {
                 let file = Segment::stat(path.clone(), 0).map_err(failed)?;
                 let mut lines = Lines::open(&file).map_err(failed)?;
@@ -70,7 +70,7 @@ fn io_error(path: &Path, error: io::Error) -> SourceError {
 impl Reader {
     fn read(&mut self, next: u64, follow: bool) -> io::Result<Option<(u64, &[u8])>> {
         match self {
-            Self::Dir(tail) => tail.read(),
+            Self::Dir(log) => log.read(),
             Self::File(lines) => Ok(if lines.advance()? {
                 Some((lines.next - 1, &lines.line))
             } else {
@@ -101,14 +101,14 @@ impl Source for FileSource {
                 (*next, count) = (offset + 1, count + 1);
                 self.read_bytes += bytes.len() as u64 + 1;
             }
-            let Reader::Dir(tail) = reader else { continue };
-            if count < max_events && tail.is_replaced() {
-                (*tail, *next, is_rewound) = (Tail::new(path, 0), 0, true);
-            } else if tail.next > *next {
-                if let Some(gap) = Gap::before(name, *next, tail.next, &[], self.since) {
+            let Reader::Dir(log) = reader else { continue };
+            if count < max_events && log.is_replaced() {
+                (*log, *next, is_rewound) = (LogReader::new(path, 0), 0, true);
+            } else if log.next > *next {
+                if let Some(gap) = Gap::before(name, *next, log.next, &[], self.since) {
                     each(Item::Gap(gap));
                 }
-                *next = tail.next;
+                *next = log.next;
             }
         }
         if self.follow && count < max_events {

@@ -229,14 +229,14 @@ impl Lines {
 }
 
 /// The reading end of a log, possibly in another process.
-pub(crate) struct Tail {
+pub(crate) struct LogReader {
     dir: PathBuf,
     lines: Option<Lines>,
     /// The offset of the next event. It jumps over events that have been deleted.
     pub next: u64,
 }
 
-impl Tail {
+impl LogReader {
     pub(crate) fn new(dir: &Path, next: u64) -> Self {
         Self { dir: dir.into(), lines: None, next }
     }

@@ -11,7 +11,7 @@ use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr, health_check};
 use tidings_swarm::{HlcTime, Stamp};
 
 use super::encoder::Encoder;
-use super::log::{Log, Segment, Tail};
+use super::log::{Log, LogReader, Segment};
 use super::*;
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -125,8 +125,8 @@ fn reopened_log_discards_a_torn_line_and_keeps_its_offsets() {
     assert!(Log::open(dir.path(), 16_000, HOUR).is_err(), "the directory is locked");
     append(&mut log, 25, 0);
     log.append(b"{\"time\"", 0, 0).unwrap();
-    let mut tail = Tail::new(dir.path(), 23);
-    let mut next = || tail.read().unwrap().map(|(offset, line)| (offset, time_of(line).unwrap()));
+    let mut reader = LogReader::new(dir.path(), 23);
+    let mut next = || reader.read().unwrap().map(|(offset, line)| (offset, time_of(line).unwrap()));
     assert_eq!([next(), next(), next()], [Some((23, 23)), Some((24, 24)), None]);
     drop(log);
     append(&mut Log::open(dir.path(), 16_000, HOUR).unwrap(), 1, 0);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_common::record_log::{LogError, RecordLog, Tail};
+use tidings_common::record_log::{LogError, RecordLog, Uncommitted};
 use tidings_common::volume::Volume;
 use tokio::sync::watch;
 
@@ -88,7 +88,7 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn open(volume: Arc<dyn Volume>, is_journal_marked: bool) -> Result<Self> {
-        let log = RecordLog::open(volume, ACCOUNTS_DIR, Tail::Discard)?;
+        let log = RecordLog::open(volume, ACCOUNTS_DIR, Uncommitted::Discard)?;
         let note: Note = read_note(&log)?;
         let summary =
             Summary { manifest: note.manifest, len: 0, completeness: Completeness::New, losses: 0, damages: 0 };

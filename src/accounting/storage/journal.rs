@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_common::record_log::{RecordLog, Tail};
+use tidings_common::record_log::{RecordLog, Uncommitted};
 use tidings_common::volume::Volume;
 
 use super::{JOURNAL_DIR, Result, StorageError, read_note};
@@ -65,7 +65,7 @@ fn split(record: &[u8]) -> Option<(u64, &[u8])> {
 
 impl Journal {
     pub(super) fn open(volume: Arc<dyn Volume>) -> Result<(Self, Replayed)> {
-        let mut log = RecordLog::open(volume, JOURNAL_DIR, Tail::Keep)?;
+        let mut log = RecordLog::open(volume, JOURNAL_DIR, Uncommitted::Keep)?;
         let mut note: Note = read_note(&log)?;
         let mut ends = BTreeMap::new();
         let mut batches = BTreeMap::new();

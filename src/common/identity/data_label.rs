@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::labelled::Labelled;
 use super::{ClusterId, Label, Mode};
 use crate::faults;
-use crate::record_log::{LogError, RecordLog, Survey, Tail};
+use crate::record_log::{LogError, RecordLog, Survey, Uncommitted};
 use crate::volume::Volume;
 
 const LABEL_LOG: &str = "site";
@@ -368,7 +368,7 @@ impl DataLabel {
     fn store(&self) -> Result<(), IdentityError> {
         let encode = |record| rmp_serde::to_vec(record).expect("these types always serialize");
         let note = self.record.as_ref().map(encode).unwrap_or_default();
-        let mut log = RecordLog::open(self.volume.clone(), LABEL_LOG, Tail::Discard)?;
+        let mut log = RecordLog::open(self.volume.clone(), LABEL_LOG, Uncommitted::Discard)?;
         // A full disk must not prevent an ordinary start.
         if log.note() != note {
             log.commit(&note)?;

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::Mode::{Private, Public};
 use super::*;
-use crate::record_log::{RecordLog, Tail};
+use crate::record_log::{RecordLog, Uncommitted};
 use crate::volume::Directory;
 
 const A: ClusterId = ClusterId(0xa);
@@ -32,7 +32,7 @@ impl Host {
         let host = Self::new();
         let (_, volume) = host.read().unwrap().claim(settings(mode), Claim::Founder(id)).unwrap();
         for name in ["tables", "accounts"] {
-            RecordLog::open(volume.clone(), name, Tail::Keep).unwrap().append(&["row"]).unwrap();
+            RecordLog::open(volume.clone(), name, Uncommitted::Keep).unwrap().append(&["row"]).unwrap();
         }
         host
     }
@@ -47,7 +47,7 @@ impl Host {
 
     fn start_with(&self, settings: ModeSettings, claim: Claim) -> Result<Label, IdentityError> {
         let (label, volume) = self.read()?.claim(settings, claim)?;
-        RecordLog::open(volume, "tables", Tail::Keep)?;
+        RecordLog::open(volume, "tables", Uncommitted::Keep)?;
         Ok(label)
     }
 
@@ -81,7 +81,7 @@ fn empty_ledger_of_an_earlier_cluster_is_not_complete() {
     let host = Host::new();
     let open = |key| {
         let (_, volume) = host.read().unwrap().claim(settings(Private), Claim::Member(key)).unwrap();
-        RecordLog::open(volume, "accounts", Tail::Keep).unwrap()
+        RecordLog::open(volume, "accounts", Uncommitted::Keep).unwrap()
     };
     open(A).commit(b"complete").unwrap();
     assert_eq!(open(A).note(), b"complete");

@@ -67,7 +67,7 @@ pub enum LogError {
 
 /// What opening a log does with the records that were appended after the last commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tail {
+pub enum Uncommitted {
     /// They count, so an append is durable by itself.
     Keep,
     /// They are dropped, so the appends between two commits are one transaction.
@@ -109,7 +109,7 @@ impl RecordLog {
     ///
     /// # Errors
     /// If the log is in use or its files cannot be opened. Damage is no error; see [`damage`](Self::damage).
-    pub fn open(volume: Arc<dyn Volume>, name: &'static str, tail: Tail) -> Result<Self, LogError> {
+    pub fn open(volume: Arc<dyn Volume>, name: &'static str, uncommitted: Uncommitted) -> Result<Self, LogError> {
         let lock = volume.lock(name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => LogError::InUse { path: volume.path(name) },
             _ => LogError::Io { path: volume.path(name), error },
@@ -125,10 +125,10 @@ impl RecordLog {
         for (number, len) in &lengths {
             segments.insert(*number, Segment::open(&*volume, name, salt, *number, *len)?);
         }
-        let keeps_tail = tail == Tail::Keep || has_lost_manifest;
+        let keeps_uncommitted = uncommitted == Uncommitted::Keep || has_lost_manifest;
         for number in found.iter().filter(|number| !lengths.contains_key(number)) {
             let segment = Segment::open(&*volume, name, salt, *number, 0)?;
-            if *number >= next_segment && keeps_tail {
+            if *number >= next_segment && keeps_uncommitted {
                 segments.insert(*number, segment);
             } else {
                 segment.remove(&*volume)?;
@@ -137,10 +137,10 @@ impl RecordLog {
         let last = segments.keys().next_back().copied();
         for (number, segment) in &mut segments {
             // The writer had finished each segment before it began the next.
-            if has_lost_manifest || (keeps_tail && Some(*number) != last) {
+            if has_lost_manifest || (keeps_uncommitted && Some(*number) != last) {
                 segment.accept_file()?;
-            } else if keeps_tail {
-                segment.accept_tail(&manifest)?;
+            } else if keeps_uncommitted {
+                segment.accept_uncommitted(&manifest)?;
             }
             segment.truncate()?;
         }
@@ -252,7 +252,7 @@ impl RecordLog {
         })
     }
 
-    /// Writes records to the disk, and returns their locations. The [`Tail`] decides whether they need a commit.
+    /// Writes records to the disk, and returns their locations. [`Uncommitted`] decides whether they need a commit.
     ///
     /// # Errors
     /// If the write fails or exceeds 1 GiB. The log is then unchanged, but the records may be found after a crash.

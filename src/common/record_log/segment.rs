@@ -84,7 +84,7 @@ impl Segment {
     }
 
     /// Takes the records behind the known length for durable, up to a gap in the last append.
-    pub(super) fn accept_tail(&mut self, manifest: &Manifest) -> Result<(), LogError> {
+    pub(super) fn accept_uncommitted(&mut self, manifest: &Manifest) -> Result<(), LogError> {
         let mut end = self.len;
         let file_len = self.file_len()?;
         let mut next = Some(end).filter(|end| *end < file_len);

@@ -16,7 +16,7 @@ use tidings_telemetry::trace::TRACEPARENT;
 
 use super::{WARNING_INTERVAL, client_config, config_error};
 use crate::event::{raw_field, time_of};
-use crate::log::{Log, Tail};
+use crate::log::{Log, LogReader};
 use crate::{DropReason, KafkaError, KafkaOptions, Metrics};
 
 const DEFAULTS: [(&str, &str); 5] = [
@@ -41,7 +41,7 @@ pub(crate) struct Forwarder {
     form: EventForm,
     /// `None` after a failure.
     producer: Option<BaseProducer<Reports>>,
-    tail: Tail,
+    reader: LogReader,
     /// All events before this offset are acknowledged or dropped.
     acknowledged: u64,
     /// Uptimes before which there is no new producer, and no further warning.
@@ -123,7 +123,7 @@ impl Forwarder {
             topic: options.topic.clone(),
             form,
             producer: Some(producer),
-            tail: Tail::new(dir, acknowledged),
+            reader: LogReader::new(dir, acknowledged),
             acknowledged,
             retry_at: Duration::ZERO,
             warn_at: Duration::ZERO,
@@ -139,12 +139,12 @@ impl Forwarder {
         let before = self.acknowledged;
         metrics.count_dropped(DropReason::SpoolFull, log.start().saturating_sub(self.acknowledged));
         self.acknowledged = self.acknowledged.max(log.start());
-        if self.tail.next < self.acknowledged {
-            self.tail = Tail::new(&log.dir, self.acknowledged);
+        if self.reader.next < self.acknowledged {
+            self.reader = LogReader::new(&log.dir, self.acknowledged);
         }
         if let Err(error) = self.exchange(log, now, metrics) {
             self.warn(&error, now);
-            (self.tail, self.retry_at) = (Tail::new(&log.dir, self.acknowledged), now + RETRY_DELAY);
+            (self.reader, self.retry_at) = (LogReader::new(&log.dir, self.acknowledged), now + RETRY_DELAY);
         }
         if self.acknowledged != before {
             self.save_cursor(log);
@@ -196,14 +196,14 @@ impl Forwarder {
     }
 
     fn send(&mut self, producer: &BaseProducer<Reports>, log: &Log, metrics: &Metrics) -> Result<(), String> {
-        let start = self.tail.next;
+        let start = self.reader.next;
         let mut sent = 0;
         // librdkafka may still hold events that have left the log.
         let in_flight = (start - self.acknowledged).max(producer.in_flight_count() as u64);
         let end = log.end().min(start + MAX_IN_FLIGHT.saturating_sub(in_flight).min(MAX_STEP));
-        while self.tail.next < end {
-            let expected = self.tail.next;
-            let read = self.tail.read().map_err(|error| format!("cannot read the spool: {error}"))?;
+        while self.reader.next < end {
+            let expected = self.reader.next;
+            let read = self.reader.read().map_err(|error| format!("cannot read the spool: {error}"))?;
             let Some((offset, line)) = read else { break };
             metrics.count_dropped(DropReason::Invalid, offset - expected);
             // The spool may date from before a change of `events.form`.
@@ -219,8 +219,8 @@ impl Forwarder {
             producer.send(record).map_err(|(error, _)| error.to_string())?;
             sent += 1;
         }
-        if self.tail.next > start {
-            producer.context().0.lock().steps.push_back(Step { end: self.tail.next, sent, acknowledged: 0 });
+        if self.reader.next > start {
+            producer.context().0.lock().steps.push_back(Step { end: self.reader.next, sent, acknowledged: 0 });
         }
         Ok(())
     }

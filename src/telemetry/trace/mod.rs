@@ -37,4 +37,4 @@ pub use report::{SpanLink, SpanRecord, SpanRole, TraceFilter, TraceParts, TraceR
 pub use sample::{Countdown, Limiter};
 pub use span::{OpenSpan, Steps};
 pub use span_ext::SpanExt;
-pub use traces::{Tail, Traces};
+pub use traces::{SamplingReason, Traces};

@@ -189,8 +189,9 @@ fn tail_sampling_is_rate_limited() {
     let (traces, queue) = traces(0.0);
     let millis = Duration::from_millis;
     assert!(traces.is_slow(millis(100), millis(350)) && !traces.is_slow(millis(100), millis(349)));
-    let start = |tail| traces.start_tail(tail, Action::Announce, millis(1), millis(10), Some(&Caller::udp(CLIENT)));
-    let mut trace = start(Tail::Failed).unwrap();
+    let start =
+        |sampling| traces.start_tail(sampling, Action::Announce, millis(1), millis(10), Some(&Caller::udp(CLIENT)));
+    let mut trace = start(SamplingReason::Failed).unwrap();
     trace.admitted(BatchTimes::at(millis(1)));
     let call = trace.begin_call_at(span::CALL_ANNOUNCES, "eu-2".into(), millis(1));
     trace.fail_call(call, ErrorType::Other("timeout"));
@@ -203,8 +204,9 @@ fn tail_sampling_is_rate_limited() {
     assert_eq!([key::SERVER, key::ERROR].map(|key| attribute(call, key).unwrap()), ["eu-2", "timeout"]);
 
     // Each reason of refusal has a limit of its own.
-    let [denied, blocked] = [Reason::DeniedTorrent, Reason::BlockedNetwork].map(Tail::of);
-    let started = [Tail::Slow, Tail::Failed, denied, denied, denied, blocked].map(|tail| start(tail).is_some());
+    let [denied, blocked] = [Reason::DeniedTorrent, Reason::BlockedNetwork].map(SamplingReason::of);
+    let started = [SamplingReason::Slow, SamplingReason::Failed, denied, denied, denied, blocked]
+        .map(|sampling| start(sampling).is_some());
     assert_eq!(started, [true, false, true, true, false, true]);
 }
 
@@ -244,7 +246,7 @@ fn disabled_tracing_is_inert() {
     let off = Traces::off();
     assert_eq!((off.now(), off.is_on(), off.sample(), off.has_probes()), (Duration::ZERO, false, false, false));
     assert!(!off.countdown().hit() && !off.is_slow(Duration::ZERO, Duration::MAX));
-    assert!(off.start_tail(Tail::Failed, Action::Announce, Duration::ZERO, Duration::ZERO, None).is_none());
+    assert!(off.start_tail(SamplingReason::Failed, Action::Announce, Duration::ZERO, Duration::ZERO, None).is_none());
     assert!(announce(&off, true, None).is_none());
 }
 

@@ -31,7 +31,7 @@ const TRACES_PER_REASON: u32 = 2;
 
 /// Why a request that head sampling skipped is traced after all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tail {
+pub enum SamplingReason {
     /// It has reached `telemetry.slow_threshold`.
     Slow,
     /// It, or an attempt to serve it, has failed.
@@ -40,7 +40,7 @@ pub enum Tail {
     Noted(Reason),
 }
 
-impl Tail {
+impl SamplingReason {
     /// Returns why a request that ends for `reason` is worth a trace.
     pub fn of(reason: Reason) -> Self {
         match reason {
@@ -174,22 +174,22 @@ impl Traces {
     /// Starts the trace of a request retroactively, unless too many have been started in the second of uptime `now`.
     pub fn start_tail(
         &self,
-        tail: Tail,
+        sampling: SamplingReason,
         action: Action,
         received: Duration,
         now: Duration,
         caller: Option<&Caller>,
     ) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
-        let limiter = match tail {
-            Tail::Slow | Tail::Failed => &inner.limiter,
-            Tail::Noted(reason) => &inner.reason_limiters[reason as usize],
+        let limiter = match sampling {
+            SamplingReason::Slow | SamplingReason::Failed => &inner.limiter,
+            SamplingReason::Noted(reason) => &inner.reason_limiters[reason as usize],
         };
         if !limiter.allow(now) {
             return None;
         }
         let mut trace = self.start_request(action, true, None, received, caller)?;
-        trace.root().set(key::SAMPLING_REASON, tail.label());
+        trace.root().set(key::SAMPLING_REASON, sampling.label());
         Some(trace)
     }
 

@@ -8,7 +8,7 @@ use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, Source, TrackerMessage};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
-use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, Tail, Wait};
+use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, SamplingReason, Wait};
 
 use crate::access::Refusal;
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
@@ -127,7 +127,7 @@ impl Exchange {
         let reason = served_from(self.source());
         self.outcomes.count(self.caller.transport, Family::of(self.caller.ip), self.request.action, reason, 1);
         if reason == Reason::Stale {
-            self.start_trace(Tail::of(reason));
+            self.start_trace(SamplingReason::of(reason));
             if let Some(trace) = self.trace.get() {
                 trace.fail(ErrorType::NoHolder);
             }
@@ -164,9 +164,9 @@ impl Exchange {
         // Only the router has an owner in each region. Without it, a distant owner is no fault.
         let is_distant = !self.caller.transport.is_routed() && source == Source::RemoteRegion;
         if self.has_failed_write() {
-            self.start_trace(Tail::Failed);
+            self.start_trace(SamplingReason::Failed);
         } else if !is_distant && self.outcomes.traces().is_slow(received, now) {
-            self.start_trace(Tail::Slow);
+            self.start_trace(SamplingReason::Slow);
         }
         if let Some(mut trace) = self.trace.take() {
             self.add_accounting(&mut trace);
@@ -178,7 +178,7 @@ impl Exchange {
 
     /// Notes that the announce is answered, but may be of no use to its client.
     pub(crate) fn warn(&mut self, warning: Reason) {
-        self.start_trace(Tail::Noted(warning));
+        self.start_trace(SamplingReason::Noted(warning));
         self.outcomes.warn(&self.request, warning, &mut self.trace);
     }
 
@@ -194,7 +194,7 @@ impl Exchange {
 
     fn end_unserved(&mut self, reason: Reason, message: Option<TrackerMessage>) {
         self.is_ended = true;
-        self.start_trace(Tail::of(reason));
+        self.start_trace(SamplingReason::of(reason));
         let slot = match self.trace.take() {
             Some(mut trace) => {
                 self.add_accounting(&mut trace);
@@ -209,9 +209,9 @@ impl Exchange {
     }
 
     /// Tries to start a trace after the fact, if there is none.
-    fn start_trace(&mut self, tail: Tail) {
+    fn start_trace(&mut self, sampling: SamplingReason) {
         if !self.trace.is_traced()
-            && let Some(trace) = self.outcomes.trace(&mut self.trace, &self.request, tail)
+            && let Some(trace) = self.outcomes.trace(&mut self.trace, &self.request, sampling)
             && let Some(routed) = self.routed
         {
             trace.steps().step_at(span::PROCESS, routed.ended);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
-use tidings_common::record_log::{Location, LogError, RecordLog, Tail};
+use tidings_common::record_log::{Location, LogError, RecordLog, Uncommitted};
 use tidings_common::volume::Volume;
 
 use super::change::{Version, VersionVector};
@@ -134,7 +134,7 @@ impl Store {
 
 impl OpenStore {
     fn new(volume: Arc<dyn Volume>, damage_count: Arc<AtomicU64>) -> Result<Self> {
-        let mut log = RecordLog::open(volume, TABLES_DIR, Tail::Discard)?;
+        let mut log = RecordLog::open(volume, TABLES_DIR, Uncommitted::Discard)?;
         let mut locations = BTreeMap::<String, BTreeMap<_, _>>::new();
         let mut recent = RecentRecords::default();
         let mut with_garbage = BTreeSet::new();

@@ -23,7 +23,7 @@ use tidings_telemetry::histogram::Histogram;
 use tidings_telemetry::outcome::{Action, Outcome, Reason};
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{
-    AnnounceSummary, BatchTimes, Parent, RequestTrace, Tail, TraceContext, Traces, Transport,
+    AnnounceSummary, BatchTimes, Parent, RequestTrace, SamplingReason, TraceContext, Traces, Transport,
 };
 
 pub use self::hosts::{AffectedHosts, HostCounts};
@@ -213,7 +213,7 @@ impl Outcomes {
             self.hosts.add(&caller, reason, 1);
         }
         self.recent.add(request, reason);
-        self.trace(&mut trace, request, Tail::of(reason));
+        self.trace(&mut trace, request, SamplingReason::of(reason));
         if let Some(mut trace) = trace.take() {
             annotate(&mut trace);
             trace.conclude(reason);
@@ -241,7 +241,7 @@ impl Outcomes {
         };
         counters[warning as usize].fetch_add(weight, Relaxed);
         self.recent.add(request, warning);
-        if let Some(trace) = self.trace(trace, request, Tail::Noted(warning)) {
+        if let Some(trace) = self.trace(trace, request, SamplingReason::Noted(warning)) {
             trace.root().set_once(key::WARNING, warning.label());
         }
     }
@@ -270,18 +270,18 @@ impl Outcomes {
         &self,
         slot: &'a mut TraceSlot,
         request: &Request,
-        tail: Tail,
+        sampling: SamplingReason,
     ) -> Option<&'a mut RequestTrace> {
         if matches!(slot, TraceSlot::Unsampled) && !request.is_health_check() {
             let Request { action, caller, times, .. } = request;
             // A flood of refusals must not cost a clock reading each.
-            let now = if matches!(tail, Tail::Noted(_)) { times.received } else { self.traces.now() };
-            match self.traces.start_tail(tail, *action, times.received, now, caller.as_ref()) {
+            let now = if matches!(sampling, SamplingReason::Noted(_)) { times.received } else { self.traces.now() };
+            match self.traces.start_tail(sampling, *action, times.received, now, caller.as_ref()) {
                 Some(mut trace) => {
                     self.describe(&mut trace, request, *times);
                     *slot = TraceSlot::Traced(trace);
                 }
-                None if matches!(tail, Tail::Noted(_)) => {}
+                None if matches!(sampling, SamplingReason::Noted(_)) => {}
                 None => *slot = TraceSlot::Missed,
             }
         }

@@ -14,7 +14,7 @@ use tidings_common::clock::Now;
 use tidings_protocol::{Event, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{Bypass, ErrorType, ReplySource, RequestTrace, Tail, TraceContext};
+use tidings_telemetry::trace::{Bypass, ErrorType, ReplySource, RequestTrace, SamplingReason, TraceContext};
 
 use super::budget::{Budget, allowance};
 use super::forward::{Forwarding, Ticket};
@@ -178,16 +178,16 @@ impl Attempt {
         }
     }
 
-    /// Returns the trace of an announce, and the span of this attempt in it. With `tail`, an announce may get a trace.
+    /// Returns the trace of an announce, and the span of this attempt in it. With `sampling`, an announce may get a trace.
     #[inline]
     fn span<'a>(
         &self,
         entry: &mut Entry,
         request: &'a mut AnnounceRequest,
-        tail: Option<Tail>,
+        sampling: Option<SamplingReason>,
     ) -> Option<(&'a mut RequestTrace, TraceContext)> {
-        let trace = match tail {
-            Some(tail) => request.trace(tail, self.forwarding.times, &self.forwarding.router.outcomes)?,
+        let trace = match sampling {
+            Some(sampling) => request.trace(sampling, self.forwarding.times, &self.forwarding.router.outcomes)?,
             None => request.trace.get()?,
         };
         let holder = self.tried.last()?;
@@ -200,7 +200,8 @@ impl Attempt {
     fn answer(&mut self, bytes: &[u8]) {
         let Forwarding { router, cluster, outbox, times, slots } = &*self.forwarding;
         let now = cluster.clock.now();
-        let tail = if cluster.traces.is_slow(times.received, now.uptime) { Some(Tail::Slow) } else { None };
+        let sampling =
+            if cluster.traces.is_slow(times.received, now.uptime) { Some(SamplingReason::Slow) } else { None };
         let intervals = cluster.emergency.intervals(now.uptime);
         let from = if self.is_here() { ReplySource::Local } else { ReplySource::Remote };
         let mut to_cache = Vec::with_capacity(self.entries.len());
@@ -225,7 +226,7 @@ impl Attempt {
                 continue;
             }
 
-            if let Some((trace, span)) = self.span(&mut entry, &mut request, tail) {
+            if let Some((trace, span)) = self.span(&mut entry, &mut request, sampling) {
                 trace.win_call(span);
             }
             if slot.is_hedged {
@@ -300,7 +301,7 @@ impl Attempt {
         let mut slots = self.forwarding.slots.lock();
         for mut entry in entries.into_iter().flatten() {
             let Some(request) = &mut slots[entry.ticket.slot].request else { continue };
-            if let Some((trace, span)) = self.span(&mut entry, request, Some(Tail::Failed)) {
+            if let Some((trace, span)) = self.span(&mut entry, request, Some(SamplingReason::Failed)) {
                 trace.fail_call(span, error);
                 if entry.ticket.source == Source::Owner {
                     trace.bypass = Some(Bypass::Failed);
@@ -347,7 +348,7 @@ impl Completion for Attempt {
                 continue;
             }
             // Starts a trace, in which this attempt stays open.
-            if let Some((trace, _)) = self.span(entry, request, Some(Tail::Slow))
+            if let Some((trace, _)) = self.span(entry, request, Some(SamplingReason::Slow))
                 && entry.ticket.source == Source::Owner
             {
                 trace.bypass = Some(Bypass::Overdue);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
 use tidings_protocol::{Announce, Audience, Source};
 use tidings_swarm::HlcTime;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, Tail};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
 use super::attempt::{Attempt, Holder};
 use super::budget::Budget;
@@ -107,7 +107,7 @@ impl Forwarding {
         for mut request in requests {
             self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
             request.source = Source::Stale;
-            if let Some(trace) = request.trace(Tail::Failed, self.times, &self.router.outcomes) {
+            if let Some(trace) = request.trace(SamplingReason::Failed, self.times, &self.router.outcomes) {
                 trace.fail(ErrorType::NoHolder);
             }
             let cached = self.cached_reply(&request, now);

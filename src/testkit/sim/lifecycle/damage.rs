@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tidings_accounting::{ACCOUNTS_DIR, JOURNAL_DIR};
-use tidings_common::record_log::{RecordLog, Tail};
+use tidings_common::record_log::{RecordLog, Uncommitted};
 use tidings_tracker::metadata::TABLES_DIR;
 use tidings_tracker::private::Shortfall;
 
@@ -95,7 +95,7 @@ impl Simulation {
         let disk = self.hosts[node].disk.copy();
         let volume = disk.mount();
         LOGS.into_iter().find_map(|name| {
-            let mut log = RecordLog::open(volume.clone(), name, Tail::Keep).expect("the disk works");
+            let mut log = RecordLog::open(volume.clone(), name, Uncommitted::Keep).expect("the disk works");
             log.replay(|_, _| {}).expect("the disk works");
             // Opening repairs a manifest.
             let manifest = (disk.written_bytes() > 0).then(|| format!("a manifest of {name}"));

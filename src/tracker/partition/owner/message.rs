@@ -9,7 +9,7 @@ use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Source};
 use tidings_swarm::{AddressFamily, HlcTime, Layout, Stamp, SwarmKey};
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, Tail};
+use tidings_telemetry::trace::{BatchTimes, Caller, ErrorType, RequestTrace, SamplingReason};
 use tokio::sync::oneshot;
 
 use super::actor::OwnerState;
@@ -175,12 +175,17 @@ impl AnnounceRequest {
     }
 
     /// Returns the trace, and tries to start one if a client of this node waits for the announce.
-    pub(crate) fn trace(&mut self, tail: Tail, times: BatchTimes, outcomes: &Outcomes) -> Option<&mut RequestTrace> {
+    pub(crate) fn trace(
+        &mut self,
+        sampling: SamplingReason,
+        times: BatchTimes,
+        outcomes: &Outcomes,
+    ) -> Option<&mut RequestTrace> {
         let request = self.describe(times);
         if request.caller.is_none() {
             return self.trace.get();
         }
-        outcomes.trace(&mut self.trace, &request, tail)
+        outcomes.trace(&mut self.trace, &request, sampling)
     }
 
     /// Gives up on the announce. UDP clients retry on timeout, and a forwarding node tries the next holder.

@@ -12,7 +12,9 @@ use tidings_cluster::{NodeId, NodeIndex};
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, ReplySource, RequestTrace, Tail, TraceContext, Transport, Wait};
+use tidings_telemetry::trace::{
+    BatchTimes, ErrorType, ReplySource, RequestTrace, SamplingReason, TraceContext, Transport, Wait,
+};
 
 use super::message::{AnnounceReplyTo, AnnounceRequest, RoutedReply};
 use crate::net::outbox::{Outbox, OutboxWriter};
@@ -146,7 +148,7 @@ impl AnnounceRequest {
 #[cold]
 pub(super) fn trace_slow(requests: &mut [AnnounceRequest], times: BatchTimes, began: Duration, outcomes: &Outcomes) {
     for request in requests.iter_mut().filter(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_))) {
-        request.trace(Tail::Slow, times, outcomes);
+        request.trace(SamplingReason::Slow, times, outcomes);
         let Some(mut trace) = request.trace.take() else { continue };
         let latency = outcomes.now().saturating_sub(times.received);
         outcomes.traced(Transport::Udp, request.announce.peer.family(), request.source, latency, trace.context());
@@ -241,10 +243,10 @@ impl PendingReplies {
             outcomes.unreplicated.fetch_add(requests.len() as u64, Relaxed);
         }
         let now = outcomes.traces().now();
-        let tail = if !replicated {
-            Some(Tail::Failed)
+        let sampling = if !replicated {
+            Some(SamplingReason::Failed)
         } else if outcomes.traces().is_slow(times.received, now) {
-            Some(Tail::Slow)
+            Some(SamplingReason::Slow)
         } else {
             None
         };
@@ -252,9 +254,9 @@ impl PendingReplies {
         let mut out = ReplyWriter::new(Some(&outbox));
         let mut start = 0;
         for (mut request, StoredReply { counts, interval, write, from, end }) in requests.into_iter().zip(replies) {
-            if let Some(tail) = tail
+            if let Some(sampling) = sampling
                 && !request.trace.is_traced()
-                && let Some(trace) = request.trace(tail, times, &outcomes)
+                && let Some(trace) = request.trace(sampling, times, &outcomes)
             {
                 trace.steps().step_at(span::QUEUE, began);
             }

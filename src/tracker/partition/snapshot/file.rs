@@ -10,7 +10,7 @@ use tidings_common::volume;
 use tidings_swarm::Totals;
 
 use super::context::{Context, records};
-use super::format::{FrameReader, SnapshotError, Tail};
+use super::format::{AppendPosition, FrameReader, SnapshotError};
 use super::log::{ChangeLog, Frame};
 
 /// Maximum bytes between syncs, so that no sync takes long enough to overflow the change logs.
@@ -27,7 +27,7 @@ const SCRUB_BYTES: u64 = 1 << 20;
 
 pub(super) struct SnapshotFile {
     file: File,
-    tail: Tail,
+    position: AppendPosition,
     synced_bytes: u64,
     /// Where the scrub continues; `None` at the beginning.
     scrub: Option<FrameReader<File>>,
@@ -43,24 +43,41 @@ impl SnapshotFile {
     /// Creates the temporary file of an owner.
     pub(super) fn create(context: &Context, owner: usize, totals: [Totals; 2]) -> io::Result<Self> {
         let mut file = context.dir.create(owner)?;
-        let tail =
-            Tail::create(&mut file, context.clock.now().wall_millis, rand::random(), context.config.key.as_ref())?;
-        Ok(Self::new(file, tail, Some(expired(totals))))
+        let position = AppendPosition::create(
+            &mut file,
+            context.clock.now().wall_millis,
+            rand::random(),
+            context.config.key.as_ref(),
+        )?;
+        Ok(Self::new(file, position, Some(expired(totals))))
     }
 
     /// Continues the file from which a new owner was restored, after cutting off a partly written frame.
-    pub(super) fn resume(context: &Context, owner: usize, tail: Tail, has_expired: bool) -> io::Result<Self> {
+    pub(super) fn resume(
+        context: &Context,
+        owner: usize,
+        position: AppendPosition,
+        has_expired: bool,
+    ) -> io::Result<Self> {
         let file = File::options().append(true).open(context.dir.snapshot(owner))?;
-        file.set_len(tail.offset)?;
-        Ok(Self::new(file, tail, (!has_expired).then_some(0)))
+        file.set_len(position.offset)?;
+        Ok(Self::new(file, position, (!has_expired).then_some(0)))
     }
 
-    fn new(file: File, tail: Tail, expired: Option<u64>) -> Self {
-        Self { file, synced_bytes: 0, scrub: None, expired, complete_until: tail.created, is_outdated: false, tail }
+    fn new(file: File, position: AppendPosition, expired: Option<u64>) -> Self {
+        Self {
+            file,
+            synced_bytes: 0,
+            scrub: None,
+            expired,
+            complete_until: position.created,
+            is_outdated: false,
+            position,
+        }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.tail.offset
+        self.position.offset
     }
 
     /// Appends the changes that were taken from the owner at `now`.
@@ -76,12 +93,12 @@ impl SnapshotFile {
     }
 
     pub(super) fn append(&mut self, frame: &Frame) -> io::Result<()> {
-        self.tail.append(&mut self.file, frame.at.wall_millis, frame.batch.bytes())?;
+        self.position.append(&mut self.file, frame.at.wall_millis, frame.batch.bytes())?;
         if self.bytes() - self.synced_bytes >= MAX_UNSYNCED { self.sync() } else { Ok(()) }
     }
 
     pub(super) fn end_base(&mut self, now: Now) -> io::Result<()> {
-        self.tail.end_base(&mut self.file, now.wall_millis)?;
+        self.position.end_base(&mut self.file, now.wall_millis)?;
         self.sync()
     }
 
@@ -115,11 +132,11 @@ impl SnapshotFile {
                 Err(_) => return Ok(()),
             },
         };
-        let start = frames.tail.offset;
+        let start = frames.position.offset;
         volume::File::uncache(&self.file, start, SCRUB_BYTES);
-        while frames.tail.offset < start + SCRUB_BYTES {
+        while frames.position.offset < start + SCRUB_BYTES {
             if frames.read()?.is_none() {
-                return if frames.tail.offset < self.bytes() { Err(SnapshotError::Truncated) } else { Ok(()) };
+                return if frames.position.offset < self.bytes() { Err(SnapshotError::Truncated) } else { Ok(()) };
             }
         }
         self.scrub = Some(frames);
@@ -128,7 +145,7 @@ impl SnapshotFile {
 
     /// Whether the file is too large, outdated, or has kept expired addresses for long enough.
     pub(super) fn needs_compaction(&self, totals: [Totals; 2], now: Now, interval: Duration, ttl: Duration) -> bool {
-        let age = Duration::from_millis(now.wall_millis.abs_diff(self.tail.created));
+        let age = Duration::from_millis(now.wall_millis.abs_diff(self.position.created));
         self.bytes() > (MAX_GROWTH * compacted_size(totals)).max(MIN_COMPACTED_SIZE)
             || self.is_outdated && age >= interval
             || self.expired != Some(expired(totals)) && age >= ttl / COMPACTIONS_PER_TTL
@@ -151,9 +168,9 @@ mod tests {
     /// Whether a file of `megabytes` that is `age` seconds old is compacted.
     fn is_compacted(megabytes: u64, age: u64, is_outdated: bool, totals: Totals) -> bool {
         let mut file = tempfile::tempfile().unwrap();
-        let mut tail = Tail::create(&mut file, 0, 0, None).unwrap();
-        tail.offset = megabytes * 1_000_000;
-        let file = SnapshotFile { is_outdated, ..SnapshotFile::new(file, tail, Some(0)) };
+        let mut position = AppendPosition::create(&mut file, 0, 0, None).unwrap();
+        position.offset = megabytes * 1_000_000;
+        let file = SnapshotFile { is_outdated, ..SnapshotFile::new(file, position, Some(0)) };
         let now = Now { uptime: Duration::ZERO, wall_millis: age * 1_000 };
         file.needs_compaction([totals, Totals::default()], now, Duration::from_secs(30), Duration::from_secs(2_700))
     }

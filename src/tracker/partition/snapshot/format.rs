@@ -52,7 +52,7 @@ impl From<io::Error> for SnapshotError {
 
 /// The end of the frames written or read so far, with everything needed to append to them.
 #[derive(Clone, Debug)]
-pub(super) struct Tail {
+pub(super) struct AppendPosition {
     /// Creation of the file, as Unix time in milliseconds.
     pub created: u64,
     pub offset: u64,
@@ -60,12 +60,12 @@ pub(super) struct Tail {
     key: Option<SnapshotKey>,
 }
 
-impl Tail {
+impl AppendPosition {
     /// Writes the header of a new file.
     pub(super) fn create(file: &mut impl Write, created: u64, id: u64, key: Option<&SnapshotKey>) -> io::Result<Self> {
-        let tail = Self { created, offset: HEADER_LEN, id, key: key.cloned() };
-        file.write_all(&tail.header())?;
-        Ok(tail)
+        let position = Self { created, offset: HEADER_LEN, id, key: key.cloned() };
+        file.write_all(&position.header())?;
+        Ok(position)
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
@@ -132,7 +132,7 @@ pub(super) struct DataFrame {
 pub(super) struct FrameReader<R> {
     source: R,
     /// The end of the last intact frame.
-    pub tail: Tail,
+    pub position: AppendPosition,
     in_log: bool,
 }
 
@@ -153,18 +153,18 @@ impl<R: Read + Seek> FrameReader<R> {
         };
         let created = u64::from_le_bytes(array(&mut source)?);
         let id = u64::from_le_bytes(array(&mut source)?);
-        Ok(Self { source, tail: Tail { created, offset: HEADER_LEN, id, key }, in_log: false })
+        Ok(Self { source, position: AppendPosition { created, offset: HEADER_LEN, id, key }, in_log: false })
     }
 
     /// Returns the latest time in the file, without reading payloads or advancing the reader. If the clock was set back,
     /// that is not the time of the last frame.
     pub(super) fn latest_wall(&mut self) -> io::Result<u64> {
-        let mut wall = self.tail.created;
+        let mut wall = self.position.created;
         while let Ok(head) = self.head() {
             wall = wall.max(head.wall);
             self.source.seek_relative(head.length.into())?;
         }
-        self.source.seek(SeekFrom::Start(self.tail.offset))?;
+        self.source.seek(SeekFrom::Start(self.position.offset))?;
         Ok(wall)
     }
 
@@ -197,10 +197,10 @@ impl<R: Read + Seek> FrameReader<R> {
         if crc32fast::hash(&batch) != checksum {
             return Err(SnapshotError::Checksum);
         }
-        if let Some(key) = &self.tail.key {
-            batch = key.open(&batch, &self.tail.associated_data(wall)).map_err(|_| SnapshotError::Decryption)?;
+        if let Some(key) = &self.position.key {
+            batch = key.open(&batch, &self.position.associated_data(wall)).map_err(|_| SnapshotError::Decryption)?;
         }
-        self.tail.offset += FRAME_HEAD_LEN + u64::from(length);
+        self.position.offset += FRAME_HEAD_LEN + u64::from(length);
         Ok(DataFrame { wall, batch })
     }
 
@@ -212,7 +212,7 @@ impl<R: Read + Seek> FrameReader<R> {
             wall: u64::from_le_bytes(array(rest)?),
             checksum: u32::from_le_bytes(array(rest)?),
         };
-        if u32::from_le_bytes(array(rest)?) != self.tail.checksum(head) {
+        if u32::from_le_bytes(array(rest)?) != self.position.checksum(head) {
             return Err(SnapshotError::Checksum);
         }
         if head.length > MAX_PAYLOAD { Err(SnapshotError::Malformed) } else { Ok(head) }

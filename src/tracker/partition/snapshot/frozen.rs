@@ -9,7 +9,7 @@ use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, HlcTime, Layout, Record, Role, Second, Stamp, UserV4, UserV6, V4, V6};
 
 use super::SnapshotKey;
-use super::format::{DataFrame, FrameReader, Tail};
+use super::format::{AppendPosition, DataFrame, FrameReader};
 use crate::partition::record_codec::RecordBatch;
 
 const WALL: u64 = 1_800_000_000_000;
@@ -49,10 +49,10 @@ fn frames() -> [DataFrame; 2] {
 fn write(key: Option<&SnapshotKey>) -> Vec<u8> {
     let [base, log] = frames();
     let mut file = Vec::new();
-    let mut tail = Tail::create(&mut file, WALL, 0x0123_4567_89ab_cdef, key).unwrap();
-    tail.append(&mut file, base.wall, &base.batch).unwrap();
-    tail.end_base(&mut file, WALL + 2).unwrap();
-    tail.append(&mut file, log.wall, &log.batch).unwrap();
+    let mut position = AppendPosition::create(&mut file, WALL, 0x0123_4567_89ab_cdef, key).unwrap();
+    position.append(&mut file, base.wall, &base.batch).unwrap();
+    position.end_base(&mut file, WALL + 2).unwrap();
+    position.append(&mut file, log.wall, &log.batch).unwrap();
     file
 }
 

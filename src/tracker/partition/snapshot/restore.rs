@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::context::{Context, MAX_CLOCK_STEP, visit_blocking};
-use super::format::{FrameReader, SnapshotError, Tail};
+use super::format::{AppendPosition, FrameReader, SnapshotError};
 use super::replay::{FileClock, ReplayBatch, RestoreCounts};
 use crate::partition::{OwnerHandle, record_codec};
 
@@ -25,7 +25,7 @@ pub(super) struct Restored {
     /// Whether an owner failed during the restore.
     pub owner_failed: bool,
     /// By owner, the files to which changes can be appended.
-    pub tails: BTreeMap<usize, Tail>,
+    pub positions: BTreeMap<usize, AppendPosition>,
 }
 
 /// Restores all owners, or `only` one. Files are read in parallel, which keeps every serving thread busy.
@@ -48,10 +48,10 @@ pub(super) fn restore(context: &Context, handles: &[OwnerHandle], only: Option<u
 
     let mut restored = Restored { files: loaded.len(), ..Restored::default() };
     let layout_changed = loaded.iter().any(|file| file.is_mixed || file.number >= handles.len());
-    for Loader { number, counts, owner_failed, is_mixed, tail, .. } in loaded {
+    for Loader { number, counts, owner_failed, is_mixed, position, .. } in loaded {
         restored.counts += counts;
         restored.owner_failed |= owner_failed;
-        restored.tails.extend(tail.filter(|_| !layout_changed).map(|tail| (number, tail)));
+        restored.positions.extend(position.filter(|_| !layout_changed).map(|position| (number, position)));
         if is_mixed && let Err(error) = context.dir.retire(number, handles.len()) {
             tracing::warn!(%error, "cannot rename a snapshot of an earlier thread or partition count");
         }
@@ -73,14 +73,14 @@ struct Loader<'a> {
     is_mixed: bool,
     intact_bytes: u64,
     /// Set if changes can be appended to the file.
-    tail: Option<Tail>,
+    position: Option<AppendPosition>,
 }
 
 impl<'a> Loader<'a> {
     fn new(context: &'a Context, handles: &'a [OwnerHandle], only: Option<usize>, number: usize) -> Self {
         let batches = handles.iter().map(|_| ReplayBatch::default()).collect();
-        let (counts, owner_failed, is_mixed, intact_bytes, tail) = Default::default();
-        Self { context, handles, only, number, batches, counts, owner_failed, is_mixed, intact_bytes, tail }
+        let (counts, owner_failed, is_mixed, intact_bytes, position) = Default::default();
+        Self { context, handles, only, number, batches, counts, owner_failed, is_mixed, intact_bytes, position }
     }
 
     fn load(mut self) -> Self {
@@ -115,14 +115,15 @@ impl<'a> Loader<'a> {
                     self.batches[owner].push(key, &swarm, age);
                 }
             }
-            self.intact_bytes = frames.tail.offset;
+            self.intact_bytes = frames.position.offset;
             if self.number == 0 && now.uptime >= last_progress + PROGRESS_INTERVAL {
                 last_progress = now.uptime;
                 tracing::info!(peers = control.status.restored_records.load(Relaxed), "restoring");
             }
         }
         let is_continuous = Duration::from_millis(file_clock.ahead) <= MAX_CLOCK_STEP;
-        self.tail = Some(frames.tail).filter(|tail| is_continuous && tail.is_encrypted() == config.key.is_some());
+        self.position =
+            Some(frames.position).filter(|position| is_continuous && position.is_encrypted() == config.key.is_some());
         Ok(())
     }
 

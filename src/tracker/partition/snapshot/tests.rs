@@ -12,7 +12,7 @@ use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Ro
 
 use super::SnapshotKey;
 use super::base::{BaseCursor, MAX_STEP};
-use super::format::{DataFrame, FrameReader, SnapshotError, Tail};
+use super::format::{AppendPosition, DataFrame, FrameReader, SnapshotError};
 use super::log::MAX_LOG_BUFFER;
 use super::replay::{FileClock, ReplayBatch};
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
@@ -72,17 +72,17 @@ impl Tracker {
     /// Encodes a snapshot, calling `between` after each step but the last.
     fn save(&mut self, budget: usize, mut between: impl FnMut(&mut Self)) -> Vec<u8> {
         let mut file = Vec::new();
-        let mut tail = Tail::create(&mut file, self.now.wall_millis, 1, None).unwrap();
+        let mut position = AppendPosition::create(&mut file, self.now.wall_millis, 1, None).unwrap();
         let mut cursor = BaseCursor::new(self.count);
         loop {
             let (frame, next) = cursor.step(&self.partitions, self.now, budget);
             assert!(frame.batch.records <= budget);
-            tail.append(&mut file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
+            position.append(&mut file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
             let Some(next) = next else { break };
             cursor = next;
             between(self);
         }
-        tail.end_base(&mut file, self.now.wall_millis).unwrap();
+        position.end_base(&mut file, self.now.wall_millis).unwrap();
         file
     }
 
@@ -91,7 +91,7 @@ impl Tracker {
         let mut reader = FrameReader::open(Cursor::new(file.clone()), None).unwrap();
         while reader.read().unwrap().is_some() {}
         for frame in self.partitions.log.take().frames {
-            reader.tail.append(file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
+            reader.position.append(file, frame.at.wall_millis, frame.batch.bytes()).unwrap();
         }
     }
 
@@ -245,11 +245,11 @@ fn read_all(file: &[u8], key: Option<&SnapshotKey>) -> (Vec<DataFrame>, bool) {
 /// Returns a file with two frames each in its base and its log, and the offsets at which all five frames end.
 fn small_file(key: Option<&SnapshotKey>, id: u64) -> (Vec<u8>, [usize; 5]) {
     let mut file = Vec::new();
-    let mut tail = Tail::create(&mut file, WALL, id, key).unwrap();
+    let mut position = AppendPosition::create(&mut file, WALL, id, key).unwrap();
     let ends = [0, 1, 2, 3, 4].map(|frame| {
         match frame {
-            2 => tail.end_base(&mut file, WALL).unwrap(),
-            _ => tail.append(&mut file, WALL, &[frame; 9]).unwrap(),
+            2 => position.end_base(&mut file, WALL).unwrap(),
+            _ => position.append(&mut file, WALL, &[frame; 9]).unwrap(),
         }
         file.len()
     });

@@ -67,9 +67,9 @@ struct Slot {
 impl Slot {
     fn new(context: &Context, owner: usize, handle: OwnerHandle, restored: &mut Restored) -> Self {
         let has_expired = restored.counts.expired + restored.counts.rejected > 0;
-        let tail = restored.tails.remove(&owner);
+        let position = restored.positions.remove(&owner);
         // If the file cannot be opened, a compaction replaces it or reports the error.
-        let file = tail.and_then(|tail| SnapshotFile::resume(context, owner, tail, has_expired).ok());
+        let file = position.and_then(|position| SnapshotFile::resume(context, owner, position, has_expired).ok());
         let (totals, failing_since, retry_at, failed_restores) = Default::default();
         Self { handle, file, totals, failing_since, retry_at, failed_restores }
     }
