@@ -85,7 +85,7 @@ impl AccountId {
     }
 
     /// Returns the user's ID in the lower half, and the incarnation in the upper one.
-    pub const fn holder(self) -> u64 {
+    pub const fn user_key(self) -> u64 {
         (self.incarnation as u64) << 32 | self.user as u64
     }
 }

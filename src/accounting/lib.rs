@@ -4,7 +4,7 @@
 //! another node has stored them. Every node receives every entry, and an [`Account`] is a function of the set of its
 //! entries, so duplicates and reordering are harmless.
 //!
-//! From time to time, entries are *settled*: they move from the journal into the [`History`] of their account in the
+//! From time to time, entries are *settled*: they move from the journal into the [`AccountHistory`] of their account in the
 //! *checkpoint*. Histories merge, so nodes repair whatever they have missed by comparing and exchanging them.
 //! `docs/design/accounting.md` gives the rationale and the limits.
 
@@ -41,7 +41,7 @@ pub use agreement::{Profile, Replica};
 pub use backup::BackupPage;
 pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report, UploadRate};
-pub use history::{History, Losses};
+pub use history::{AccountHistory, Losses};
 pub use metrics::Metrics;
 pub use observation::Observation;
 pub use replication::{AccountingRequest, AccountingService};

@@ -13,7 +13,7 @@ use tidings_cluster::link::{Class, Link, LinkError};
 
 use crate::actor::Shared;
 use crate::entry::{AccountId, LedgerTime};
-use crate::history::History;
+use crate::history::AccountHistory;
 use crate::replication::{AccountingReply, AccountingRequest};
 use crate::storage::StorageError;
 use crate::storage::accounts::Accounts;
@@ -132,7 +132,7 @@ pub(crate) async fn pull(
 
 async fn merge(
     shared: &Arc<Shared>,
-    histories: BTreeMap<AccountId, History>,
+    histories: BTreeMap<AccountId, AccountHistory>,
     is_anyone_missing: bool,
 ) -> Result<(), StorageError> {
     let now = shared.intake.now();
@@ -146,6 +146,6 @@ async fn merge(
 }
 
 /// Decodes untrusted histories.
-pub(crate) fn decode_all(accounts: &[(AccountId, ByteBuf)]) -> Option<BTreeMap<AccountId, History>> {
-    accounts.iter().map(|(id, bytes)| Some((*id, History::decode(bytes)?))).collect()
+pub(crate) fn decode_all(accounts: &[(AccountId, ByteBuf)]) -> Option<BTreeMap<AccountId, AccountHistory>> {
+    accounts.iter().map(|(id, bytes)| Some((*id, AccountHistory::decode(bytes)?))).collect()
 }

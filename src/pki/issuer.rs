@@ -221,7 +221,7 @@ mod tests {
     use tidings_common::clock::{Clock, SystemClock};
 
     use super::*;
-    use crate::{DAY, create_token, ensure, holders, revoke_node, revoke_token, rotate_authority};
+    use crate::{DAY, certified_nodes, create_token, ensure, revoke_node, revoke_token, rotate_authority};
 
     const VALIDITY: Duration = Duration::from_hours(365 * 24);
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -336,7 +336,7 @@ mod tests {
         for id in ["b", "B", "c"] {
             assert!(join(dir, &secret, id, false).unwrap_err().contains("was revoked"), "{id}");
         }
-        assert_eq!(holders(dir).unwrap().iter().map(|it| it.node.as_str()).collect::<Vec<_>>(), ["a"]);
+        assert_eq!(certified_nodes(dir).unwrap().iter().map(|it| it.node.as_str()).collect::<Vec<_>>(), ["a"]);
 
         let replacement = join(dir, &unused, "b", false).unwrap();
         refresh(dir, "b", &replacement, VALIDITY).expect("a certificate from after the revocation is valid");

@@ -39,7 +39,7 @@ use self::node_dirs::SharedFiles;
 pub use self::node_dirs::check_id;
 pub use self::pin::Pin;
 pub use self::renewal::{renew, renew_due};
-pub use self::revocation::{Holder, adopt_revocations, has_issued, holders, revoke, revoke_node};
+pub use self::revocation::{CertifiedNode, adopt_revocations, certified_nodes, has_issued, revoke, revoke_node};
 pub use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_shared_key};
 pub use self::tokens::{
     JoiningHost, TokenRecord, TokenSecret, create_token, read_tokens, revoke_all_tokens, revoke_token,

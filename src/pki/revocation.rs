@@ -101,14 +101,14 @@ pub fn has_issued(dir: &Path, id: &str) -> Result<bool, PkiError> {
 }
 
 /// A node that holds a valid certificate.
-pub struct Holder {
+pub struct CertifiedNode {
     pub node: String,
     /// When its last certificate expires, in seconds since the Unix epoch.
     pub expires_unix_seconds: u64,
 }
 
 /// Lists the nodes with a certificate that is neither expired nor revoked, sorted by ID.
-pub fn holders(dir: &Path) -> Result<Vec<Holder>, PkiError> {
+pub fn certified_nodes(dir: &Path) -> Result<Vec<CertifiedNode>, PkiError> {
     let revoked: HashSet<_> = read_ledger(&dir.join(REVOKED))?.into_iter().map(|it| it.serial).collect();
     let mut expiries = BTreeMap::new();
     for LedgerEntry { serial, node, expires } in read_ledger(&dir.join(ISSUED))? {
@@ -117,7 +117,7 @@ pub fn holders(dir: &Path) -> Result<Vec<Holder>, PkiError> {
             *latest = expires.max(*latest);
         }
     }
-    Ok(expiries.into_iter().map(|(node, expires_unix_seconds)| Holder { node, expires_unix_seconds }).collect())
+    Ok(expiries.into_iter().map(|(node, expires_unix_seconds)| CertifiedNode { node, expires_unix_seconds }).collect())
 }
 
 /// Signs the CRL with every CA and writes it to `dir` and all node directories.

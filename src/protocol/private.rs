@@ -154,7 +154,7 @@ impl<'a> Transfer<'a> {
 /// One client of one user, to which a peer of a private tracker belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserClient {
-    /// The user's ID, or zero for the holder of an invite token.
+    /// The user's ID, or zero for the bearer of an invite token.
     pub user: u32,
     /// A hash of the peer ID. It only has to tell apart the clients of one user.
     pub client: u32,

@@ -13,7 +13,7 @@ use tidings_protocol::LocalNetworks;
 use crate::hash::mix;
 use crate::large_swarm::{class, for_leechers, for_uploaders, start};
 use crate::peers::{Candidates, MAX_SMALL, PeerSelection, Peers};
-use crate::quota_key::{Holder, Scope, host};
+use crate::quota_key::{QuotaKey, Scope, host};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
@@ -54,7 +54,7 @@ impl<F: AddressFamily> Peers<F> {
         may_hide_live_peers
     }
 
-    /// Like [`Peers::select`], but no holder gets more than its share while there are other peers.
+    /// Like [`Peers::select`], but no quota key gets more than its share while there are other peers.
     fn select_fairly(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
         let begin = out.len();
         let may_hide_live_peers = self.select(selection, out);
@@ -175,7 +175,7 @@ fn trim_majority<F: AddressFamily>(
     out.truncate(end);
 }
 
-/// Returns the number of places that each holder may take in a reply of `want` peers.
+/// Returns the number of places that each quota key may take in a reply of `want` peers.
 fn share(want: usize) -> usize {
     (want / SHARES).max(1)
 }
@@ -187,12 +187,12 @@ enum Class {
     Leechers,
 }
 
-/// A peer beyond the share of a holder. The least ones fill a reply, so holders and classes take turns.
+/// A peer beyond the share of a quota key. The least ones fill a reply, so quota keys and classes take turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Surplus {
-    /// The narrowest holder that has exceeded its share. Its neighbours in a wider one come first.
+    /// The narrowest quota key that has exceeded its share. Its neighbours in a wider one come first.
     scope: Scope,
-    /// The number of earlier peers of that holder in the class.
+    /// The number of earlier peers of that quota key in the class.
     rank: usize,
     class: Class,
     position: usize,
@@ -200,8 +200,8 @@ struct Surplus {
 
 #[derive(Default)]
 struct Scratch {
-    /// The peers that each holder has had in each class.
-    counts: HashMap<Holder, [usize; 2]>,
+    /// The peers that each quota key has had in each class.
+    counts: HashMap<QuotaKey, [usize; 2]>,
     surplus: Vec<Surplus>,
     /// By prefix, the peers that were beyond the share of their host.
     host_surplus: HashMap<u64, usize>,
@@ -222,37 +222,37 @@ impl<F: AddressFamily> Search<'_, F> {
     fn take(&mut self, walk: &mut Walk<'_, F>, limit: usize) {
         let want = self.selection.want;
         let class = walk.class;
-        let requester = Holder::narrowest::<F>(&self.selection.requester, self.local);
+        let requester = QuotaKey::narrowest::<F>(&self.selection.requester, self.local);
         let goal = self.left.saturating_sub(limit);
-        // A holder that could already fill the reply. Skipping its records without a lookup keeps a flood cheap.
-        let mut exhausted: Option<Holder> = None;
+        // A quota key that could already fill the reply. Skipping its records without a lookup keeps a flood cheap.
+        let mut exhausted: Option<QuotaKey> = None;
         'records: while self.left > goal
             && let Some(position) = walk.next_position()
         {
             let record = &walk.records[position];
-            if exhausted.is_some_and(|holder| holder.holds::<F>(&record.key, self.local))
+            if exhausted.is_some_and(|quota_key| quota_key.covers::<F>(&record.key, self.local))
                 || !self.selection.admits(record)
             {
                 continue;
             }
-            for holder in Holder::all::<F>(&record.key, self.local) {
-                let counts = self.scratch.counts.entry(holder).or_default();
+            for quota_key in QuotaKey::all::<F>(&record.key, self.local) {
+                let counts = self.scratch.counts.entry(quota_key).or_default();
                 let rank = counts[class as usize];
                 counts[class as usize] += 1;
                 let places = counts[Class::Uploaders as usize] + counts[Class::Leechers as usize];
-                let is_other_user = holder.scope == Scope::User && holder != requester;
+                let is_other_user = quota_key.scope == Scope::User && quota_key != requester;
                 if rank >= want || (is_other_user && places > MAX_USER_PLACES) {
-                    exhausted = Some(holder);
+                    exhausted = Some(quota_key);
                     continue 'records;
                 }
                 if places > share(want) {
-                    self.scratch.surplus.push(Surplus { scope: holder.scope, rank, class, position });
-                    if holder.scope == Scope::Host {
+                    self.scratch.surplus.push(Surplus { scope: quota_key.scope, rank, class, position });
+                    if quota_key.scope == Scope::Host {
                         let prefix = host::<F>(&record.key, self.local).prefix;
                         let surplus = self.scratch.host_surplus.entry(prefix).or_default();
                         *surplus += 1;
                         if *surplus > MAX_HOST_SURPLUS * want && !F::LAYOUT.has_user() {
-                            exhausted = Some(Holder { scope: Scope::Prefix, id: prefix });
+                            exhausted = Some(QuotaKey { scope: Scope::Prefix, id: prefix });
                         }
                     }
                     continue 'records;

@@ -1,4 +1,4 @@
-//! Approximate numbers of records per [`Holder`].
+//! Approximate numbers of records per [`QuotaKey`].
 //!
 //! The node and each large swarm keep a two-row count-min sketch (Cormode and Muthukrishnan, 2005). Estimates are never
 //! too low, and are too high on average by the number of records per column. Removing a record decrements its counters,
@@ -14,7 +14,7 @@ use tidings_protocol::{Host, LocalNetworks};
 use zerocopy::FromZeros;
 
 use super::hash::mix;
-use super::quota_key::{Holder, Scope, host};
+use super::quota_key::{QuotaKey, Scope, host};
 use super::record::{AddressFamily, Record};
 
 /// Columns of the node-wide sketch, 256 KiB in total. At 50 million peers it overestimates by about 3,000.
@@ -24,7 +24,7 @@ const MIN_LOAD: usize = 16;
 /// Records per column above which a swarm's sketch grows. Roughly the maximum overestimate.
 const MAX_LOAD: usize = 64;
 
-/// Returns a holder's counter index in each row. `columns` is a power of two. A secret seed prevents targeted collisions.
+/// Returns a quota key's counter index in each row. `columns` is a power of two. A secret seed prevents targeted collisions.
 fn counters(id: u64, seed: u64, columns: usize) -> [usize; 2] {
     // SipHash would dominate the cost of an update.
     let hash = mix(id ^ seed);
@@ -49,33 +49,33 @@ impl NodeHosts {
         Self { max_in_swarm, max_in_node, counters, seed }
     }
 
-    pub(crate) fn add(&self, holder: Holder) {
-        for counter in self.slots(holder) {
+    pub(crate) fn add(&self, quota_key: QuotaKey) {
+        for counter in self.slots(quota_key) {
             counter.fetch_add(1, Relaxed);
         }
     }
 
-    pub(crate) fn remove(&self, holder: Holder) {
-        for counter in self.slots(holder) {
+    pub(crate) fn remove(&self, quota_key: QuotaKey) {
+        for counter in self.slots(quota_key) {
             counter.fetch_sub(1, Relaxed);
         }
     }
 
-    /// Estimates the number of a holder's records.
-    pub(crate) fn count(&self, holder: Holder) -> usize {
-        self.slots(holder).map(|counter| counter.load(Relaxed)).min().unwrap_or(0) as usize
+    /// Estimates the number of a quota key's records.
+    pub(crate) fn count(&self, quota_key: QuotaKey) -> usize {
+        self.slots(quota_key).map(|counter| counter.load(Relaxed)).min().unwrap_or(0) as usize
     }
 
-    /// Returns the exact sum of all holders' counts.
+    /// Returns the exact sum of all quota keys' counts.
     #[cfg(test)]
     pub(crate) fn total(&self) -> usize {
         self.counters[..NODE_COLUMNS].iter().map(|counter| counter.load(Relaxed) as usize).sum()
     }
 
-    fn slots(&self, holder: Holder) -> impl Iterator<Item = &AtomicU32> {
+    fn slots(&self, quota_key: QuotaKey) -> impl Iterator<Item = &AtomicU32> {
         // A prefix may have the same number as one of its hosts.
-        let seed = mix(self.seed.wrapping_add(holder.scope as u64));
-        counters(holder.id, seed, NODE_COLUMNS).into_iter().map(move |at| &self.counters[at])
+        let seed = mix(self.seed.wrapping_add(quota_key.scope as u64));
+        counters(quota_key.id, seed, NODE_COLUMNS).into_iter().map(move |at| &self.counters[at])
     }
 }
 

@@ -8,7 +8,7 @@ use tidings_protocol::LocalNetworks;
 
 use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
-use super::quota_key::Holder;
+use super::quota_key::QuotaKey;
 use super::record::{AddressFamily, Record};
 use super::stamp::Role;
 
@@ -61,8 +61,8 @@ impl Quota {
     pub(super) fn add<F: AddressFamily>(&self, key: &F::Key) {
         self.records.fetch_add(1, Relaxed);
         if let Some(hosts) = &self.hosts {
-            for holder in Holder::all::<F>(key, &self.local_networks) {
-                hosts.add(holder);
+            for quota_key in QuotaKey::all::<F>(key, &self.local_networks) {
+                hosts.add(quota_key);
             }
         }
     }
@@ -71,8 +71,8 @@ impl Quota {
     pub(super) fn remove<F: AddressFamily>(&self, records: &[Record<F>]) {
         self.records.fetch_sub(records.len(), Relaxed);
         if let Some(hosts) = &self.hosts {
-            for holder in records.iter().flat_map(|record| Holder::all::<F>(&record.key, &self.local_networks)) {
-                hosts.remove(holder);
+            for quota_key in records.iter().flat_map(|record| QuotaKey::all::<F>(&record.key, &self.local_networks)) {
+                hosts.remove(quota_key);
             }
         }
     }

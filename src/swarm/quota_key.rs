@@ -1,10 +1,13 @@
-//! Those who answer for a peer: its user, its host and its prefix.
+//! Quota keys: user, host and prefix.
+//!
+//! Each peer counts against the quotas of its host, of that host's network prefix and, in private mode, of its user.
+//! The quotas limit how many records one party can store, and how many places it can take in a reply.
 
 use tidings_protocol::{Host, LocalNetworks};
 
 use crate::record::AddressFamily;
 
-/// A kind of holder, from the widest to the narrowest.
+/// A kind of quota key, from the widest to the narrowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Scope {
     Prefix,
@@ -14,13 +17,13 @@ pub(crate) enum Scope {
 
 /// A user, host or prefix, to which records and places in replies are charged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Holder {
+pub(crate) struct QuotaKey {
     pub scope: Scope,
     pub id: u64,
 }
 
-impl Holder {
-    /// Returns the holders of a peer, the narrowest first.
+impl QuotaKey {
+    /// Returns the quota keys of a peer, the narrowest first.
     #[inline]
     pub(crate) fn all<F: AddressFamily>(key: &F::Key, local: &LocalNetworks) -> impl Iterator<Item = Self> + Clone {
         let Host { prefix, id } = host::<F>(key, local);
@@ -28,7 +31,7 @@ impl Holder {
         user.into_iter().chain([Self { scope: Scope::Host, id }, Self { scope: Scope::Prefix, id: prefix }])
     }
 
-    /// Returns the user of a peer, or its host in public mode. The holders of invite tokens are one user for each host.
+    /// Returns the user of a peer, or its host in public mode. The bearers of invite tokens are one user for each host.
     #[inline]
     pub(crate) fn narrowest<F: AddressFamily>(key: &F::Key, local: &LocalNetworks) -> Self {
         match F::client(key).map(|client| client.user) {
@@ -39,9 +42,9 @@ impl Holder {
         }
     }
 
-    /// Whether a peer is charged to this holder.
+    /// Whether a peer is charged to this quota key.
     #[inline]
-    pub(crate) fn holds<F: AddressFamily>(self, key: &F::Key, local: &LocalNetworks) -> bool {
+    pub(crate) fn covers<F: AddressFamily>(self, key: &F::Key, local: &LocalNetworks) -> bool {
         match self.scope {
             Scope::Prefix => self.id == host::<F>(key, local).prefix,
             Scope::Host => self.id == host::<F>(key, local).id,

@@ -11,7 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, Version};
 use hyper_util::rt::TokioIo;
-use tidings_accounting::{AccountId, AccountingRequest, Batch, History, LedgerTime};
+use tidings_accounting::{AccountHistory, AccountId, AccountingRequest, Batch, LedgerTime};
 use tidings_api::{
     AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, PopReport, ReplayRequest, Revocation,
     TokenRequest, TorrentsRequest, UsersRequest,
@@ -143,13 +143,13 @@ pub fn private_api(input: &[u8]) {
 
 /// Batches, accounts, backups and directory changes decode or are rejected, and any entries apply to any account.
 pub fn journal(input: &[u8]) {
-    let decoded = History::decode(input).unwrap_or_default();
+    let decoded = AccountHistory::decode(input).unwrap_or_default();
     let mut history = decoded.clone();
     history.add(Batch::decode(input).iter().flat_map(Batch::entries));
     history.merge(decoded);
     history.compact(LedgerTime(u64::MAX), 0);
     history.account();
-    assert_eq!(History::decode(&history.encode()), Some(history));
+    assert_eq!(AccountHistory::decode(&history.encode()), Some(history));
     tidings_node::backup::fuzz(input);
     let _ = (Change::<Users>::decode(input), Change::<Torrents>::decode(input), decode::<AccountingRequest>(input));
 }

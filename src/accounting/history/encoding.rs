@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Announce, Archive, History};
+use super::{AccountHistory, Announce, Archive};
 use crate::account::{Account, Totals};
 use crate::allowance::Allowance;
 use crate::codec::{Reader, Writer};
@@ -15,7 +15,7 @@ use crate::run::Run;
 use crate::seeding::Period;
 use crate::stream::{Baseline, Dip, Stream};
 
-impl History {
+impl AccountHistory {
     /// Encodes it. Equal histories give equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         encode(self.archive.as_deref(), &self.announces)

@@ -2,7 +2,7 @@
 
 use tidings_protocol::Event;
 
-use super::{Announce, Archive, History};
+use super::{AccountHistory, Announce, Archive};
 use crate::account::{Account, Totals};
 use crate::allowance::Allowance;
 use crate::entry::{Client, Counters, Factors, LedgerTime, UploadRate};
@@ -74,7 +74,7 @@ fn archive() -> Archive {
     Archive { through: latest.stamp, account, seeding: Some(seeding) }
 }
 
-pub(crate) fn history() -> History {
+pub(crate) fn history() -> AccountHistory {
     let mut announces = Vec::new();
     let mut receipt: Option<Observation> = None;
     for (minute, event) in (2..).zip(EVENTS) {
@@ -84,5 +84,5 @@ pub(crate) fn history() -> History {
         announces.push(Announce { stream: 5, observation: new, receipt, seeded, client });
         receipt = Some(new);
     }
-    History { archive: Some(Box::new(archive())), announces }
+    AccountHistory { archive: Some(Box::new(archive())), announces }
 }

@@ -32,14 +32,14 @@ const MAX_ANNOUNCES: usize = 512;
 /// This many announces stay out of the archive for [`ARCHIVE_DELAY`], in case a removed node returns with older ones.
 const RECENT_ANNOUNCES: usize = 32;
 const ARCHIVE_DELAY: Duration = Duration::from_hours(2 * 24);
-/// Number of clients that [`History::account`] returns.
+/// Number of clients that [`AccountHistory::account`] returns.
 const MAX_LISTED_STREAMS: usize = 16;
 /// Time for which the details of an idle client are kept, in seconds.
 const CLIENT_TTL_SECONDS: u32 = 21 * 24 * 3600;
 
 /// The announces of one user on one torrent, as far as its totals depend on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct AccountHistory {
     archive: Option<Box<Archive>>,
     /// Sorted, distinct, and later than the archive.
     announces: Vec<Announce>,
@@ -94,7 +94,7 @@ pub struct Losses {
     pub has_overflowed: bool,
 }
 
-impl History {
+impl AccountHistory {
     /// Adds announces in any order. Adding one again changes nothing.
     pub fn add<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Losses {
         let mut losses = Losses::default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidings_protocol::Event;
 
-use super::{Announce, Fold, History, Item};
+use super::{AccountHistory, Announce, Fold, Item};
 use crate::account::Step;
 use crate::allowance;
 use crate::entry::{Counters, LedgerTime};
@@ -19,7 +19,7 @@ const DUPLICATE_WINDOW: Duration = Duration::from_millis(100);
 /// The announces of one stream, in order.
 type Steps<'a> = [(Item<'a>, Step)];
 
-impl History {
+impl AccountHistory {
     pub(super) fn thin(&mut self) {
         // A stream's first and last announces always stay.
         if self.archive.is_none() && self.announces.len() <= 2 {

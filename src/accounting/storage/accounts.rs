@@ -13,7 +13,7 @@ use super::{Result, StorageError};
 use crate::account::Account;
 use crate::batch::Batch;
 use crate::entry::{AccountId, Entry, LedgerTime};
-use crate::history::{History, Losses};
+use crate::history::{AccountHistory, Losses};
 
 /// Number of accounts in a page.
 const PAGE_LEN: usize = 1024;
@@ -100,7 +100,7 @@ impl Accounts {
         ids.into_iter().map(|id| Ok((id, self.get(id)?.account()))).collect()
     }
 
-    fn get(&mut self, id: AccountId) -> Result<History> {
+    fn get(&mut self, id: AccountId) -> Result<AccountHistory> {
         let mut history = self.checkpoint.get(id)?;
         let entries: Vec<&Entry> = self.unsettled().range(id..=id).collect();
         if !entries.is_empty() {
@@ -110,7 +110,7 @@ impl Accounts {
     }
 
     /// Reads the next accounts in `ids`. Those that have not changed after `since` may be omitted.
-    pub(crate) fn page(&mut self, ids: RangeInclusive<AccountId>, since: LedgerTime) -> Result<Page<History>> {
+    pub(crate) fn page(&mut self, ids: RangeInclusive<AccountId>, since: LedgerTime) -> Result<Page<AccountHistory>> {
         self.check_intact()?;
         let mut wanted = BTreeSet::new();
         let mut next_unsettled = None;
@@ -138,7 +138,7 @@ impl Accounts {
     pub(crate) fn merge(
         &mut self,
         now: LedgerTime,
-        histories: BTreeMap<AccountId, History>,
+        histories: BTreeMap<AccountId, AccountHistory>,
         mut count: impl FnMut(Losses),
     ) -> Result<usize> {
         let changed =

@@ -20,7 +20,7 @@ use super::{ACCOUNTS_DIR, Result, StorageError, read_note};
 use crate::batch::encode;
 use crate::completeness::{Completeness, LedgerIds, limited};
 use crate::entry::{AccountId, LedgerTime};
-use crate::history::History;
+use crate::history::AccountHistory;
 
 /// Superseded rows may take this much, or half as much as the current ones if that much is still free.
 const MIN_GARBAGE_BYTES: u64 = 64 << 10;
@@ -187,13 +187,13 @@ impl Checkpoint {
     }
 
     /// Returns an empty history for an unknown account.
-    pub(crate) fn get(&mut self, id: AccountId) -> Result<History> {
+    pub(crate) fn get(&mut self, id: AccountId) -> Result<AccountHistory> {
         Ok(self.get_with_share(id)?.0)
     }
 
-    fn get_with_share(&mut self, id: AccountId) -> Result<(History, Share)> {
+    fn get_with_share(&mut self, id: AccountId) -> Result<(AccountHistory, Share)> {
         let Some(record) = self.read(id)? else { return Ok(Default::default()) };
-        let decoded = Row::decode(&record).and_then(|row| Some((History::decode(row.history)?, row.share())));
+        let decoded = Row::decode(&record).and_then(|row| Some((AccountHistory::decode(row.history)?, row.share())));
         decoded.ok_or_else(|| StorageError::Malformed { path: self.log.path() })
     }
 
@@ -219,7 +219,7 @@ impl Checkpoint {
         &mut self,
         now: LedgerTime,
         inputs: BTreeMap<AccountId, T>,
-        mut apply: impl FnMut(&mut History, T),
+        mut apply: impl FnMut(&mut AccountHistory, T),
     ) -> Result<Vec<AccountId>> {
         let mut records = Vec::new();
         let mut changes = Vec::new();

@@ -125,7 +125,7 @@ impl<'a> Row<'a> {
 
     /// The hash needs no key, because it detects accidents and only nodes compare it.
     pub(super) fn share(&self) -> Share {
-        let mut hasher = SipHasher13::new_with_keys(self.id.holder(), self.id.torrent);
+        let mut hasher = SipHasher13::new_with_keys(self.id.user_key(), self.id.torrent);
         hasher.write(self.history);
         Share { hash: hasher.finish(), is_completed: self.is_completed }
     }

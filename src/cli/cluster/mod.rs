@@ -23,7 +23,7 @@ use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::volume::Directory;
 use tidings_config::Settings;
 use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
-use tidings_pki::{self as pki, Holder};
+use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json};
 use tidings_tools::runtime::block_on;
@@ -444,18 +444,20 @@ fn with_label<T: Send>(
 
 fn list_certificates(settings: &Settings, json: bool) -> Result<(), Failure> {
     let (dir, _) = token::issuer(settings)?;
-    let holders = pki::with_dir(dir, || pki::holders(dir))?;
+    let certified_nodes = pki::with_dir(dir, || pki::certified_nodes(dir))?;
     let tokens = pki::with_dir(dir, || pki::read_tokens(dir))?;
-    let token = |holder: &Holder| tokens.iter().rfind(|token| token.nodes().contains(&&*holder.node)).map(|it| it.id());
-    let expires = |holder: &Holder| {
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(holder.expires_unix_seconds)).to_string()
+    let token = |certified: &CertifiedNode| {
+        tokens.iter().rfind(|token| token.nodes().contains(&&*certified.node)).map(|it| it.id())
+    };
+    let expires = |certified: &CertifiedNode| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(certified.expires_unix_seconds)).to_string()
     };
     if json {
-        let object = |it: &Holder| json!({"node": it.node, "expires": expires(it), "token": token(it)});
-        return print_json(&holders.iter().map(object).collect::<Vec<_>>());
+        let object = |it: &CertifiedNode| json!({"node": it.node, "expires": expires(it), "token": token(it)});
+        return print_json(&certified_nodes.iter().map(object).collect::<Vec<_>>());
     }
-    let row = |it: &Holder| [it.node.clone(), expires(it), token(it).unwrap_or("-").into()];
-    print(&columns(&["NODE", "EXPIRES", "TOKEN"], &holders.iter().map(row).collect::<Vec<_>>())).map(drop)
+    let row = |it: &CertifiedNode| [it.node.clone(), expires(it), token(it).unwrap_or("-").into()];
+    print(&columns(&["NODE", "EXPIRES", "TOKEN"], &certified_nodes.iter().map(row).collect::<Vec<_>>())).map(drop)
 }
 
 fn revoke(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {

@@ -20,7 +20,7 @@ pub(crate) enum ReplayError {
 /// The replay windows of all sender sessions.
 ///
 /// A session is evicted only once all its datagrams would fail the timestamp check, so eviction is safe. If none can be
-/// evicted from a full table, new sessions are rejected. Only a key holder that restarts many times per second can
+/// evicted from a full table, new sessions are rejected. Only a member that restarts many times per second can
 /// fill it.
 #[derive(Debug)]
 pub(crate) struct ReplayFilter {

@@ -180,7 +180,7 @@ impl CertificateAgent {
             self.order(&lease).await
         };
         self.record_attempt(result.is_ok());
-        // Upload before releasing the lease, so that the next holder finds nothing to do.
+        // Upload before releasing the lease, so that the next agent finds nothing to do.
         if result.is_ok() {
             result = self.upload_pending().await;
         }
@@ -199,7 +199,7 @@ impl CertificateAgent {
     }
 
     async fn order(&self, lease: &Lease<'_>) -> Result<(), CertificateError> {
-        // The previous lease holder may have just finished.
+        // The agent that had the lease before may have just finished.
         if self.is_up_to_date().await? {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Lease that serializes certificate orders: a TXT record, `HOLDER EXPIRY`, on a majority of the name servers.
+//! Lease that serializes certificate orders: a TXT record, `AGENT EXPIRY`, on a majority of the name servers.
 
 use std::collections::BTreeSet;
 
@@ -27,16 +27,16 @@ impl<'a> Lease<'a> {
     pub(crate) async fn acquire(
         servers: &'a [Box<dyn DnsServer>],
         name: &str,
-        holder: &str,
+        agent: &str,
         now: u32,
         until: u32,
     ) -> Result<Option<Self>, DnsError> {
         let record = RecordKey { name: format!("_tidings-acme.{name}"), kind: RecordType::Txt };
-        let set = RecordSet::new(TTL, [format!("{holder} {until}")]);
+        let set = RecordSet::new(TTL, [format!("{agent} {until}")]);
         let serial = next_serial(servers, now).await;
         let taken = join_all(servers.iter().map(async |server| {
             let current = server.read(std::slice::from_ref(&record.name)).await?.remove(&record);
-            if !is_free(current.as_ref(), holder, now) {
+            if !is_free(current.as_ref(), agent, now) {
                 return Err(DnsError::Conflict);
             }
             let change = RecordChange { record: record.clone(), from: current, to: Some(set.clone()) };
@@ -106,10 +106,10 @@ impl<'a> Lease<'a> {
     }
 }
 
-/// Whether the lease record on one server is absent, expired or held by `holder`.
-fn is_free(current: Option<&RecordSet>, holder: &str, now: u32) -> bool {
+/// Whether the lease record on one server is absent, expired or held by `agent`.
+fn is_free(current: Option<&RecordSet>, agent: &str, now: u32) -> bool {
     let is_available = |text: &String| match text.rsplit_once(' ') {
-        Some((other, until)) => other == holder || until.parse().is_ok_and(|until: u32| until < now),
+        Some((other, until)) => other == agent || until.parse().is_ok_and(|until: u32| until < now),
         None => false,
     };
     current.is_none_or(|set| set.values.iter().all(is_available))

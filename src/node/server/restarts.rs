@@ -12,9 +12,9 @@ const MIN_CRASHES: usize = 3;
 const GRACE: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
-pub(super) struct Restarts(BTreeMap<NodeId, History>);
+pub(super) struct Restarts(BTreeMap<NodeId, RestartHistory>);
 
-struct History {
+struct RestartHistory {
     incarnation: u64,
     /// This incarnation has announced that it stops, so the start of the next one is no crash.
     has_announced_stop: bool,
@@ -26,7 +26,8 @@ impl Restarts {
     pub(super) fn observe(&mut self, members: &[Member], now: Duration) {
         let mut before = std::mem::take(&mut self.0);
         for member in members {
-            let new = History { incarnation: member.incarnation, has_announced_stop: false, crashes: Vec::new() };
+            let new =
+                RestartHistory { incarnation: member.incarnation, has_announced_stop: false, crashes: Vec::new() };
             let mut history = before.remove(&member.id).unwrap_or(new);
             if member.incarnation > history.incarnation {
                 if !history.has_announced_stop {

@@ -1,14 +1,14 @@
 //! Decides whether a new peer is stored.
 //!
-//! Each holder has a fixed allowance in a swarm and on the node. Nothing is evicted, since copies would then differ.
+//! Each quota key has a fixed allowance in a swarm and on the node. Nothing is evicted, since copies would then differ.
 //! Instead, all allowances shrink with the free room (the dynamic threshold of Choudhury and Hahne, 1998). That stops
-//! the largest holders first, and leaves room for newcomers.
+//! the largest consumers first, and leaves room for newcomers.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Limit, Store};
 use crate::index::MAX_POSITIONS;
-use crate::quota_key::{Holder, Scope};
+use crate::quota_key::{QuotaKey, Scope};
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::Role;
 
@@ -16,7 +16,7 @@ use crate::stamp::Role;
 pub(crate) const MAX_USER_RECORDS: usize = 64;
 /// The allowance of a prefix, as a multiple of a host's. Records outlast a flood, so it is less than for requests.
 pub const PREFIX_FACTOR: usize = 4;
-/// A holder may grow while it has less than this multiple of the free room. Alone, it can take two thirds.
+/// A quota key may grow while it has less than this multiple of the free room. Alone, it can take two thirds.
 const FREE_ROOM_FACTOR: usize = 2;
 /// How many live seeders of a host or user may use the reserve. A crash leaves a live record behind.
 const FIRST_SEEDERS: usize = 4;
@@ -98,15 +98,15 @@ impl<F: AddressFamily> Store<F> {
         // Every record of a seedbox is a first seeder, so the reserve is for those that a leecher waits for.
         let has_reserve =
             room == Room::Reserve && peer.at.is_some_and(|at| self.swarms[at].peers.counts().leechers > 0);
-        Holder::all::<F>(&peer.key, self.quota.local_networks()).all(|holder| {
-            let allowance = match (holder.scope, F::LAYOUT.has_user()) {
+        QuotaKey::all::<F>(&peer.key, self.quota.local_networks()).all(|quota_key| {
+            let allowance = match (quota_key.scope, F::LAYOUT.has_user()) {
                 (Scope::User, _) | (Scope::Host, false) => hosts.max_in_node,
                 (Scope::Prefix, false) => hosts.max_in_node.saturating_mul(PREFIX_FACTOR),
                 // Many users share one seedbox, and each has an allowance.
                 (Scope::Host | Scope::Prefix, true) => usize::MAX,
             };
             let reserve = if has_reserve { allowance / NODE_RESERVE_DIVISOR } else { 0 };
-            hosts.count(holder) < allowance.saturating_add(reserve).min(threshold)
+            hosts.count(quota_key) < allowance.saturating_add(reserve).min(threshold)
         })
     }
 
@@ -120,8 +120,8 @@ impl<F: AddressFamily> Store<F> {
         // Load tests, and all clients behind an unconfigured local proxy, share a loopback address. Users share
         // seedboxes, and each has an allowance.
         let is_loopback = F::is_loopback(&peer.key);
-        Holder::all::<F>(&peer.key, local).all(|holder| {
-            let allowance = match holder.scope {
+        QuotaKey::all::<F>(&peer.key, local).all(|quota_key| {
+            let allowance = match quota_key.scope {
                 Scope::User => MAX_USER_RECORDS,
                 Scope::Host | Scope::Prefix if is_loopback || F::LAYOUT.has_user() => usize::MAX,
                 Scope::Host => hosts.max_in_swarm,
@@ -133,13 +133,14 @@ impl<F: AddressFamily> Store<F> {
             if len < limit {
                 return true;
             }
-            let estimate = peers.sketch(local, peer.hash).and_then(|sketch| sketch.count::<F>(&peer.key, holder.scope));
+            let estimate =
+                peers.sketch(local, peer.hash).and_then(|sketch| sketch.count::<F>(&peer.key, quota_key.scope));
             match estimate {
                 Some(estimate) if estimate < limit => true,
                 Some(_) if len > MAX_SCANNED => false,
                 // The sketch of a smaller swarm has few columns, and may blame a bystander.
                 _ => {
-                    let mut held = peers.records().iter().filter(|record| holder.holds::<F>(&record.key, local));
+                    let mut held = peers.records().iter().filter(|record| quota_key.covers::<F>(&record.key, local));
                     held.nth(limit.saturating_sub(1)).is_none()
                 }
             }
@@ -150,9 +151,9 @@ impl<F: AddressFamily> Store<F> {
     fn is_first_seeder(&self, peer: NewPeer<F>, now: Second) -> bool {
         let (Role::Seeder, Some(at)) = (peer.role, peer.at) else { return false };
         let local = self.quota.local_networks();
-        let holder = Holder::narrowest::<F>(&peer.key, local);
+        let quota_key = QuotaKey::narrowest::<F>(&peer.key, local);
         let is_own_seeder = |record: &&Record<F>| {
-            record.role() == Role::Seeder && !record.expired(now, self.ttl) && holder.holds::<F>(&record.key, local)
+            record.role() == Role::Seeder && !record.expired(now, self.ttl) && quota_key.covers::<F>(&record.key, local)
         };
         let records = match self.swarms[at].peers.as_large() {
             Some(large) => large.live().1,

@@ -12,7 +12,7 @@ use super::Store;
 use crate::SwarmKey;
 use crate::fair_reply::SHARES;
 use crate::peers::PeerSelection;
-use crate::quota_key::{Holder, Scope};
+use crate::quota_key::{QuotaKey, Scope};
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::Role;
 
@@ -204,7 +204,7 @@ impl<F: AddressFamily> Store<F> {
             claimed: HashSet::default(),
             otherwise: self.why_not_chosen(at, &selection, reply),
         };
-        let mut holders: HashMap<Holder, (usize, IpAddr)> = HashMap::default();
+        let mut quota_keys: HashMap<QuotaKey, (usize, IpAddr)> = HashMap::default();
         for class in self.classes(at) {
             let step = class.len().div_ceil(samples).max(1);
             explanation.is_estimate |= step > 1;
@@ -226,16 +226,16 @@ impl<F: AddressFamily> Store<F> {
                     Some(reason) => explanation.withhold(reason, count(peers)),
                     None => explanation.withhold(judge.reason_for_candidate(record), count(peers - 1)),
                 }
-                for holder in Holder::all::<F>(&record.key, local) {
-                    // A single sample of a holder is no sign that it has more peers.
+                for quota_key in QuotaKey::all::<F>(&record.key, local) {
+                    // A single sample of a quota key is no sign that it has more peers.
                     let first = (1, F::peer(record.key).ip());
-                    holders.entry(holder).and_modify(|(held, _)| *held += peers).or_insert(first);
+                    quota_keys.entry(quota_key).and_modify(|(held, _)| *held += peers).or_insert(first);
                 }
             }
         }
         let largest = |scope| {
             let (peers, ip) =
-                holders.iter().filter(|(holder, _)| holder.scope == scope).map(|(_, held)| *held).max()?;
+                quota_keys.iter().filter(|(quota_key, _)| quota_key.scope == scope).map(|(_, held)| *held).max()?;
             let stands_out = peers >= MIN_CROWD && peers * SHARES > explanation.stored.peers;
             Some(Concentration { ip, peers, stands_out })
         };

@@ -3,7 +3,7 @@
 use tidings_protocol::InfoHash;
 
 use super::{AppliedAnnounce, Store};
-use crate::quota_key::Holder;
+use crate::quota_key::QuotaKey;
 use crate::record::{AddressFamily, Record, Second};
 use crate::stamp::{HlcTime, Role, Stamp};
 
@@ -11,8 +11,8 @@ impl<F: AddressFamily> Store<F> {
     /// Returns the records of the user in `key`, in the swarm at `at`.
     fn records_of(&self, at: usize, key: F::Key) -> impl Iterator<Item = &Record<F>> {
         let local = self.quota.local_networks();
-        let user = Holder::narrowest::<F>(&key, local);
-        self.swarms[at].peers.records().iter().filter(move |record| user.holds::<F>(&record.key, local))
+        let user = QuotaKey::narrowest::<F>(&key, local);
+        self.swarms[at].peers.records().iter().filter(move |record| user.covers::<F>(&record.key, local))
     }
 
     /// Whether the swarm's count includes a completion by the user in `key`, as far as its records remember.

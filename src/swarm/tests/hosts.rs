@@ -182,7 +182,7 @@ fn prefix_has_four_allowances() {
 }
 
 #[test]
-fn largest_holders_pay_when_room_runs_out() {
+fn largest_consumers_pay_when_room_runs_out() {
     let many = usize::MAX;
     for (max_swarms, max_records, max_per_swarm) in [(900, many, many), (many, 900, many), (many, many, 900)] {
         let quota = Quota::new(max_swarms, max_records, max_per_swarm).with_host_caps(many, many, 1);

@@ -52,7 +52,7 @@ pub enum Payer {
     Unverified,
     /// A user in good standing. The host pays too, but does not decide, because users share addresses.
     User(u32),
-    /// A banned user, or the holder of a credential that has ended. This budget is not the user's own, or a thief could
+    /// A banned user, or the bearer of a credential that has ended. This budget is not the user's own, or a thief could
     /// use that up.
     RestrictedUser(u32),
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidings_protocol::Host;
 
-/// Accounts for who holds how much of a resource, and refuses the largest holders first.
+/// Accounts for who holds how much of a resource, and refuses the largest consumers first.
 ///
 /// The rule is a dynamic threshold (Choudhury and Hahne, 1998): a prefix may hold no more than it leaves free, and a
 /// host no more than it leaves to its prefix. So a lone prefix can use half of the capacity, a lone host a third, and
@@ -77,29 +77,29 @@ impl Share {
     }
 }
 
-/// Amounts by holder, without zeros. Unlike a hash table, a tree gives its memory back after a flood.
+/// Amounts by consumer, without zeros. Unlike a hash table, a tree gives its memory back after a flood.
 #[derive(Debug, Default)]
 struct Holdings(BTreeMap<u64, usize>);
 
 impl Holdings {
-    fn get(&self, holder: u64) -> usize {
-        self.0.get(&holder).copied().unwrap_or(0)
+    fn get(&self, consumer: u64) -> usize {
+        self.0.get(&consumer).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, holder: u64, amount: usize) {
+    fn add(&mut self, consumer: u64, amount: usize) {
         if amount > 0 {
-            *self.0.entry(holder).or_default() += amount;
+            *self.0.entry(consumer).or_default() += amount;
         }
     }
 
-    /// Returns how much of `amount` the holder had.
-    fn subtract(&mut self, holder: u64, amount: usize) -> usize {
-        match self.0.get_mut(&holder) {
+    /// Returns how much of `amount` the consumer had.
+    fn subtract(&mut self, consumer: u64, amount: usize) -> usize {
+        match self.0.get_mut(&consumer) {
             Some(held) if *held > amount => {
                 *held -= amount;
                 amount
             }
-            _ => self.0.remove(&holder).unwrap_or(0),
+            _ => self.0.remove(&consumer).unwrap_or(0),
         }
     }
 }

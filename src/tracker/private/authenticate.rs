@@ -65,16 +65,16 @@ impl ClientCertificate {
     }
 }
 
-/// The holder of an authentic credential.
+/// The bearer of an authentic credential.
 #[derive(Default)]
 pub(super) struct Identity {
-    /// `None` for the holder of an invite token.
+    /// `None` for the bearer of an invite token.
     pub user: Option<u32>,
     /// See [`User::incarnation`].
     pub incarnation: u32,
     /// The only torrent that the credential covers, if it is limited.
     pub scope: Option<InfoHash>,
-    /// Why the holder may do nothing but stop.
+    /// Why the bearer may do nothing but stop.
     pub restriction: Option<Refusal>,
     /// When the credential expires, in seconds since the Unix epoch.
     pub expires: Option<u64>,
@@ -84,7 +84,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Whether the holder still speaks for the user. Otherwise a thief could charge the user's account forever.
+    /// Whether the bearer still speaks for the user. Otherwise a thief could charge the user's account forever.
     pub(super) fn may_report(&self, now: Now) -> bool {
         let is_recent = |at: u64| now.wall_millis / 1000 < at.saturating_add(FINAL_REPORT_SECONDS);
         !matches!(self.restriction, Some(Refusal::Revoked | Refusal::InvalidToken))
@@ -93,7 +93,7 @@ impl Identity {
 }
 
 impl Private {
-    /// Verifies a credential, and looks up what its holder may do.
+    /// Verifies a credential, and looks up what its bearer may do.
     pub(super) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Refusal> {
         // The lost change may have been a ban or a revocation.
         if self.tables.is_damaged() {

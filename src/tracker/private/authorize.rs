@@ -304,7 +304,7 @@ impl Private {
         true
     }
 
-    /// Returns what to record for an announce; `None` for the holder of an invite token.
+    /// Returns what to record for an announce; `None` for the bearer of an invite token.
     fn entry(
         &self,
         request: &PrivateAnnounce<'_>,

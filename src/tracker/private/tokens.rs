@@ -178,7 +178,7 @@ impl Private {
         let snapshot = self.directory.token_secrets.snapshot();
         let secrets = snapshot.index();
         let (claims, KeyId { secret, period_end, serial }) = decode(token, |id| Some(*secrets.get(&id)?.secret))?;
-        // The holder of a retired secret can sign any claim, so not even a `stopped` can be trusted.
+        // The bearer of a retired secret can sign any claim, so not even a `stopped` can be trusted.
         if secrets.get(&secret).is_none_or(|secret| is_retired(secret, secrets, now)) {
             return Err(Refusal::Revoked);
         }

@@ -33,7 +33,7 @@ impl TrackerIds {
 
     fn mac(&self, account: AccountId, stream: u64, receipt: &[u8]) -> u64 {
         let mut hasher = self.0;
-        hasher.write([account.holder(), account.torrent, stream].map(u64::to_le_bytes).as_flattened());
+        hasher.write([account.user_key(), account.torrent, stream].map(u64::to_le_bytes).as_flattened());
         hasher.write(receipt);
         hasher.finish()
     }

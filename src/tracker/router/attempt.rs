@@ -27,9 +27,9 @@ const MAX_REWRITES: u8 = 2;
 
 /// The destination of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
-    Here,
-    Node(NodeIndex),
+pub(super) enum Target {
+    Local,
+    Remote(NodeIndex),
 }
 
 /// Why an attempt is made.
@@ -68,7 +68,7 @@ struct Entry {
 }
 
 /// Tickets by the destination of their next attempt.
-type NextHops = BTreeMap<Holder, Vec<Ticket>>;
+type NextHops = BTreeMap<Target, Vec<Ticket>>;
 
 impl Attempt {
     pub(super) fn first(forwarding: Arc<Forwarding>) -> Self {
@@ -104,11 +104,11 @@ impl Attempt {
         next
     }
 
-    pub(super) fn send(mut self, tickets: Vec<Ticket>, routes: &Routes, holder: Holder) {
+    pub(super) fn send(mut self, tickets: Vec<Ticket>, routes: &Routes, holder: Target) {
         let forwarding = self.forwarding.clone();
         let Forwarding { router, cluster, times, .. } = &*forwarding;
         self.sent = cluster.clock.uptime();
-        let Holder::Node(node) = holder else {
+        let Target::Remote(node) = holder else {
             let mut announces = Vec::with_capacity(tickets.len());
             let was_bypassed = false;
             let spans = self.enter(tickets, cluster.id.clone(), was_bypassed, |forwarded| announces.push(forwarded));
@@ -167,14 +167,14 @@ impl Attempt {
     }
 
     /// Returns the next holder of an announce, and its role.
-    fn next_holder(&self, request: &AnnounceRequest, routes: &Routes) -> Option<(Holder, Source)> {
+    fn next_holder(&self, request: &AnnounceRequest, routes: &Routes) -> Option<(Target, Source)> {
         let Forwarding { router, cluster, .. } = &*self.forwarding;
         match routes.next(router.owners.partition(request.hash), &self.tried) {
             // A node that is alone is always its own next holder.
             Route::Here(_) if self.tried.contains(&cluster.id) => None,
-            Route::Here(source) => Some((Holder::Here, source)),
-            Route::Node(node, _, source) => Some((Holder::Node(node), source)),
-            Route::NoHolder => None,
+            Route::Here(source) => Some((Target::Local, source)),
+            Route::Node(node, _, source) => Some((Target::Remote(node), source)),
+            Route::NoTarget => None,
         }
     }
 
@@ -282,7 +282,7 @@ impl Attempt {
     fn rewrite(&self, tickets: Vec<Ticket>) {
         let routes = self.forwarding.cluster.routes.load();
         let node = self.tried.last().and_then(|holder| routes.table.index_of(holder));
-        let holder = if self.is_here() { Some(Holder::Here) } else { node.map(Holder::Node) };
+        let holder = if self.is_here() { Some(Target::Local) } else { node.map(Target::Remote) };
         match holder {
             Some(holder) => self.next(Kind::Rewrite).send(tickets, &routes, holder),
             None => self.forwarding.give_up(&tickets),

@@ -17,7 +17,7 @@ use tidings_protocol::{Announce, Audience, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
-use super::attempt::{Attempt, Holder};
+use super::attempt::{Attempt, Target};
 use super::budget::Budget;
 use super::{ClusterRouting, Router};
 use crate::net::outbox::Outbox;
@@ -78,7 +78,7 @@ impl Forwarding {
         let times = self.cluster.issue_times(requests.len(), self.times.received);
         let slot = |(request, time)| Slot { request: Some(request), time, tickets: 1, is_hedged: false };
         *self.slots.get_mut() = requests.into_iter().zip(times).map(slot).collect();
-        Attempt::first(Arc::new(self)).send(tickets, routes, Holder::Node(node));
+        Attempt::first(Arc::new(self)).send(tickets, routes, Target::Remote(node));
     }
 
     /// Takes back tickets for which no holder is left to ask.

@@ -31,8 +31,14 @@ struct Restored {
     age: u16,
 }
 
-/// The records for one holder; `None` is this node.
-type Group = (Option<NodeId>, Vec<Restored>);
+/// The holder on which records are merged.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Local,
+    Remote(NodeId),
+}
+
+type Groups = BTreeMap<Target, Vec<Restored>>;
 
 impl Restored {
     fn encode<F: AddressFamily>(&self, batch: &mut RecordBatch) {
@@ -84,13 +90,14 @@ impl Router {
         let mut tried = Vec::new();
         while !pending.is_empty() {
             let groups = self.group_by_holder(std::mem::take(&mut pending), &tried)?;
-            let attempts = groups.iter().map(|(node, records)| self.replay_at(node.as_ref(), records, dry_run));
+            let attempts = groups.iter().map(|(target, records)| self.replay_at(target, records, dry_run));
             let results = join_all(attempts).await;
-            for ((node, records), result) in groups.into_iter().zip(results) {
-                match result {
-                    Some(more) => merged += more,
-                    None => {
-                        tried.push(node.ok_or(Unavailable)?);
+            for ((target, records), result) in groups.into_iter().zip(results) {
+                match (result, target) {
+                    (Some(more), _) => merged += more,
+                    (None, Target::Local) => return Err(Unavailable),
+                    (None, Target::Remote(node)) => {
+                        tried.push(node);
                         pending.extend(records);
                     }
                 }
@@ -101,27 +108,24 @@ impl Router {
     }
 
     /// Groups records by their next holder.
-    fn group_by_holder(&self, records: Vec<Restored>, tried: &[NodeId]) -> Result<Vec<Group>, Unavailable> {
-        let Some(routes) = self.routes() else { return Ok(vec![(None, records)]) };
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
+    fn group_by_holder(&self, records: Vec<Restored>, tried: &[NodeId]) -> Result<Groups, Unavailable> {
+        let Some(routes) = self.routes() else { return Ok(Groups::from([(Target::Local, records)])) };
+        let mut groups = Groups::new();
         for record in records {
-            let node = match routes.next(self.owners.partition(self.owners.hash(&record.info_hash)), tried) {
-                Route::Here(_) => None,
+            let target = match routes.next(self.owners.partition(self.owners.hash(&record.info_hash)), tried) {
+                Route::Here(_) => Target::Local,
                 Route::Node(_, _, Source::RemoteRegion) if record.stamp.is_region_local() => return Err(Unavailable),
-                Route::Node(node, ..) => Some(node),
+                Route::Node(node, ..) => Target::Remote(routes.table.node(node).id.clone()),
                 Route::NoHolder => return Err(Unavailable),
             };
-            groups.entry(node).or_default().push(record);
+            groups.entry(target).or_default().push(record);
         }
-        Ok(groups
-            .into_iter()
-            .map(|(node, records)| (node.map(|node| routes.table.node(node).id.clone()), records))
-            .collect())
+        Ok(groups)
     }
 
-    async fn replay_at(&self, node: Option<&NodeId>, records: &[Restored], dry_run: bool) -> Option<MergeCounts> {
+    async fn replay_at(&self, target: &Target, records: &[Restored], dry_run: bool) -> Option<MergeCounts> {
         let records = encode(records);
-        let Some(node) = node else { return self.replay_here(&records, dry_run).await.ok() };
+        let Target::Remote(node) = target else { return self.replay_here(&records, dry_run).await.ok() };
         let link = self.routes().and_then(|routes| Some(routes.remote(routes.table.index_of(node)?)?.link.clone()))?;
         let request = ReplicationRequest::Replay { dry_run, records: records.into() };
         match link.call(Class::Bulk, &request, link.timeout(RPC_TIMEOUT)).await {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidings_accounting::{Account, AccountId, Counters, Entry, History, Observation, Report, Stream};
+use tidings_accounting::{Account, AccountHistory, AccountId, Counters, Entry, Observation, Report, Stream};
 use tidings_protocol::Event;
 
 use super::rows::{AccountRows, Given, PeerRow};
@@ -111,7 +111,7 @@ fn since_rows(account: &Account, rows: &AccountRows) -> Sums {
 }
 
 fn fold(entries: &[Entry]) -> Sums {
-    let mut history = History::default();
+    let mut history = AccountHistory::default();
     history.add(entries);
     Sums::from(&history.account())
 }

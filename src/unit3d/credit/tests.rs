@@ -1,6 +1,6 @@
 //! The credit and the rows of an [`Update`], as tables of cases.
 
-use tidings_accounting::{Client, Counters, Entry, Factors, History, LedgerTime, Report};
+use tidings_accounting::{AccountHistory, Client, Counters, Entry, Factors, LedgerTime, Report};
 use tidings_protocol::Event::{self, Started, Stopped};
 
 use super::markers::{HISTORY, Markers, USERS};
@@ -36,7 +36,7 @@ const fn seeding(at: u64, uploaded: u64) -> Announce {
 }
 
 fn account(announces: &[Announce]) -> Account {
-    let mut history = History::default();
+    let mut history = AccountHistory::default();
     for &Announce { at, client, key, event, uploaded, downloaded, left } in announces {
         let addr = "192.0.2.1:51413".parse().unwrap();
         let report = Report {

@@ -1,4 +1,4 @@
-//! Whose connections are closed: those of the largest holder and of blocked hosts, and no others.
+//! Whose connections are closed: those of the largest consumer and of blocked hosts, and no others.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, TcpStream};

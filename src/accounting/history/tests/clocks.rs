@@ -15,7 +15,7 @@ fn seed_seconds(announces: &[(i64, i64, i64)]) -> u64 {
     let entries: Vec<_> = announces.iter().map(announce).collect();
     let mut results = Vec::new();
     for entries in [echoing(entries.clone()), entries] {
-        let mut archived = History::default();
+        let mut archived = AccountHistory::default();
         for entry in &entries {
             archived.add([entry]);
             archived.compact(entry.stamp.plus(Duration::from_secs(2 * DAY)), entry.time);
@@ -178,7 +178,7 @@ proptest! {
         prop_assert_eq!(merged.account().totals.uploaded, uploaded);
 
         entries.sort_by_key(|entry| entry.stamp);
-        let mut archived = History::default();
+        let mut archived = AccountHistory::default();
         for entry in &entries {
             archived.add([entry]);
             archived.compact(entry.stamp.plus(Duration::from_secs(2 * DAY)), 0);

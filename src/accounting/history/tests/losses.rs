@@ -125,7 +125,7 @@ fn many_running_clients_do_not_displace_each_other() {
         let event = if round == 0 { Started } else { Event::None };
         entry(round * INTERVAL + stream, Report { stream, ..report(event, round * 100, None) })
     };
-    let mut history = History::default();
+    let mut history = AccountHistory::default();
     let mut uploaded = Vec::new();
     for entries in echoing((0..6).flat_map(|round| (0..50).map(move |it| announce(round, it)))).chunks(50) {
         for entry in entries {
@@ -151,7 +151,7 @@ proptest! {
     #[test]
     fn lost_announces_cost_at_most_their_own_bytes(steps in steps(), lost: u64, archived: bool) {
         let (entries, increases) = transfers(&steps);
-        let mut history = History::default();
+        let mut history = AccountHistory::default();
         let mut recorded = 0;
         for (at, entry) in entries.iter().enumerate().filter(|(at, _)| (lost >> at) & 1 == 0) {
             history.add([entry]);

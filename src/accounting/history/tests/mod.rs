@@ -11,7 +11,7 @@ use tidings_protocol::Event::{self, Started, Stopped};
 use crate::account::MAX_REFUND;
 use crate::tests::{plain, report};
 use crate::{
-    Account, AccountId, Client, Counters, Entry, Factors, History, LedgerTime, Observation, Report, UploadRate,
+    Account, AccountHistory, AccountId, Client, Counters, Entry, Factors, LedgerTime, Observation, Report, UploadRate,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -25,8 +25,8 @@ fn entry(second: u64, report: Report) -> Entry {
 }
 
 /// Adds reports at the given seconds, one at a time.
-fn history(reports: impl IntoIterator<Item = (u64, Report)>) -> History {
-    let mut history = History::default();
+fn history(reports: impl IntoIterator<Item = (u64, Report)>) -> AccountHistory {
+    let mut history = AccountHistory::default();
     for (second, report) in reports {
         history.add([&entry(second, report)]);
     }
@@ -62,8 +62,8 @@ fn with_echoes(reports: impl IntoIterator<Item = (u64, Report, Option<u32>)>) ->
 }
 
 /// Adds entries one at a time.
-fn added<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> History {
-    let mut history = History::default();
+fn added<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> AccountHistory {
+    let mut history = AccountHistory::default();
     for entry in entries {
         history.add([entry]);
     }
@@ -71,9 +71,9 @@ fn added<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> History {
 }
 
 /// Also checks that the encoding loses nothing.
-fn size(history: &History) -> usize {
+fn size(history: &AccountHistory) -> usize {
     let bytes = history.encode();
-    assert_eq!(History::decode(&bytes).as_ref(), Some(history));
+    assert_eq!(AccountHistory::decode(&bytes).as_ref(), Some(history));
     bytes.len()
 }
 
@@ -192,7 +192,7 @@ fn increases_are_bounded_by_elapsed_time() {
         let accrued = UploadRate::default().bytes_in(Duration::from_millis(reports.len() as u64 - 1));
         let within_a_second =
             (1..).zip(reports).map(|(at, report)| Entry { stamp: LedgerTime(at * 1000), ..entry(0, report) });
-        let mut history = History::default();
+        let mut history = AccountHistory::default();
         let losses = history.add(&within_a_second.collect::<Vec<_>>());
         let totals = history.account().totals;
         assert_eq!(totals.uploaded, 64 * GIB + accrued, "{name}");
@@ -261,7 +261,7 @@ fn seed_time_after_a_missing_announce_survives_thinning() {
         for at in second + 1..second + 10 {
             all.push(entry(at * INTERVAL, report(Event::None, 0, all.last().and_then(receipt))));
         }
-        let mut history = History::default();
+        let mut history = AccountHistory::default();
         for entry in all.iter().filter(|entry| entry.stamp != missing.stamp).chain([&missing]) {
             history.add([entry]);
         }
@@ -315,7 +315,7 @@ fn stale_tracker_id_does_not_prevent_thinning() {
     let resumed = [report(Stopped, 200, None), report(Started, 0, None), plain(50)];
     let reports = [report(Started, 0, None)].into_iter().chain((1..=20).map(|at| plain(at * 10))).chain(resumed);
     let entries = with_echoes((0..).zip(reports).map(|(at, report)| (at * INTERVAL, report, Some(0))));
-    let mut at_once = History::default();
+    let mut at_once = AccountHistory::default();
     at_once.add(&entries);
     assert_eq!(at_once, added(&entries));
 }
@@ -330,7 +330,7 @@ fn replayed_receipts_erase_no_charge() {
     reports.push((25, started(), None));
     reports.extend((26..46).map(|second| (second, download(0, 0, 60 * GIB), None)));
     reports.extend((46..66).map(|second| (second, download(0, 0, 60 * GIB), Some(second as u32 - 43))));
-    let mut history = History::default();
+    let mut history = AccountHistory::default();
     let mut charged = 0;
     for entry in with_echoes(reports) {
         history.add([&entry]);
@@ -386,7 +386,7 @@ fn details_of_idle_clients_are_erased_and_their_totals_stay() {
     };
     let mut history = history((0..16).flat_map(run));
     let totals = history.account().totals;
-    let clients = |history: &History| history.account().streams.iter().filter(|it| it.client.is_some()).count();
+    let clients = |history: &AccountHistory| history.account().streams.iter().filter(|it| it.client.is_some()).count();
 
     let mut while_absent = history.clone();
     while_absent.compact(LedgerTime::ZERO, 22 * DAY as u32);
@@ -433,7 +433,7 @@ proptest! {
 
     #[test]
     fn copies_converge_on_the_exact_totals(steps in steps(), echoes: bool) {
-        let mut copies: [History; 3] = Default::default();
+        let mut copies: [AccountHistory; 3] = Default::default();
         let mut next = report(Started, 0, None);
         let mut uploaded = 0;
         let mut seed_seconds = 0;
@@ -476,7 +476,7 @@ proptest! {
         compacted in 0..60u64,
     ) {
         let events = [Event::None, Event::None, Started, Stopped, Event::Paused];
-        let mut copies: [History; 3] = Default::default();
+        let mut copies: [AccountHistory; 3] = Default::default();
         let mut issued = Vec::new();
         for (slot, stream, uploaded, event, echo, node) in steps {
             let echo = issued.get(echo as usize).copied().flatten();
@@ -517,7 +517,7 @@ proptest! {
             entries.push(entry(at * 200, Report { stream, counters, left, factors, ..report(events[event], 0, echo) }));
             highest[stream as usize] = downloaded.max(highest[stream as usize]);
         }
-        let mut history = History::default();
+        let mut history = AccountHistory::default();
         for entry in &entries {
             history.add([entry]);
             history.compact(LedgerTime((2 * DAY + archived * 200).min(2 * DAY + u64::from(entry.time)) * SECOND), 0);
@@ -535,9 +535,9 @@ proptest! {
         let mut history = added(&echoing((0..).zip(reports).map(|(at, report)| entry(at * INTERVAL, report))));
         history.compact(LedgerTime((2 * DAY + 5 * INTERVAL) * SECOND), 0);
         let mut bytes = history.encode();
-        prop_assert!(History::decode(&bytes[..at.index(bytes.len())]).is_none());
+        prop_assert!(AccountHistory::decode(&bytes[..at.index(bytes.len())]).is_none());
         *at.get_mut(&mut bytes) = byte;
-        if let Some(mut damaged) = History::decode(&bytes) {
+        if let Some(mut damaged) = AccountHistory::decode(&bytes) {
             damaged.merge(history);
             damaged.compact(LedgerTime(u64::MAX), 0);
             size(&damaged);

@@ -19,7 +19,7 @@ fn size_after(days: u64, usage: Usage, client: Option<&Client>, wall_clock: fn(u
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         random
     };
-    let mut history = History::default();
+    let mut history = AccountHistory::default();
     let mut next = Report { client: client.cloned().map(Box::new), ..plain(0) };
     let mut receipts = [None; 2];
     let mut uploaded = 0;

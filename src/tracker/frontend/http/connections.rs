@@ -1,5 +1,5 @@
 //! The pool of open connections. Each is charged to a host and its prefix, with its descriptor and its memory. At a limit,
-//! the largest holder loses a connection.
+//! the largest consumer loses a connection.
 //!
 //! The lock is taken when a connection opens, closes, or grows or shrinks noticeably, but not per request.
 

@@ -1,4 +1,4 @@
-//! Who holds how many connections and how much of their memory, ranked so that the largest holder is found at once.
+//! Who holds how many connections and how much of their memory, ranked so that the largest consumer is found at once.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,10 +26,10 @@ pub(super) struct Holdings {
     levels: [Level; 3],
 }
 
-/// The holders of one level, each under its parent in the level above.
+/// The consumers of one level, each under its parent in the level above.
 #[derive(Default)]
 struct Level {
-    holders: BTreeMap<(u64, u64), Holder>,
+    consumers: BTreeMap<(u64, u64), Consumer>,
     /// By resource. Each parent's largest child comes first, and of equals the one that has been idle the longest.
     ranks: [BTreeSet<Rank>; 2],
 }
@@ -38,7 +38,7 @@ struct Level {
 type Rank = (u64, Reverse<usize>, Duration, u64);
 
 #[derive(Clone, Copy, Default)]
-struct Holder {
+struct Consumer {
     usage: Usage,
     used: Duration,
 }
@@ -61,7 +61,7 @@ impl Holdings {
     }
 
     pub(super) fn of_prefix(&self, prefix: u64, resource: Resource) -> usize {
-        self.levels[0].holders.get(&(ROOT, prefix)).map_or(0, |holder| holder.usage[resource as usize])
+        self.levels[0].consumers.get(&(ROOT, prefix)).map_or(0, |consumer| consumer.usage[resource as usize])
     }
 
     pub(super) fn largest_prefix(&self, resource: Resource) -> Option<u64> {
@@ -78,27 +78,27 @@ impl Holdings {
         let path = [(ROOT, host.prefix), (host.prefix, host.id), (host.id, connection)];
         for (level, key) in self.levels.iter_mut().zip(path) {
             let old = level.take(key);
-            level.put(key, Holder { usage: change(old.usage), used: old.used.max(used) });
+            level.put(key, Consumer { usage: change(old.usage), used: old.used.max(used) });
         }
     }
 }
 
 impl Level {
-    fn take(&mut self, (parent, id): (u64, u64)) -> Holder {
-        let Some(holder) = self.holders.remove(&(parent, id)) else { return Holder::default() };
-        for (ranks, amount) in self.ranks.iter_mut().zip(holder.usage) {
-            ranks.remove(&(parent, Reverse(amount), holder.used, id));
+    fn take(&mut self, (parent, id): (u64, u64)) -> Consumer {
+        let Some(consumer) = self.consumers.remove(&(parent, id)) else { return Consumer::default() };
+        for (ranks, amount) in self.ranks.iter_mut().zip(consumer.usage) {
+            ranks.remove(&(parent, Reverse(amount), consumer.used, id));
         }
-        holder
+        consumer
     }
 
-    fn put(&mut self, (parent, id): (u64, u64), holder: Holder) {
-        if holder.usage[Resource::Descriptors as usize] == 0 {
+    fn put(&mut self, (parent, id): (u64, u64), consumer: Consumer) {
+        if consumer.usage[Resource::Descriptors as usize] == 0 {
             return;
         }
-        self.holders.insert((parent, id), holder);
-        for (ranks, amount) in self.ranks.iter_mut().zip(holder.usage) {
-            ranks.insert((parent, Reverse(amount), holder.used, id));
+        self.consumers.insert((parent, id), consumer);
+        for (ranks, amount) in self.ranks.iter_mut().zip(consumer.usage) {
+            ranks.insert((parent, Reverse(amount), consumer.used, id));
         }
     }
 

@@ -122,7 +122,7 @@ fn usual_by_region<'a>(
 pub(crate) struct Detector {
     me: NodeId,
     slot_began: Duration,
-    others: BTreeMap<NodeId, History>,
+    others: BTreeMap<NodeId, LatenessHistory>,
     /// The slots in which this node has paused, one bit each. The lowest is the current slot.
     paused_slots: u32,
     /// Consecutive slots at whose end this node was starved.
@@ -132,7 +132,7 @@ pub(crate) struct Detector {
 
 /// The recent past of one incarnation of another node.
 #[derive(Default)]
-struct History {
+struct LatenessHistory {
     incarnation: u64,
     /// In the current slot.
     lateness: Duration,
@@ -151,7 +151,8 @@ impl Detector {
         let mut before = std::mem::take(&mut self.others);
         for reading in readings {
             let known = before.remove(reading.node).filter(|history| history.incarnation == reading.incarnation);
-            let mut history = known.unwrap_or(History { incarnation: reading.incarnation, ..History::default() });
+            let mut history =
+                known.unwrap_or(LatenessHistory { incarnation: reading.incarnation, ..LatenessHistory::default() });
             history.lateness += reading.lateness;
             self.paused_slots |= u32::from(reading.max_local_delay >= LOCAL_PAUSE);
             self.others.insert(reading.node.clone(), history);
@@ -179,7 +180,8 @@ impl Detector {
     fn end_slot(&mut self, readings: &[Reading<'_>], region: &Region, now: Duration) {
         let length = now.saturating_sub(self.slot_began);
         self.slot_began = now;
-        let late_percent = |history: &History| (history.lateness.as_micros() * 100 / length.as_micros()).min(100) as u8;
+        let late_percent =
+            |history: &LatenessHistory| (history.lateness.as_micros() * 100 / length.as_micros()).min(100) as u8;
 
         let mut neighbours = Vec::new();
         for reading in readings.iter().filter(|reading| reading.region == region) {
