@@ -12,7 +12,7 @@ use tidings_common::faults;
 
 use crate::completeness::LedgerIds;
 use crate::entry::LedgerTime;
-use crate::storage::checkpoint_writer::Cut;
+use crate::storage::checkpoint_writer::CheckpointRequest;
 use crate::timing::{CHECKPOINT_TIME, DELIVERY_TIME, HICCUP, REPAIR_TIME, SILENCE};
 
 /// Number of pulls that ask only for recent changes, before all accounts are compared.
@@ -30,8 +30,9 @@ pub struct Status {
     pub(crate) lead: Duration,
     /// The stamp of its latest entry.
     pub(crate) latest: LedgerTime,
-    pub(crate) proposed: Cut,
-    pub(crate) cut: Cut,
+    pub(crate) proposed: CheckpointRequest,
+    #[serde(rename = "cut")]
+    pub(crate) written: CheckpointRequest,
     pub(crate) digest: u64,
     /// The checksum covers the entries in the journal up to this stamp.
     pub(crate) through: LedgerTime,
@@ -120,9 +121,9 @@ enum Knowledge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison {
     Equal,
-    /// One node has not written the latest cut yet.
-    DifferentCuts,
-    /// One node has missed a push. A cut turns this into a difference of the checkpoints.
+    /// One node has not written the latest checkpoint yet.
+    DifferentRequests,
+    /// One node has missed a push. A checkpoint turns this into a difference of the checkpoints.
     DifferentJournals,
     DifferentCheckpoints,
 }
@@ -170,8 +171,10 @@ impl Remotes {
         self.nodes.iter().filter(|(_, remote)| remote.is_responsive(uptime)).map(describe).collect()
     }
 
-    pub(crate) fn is_any_at_another_cut(&self, uptime: Duration) -> bool {
-        self.nodes.values().any(|remote| remote.is_responsive(uptime) && remote.comparison == Comparison::DifferentCuts)
+    pub(crate) fn is_any_at_another_request(&self, uptime: Duration) -> bool {
+        self.nodes
+            .values()
+            .any(|remote| remote.is_responsive(uptime) && remote.comparison == Comparison::DifferentRequests)
     }
 
     /// Whether this node has not yet compared its ledger with one that it hears, or with one of `reachable`.
@@ -201,7 +204,7 @@ impl Remotes {
 
     /// Returns the stamp after which the accounts that differ from those of `remote` have probably changed.
     pub(crate) fn differs_after(&self, remote: &Remote, is_complete: bool) -> LedgerTime {
-        let is_stuck = remote.comparison == Comparison::DifferentCuts && remote.agreed_through.is_none();
+        let is_stuck = remote.comparison == Comparison::DifferentRequests && remote.agreed_through.is_none();
         let is_incremental = remote.pulls < INCREMENTAL_PULLS && (is_complete || remote.pulls > 0) && !is_stuck;
         if is_incremental { remote.agreed_through.unwrap_or(self.restarted_from) } else { LedgerTime::ZERO }
     }
@@ -254,7 +257,7 @@ impl Remotes {
                     remote.knowledge = Knowledge::Agreed;
                 }
             }
-            Comparison::DifferentCuts => {}
+            Comparison::DifferentRequests => {}
             Comparison::DifferentJournals | Comparison::DifferentCheckpoints => {
                 remote.differs_since.get_or_insert(uptime);
             }
@@ -292,16 +295,16 @@ impl Remote {
         self.differs_since.is_some_and(|since| uptime.saturating_sub(since) >= time)
     }
 
-    /// Whether the two nodes differ in entries that no proposed cut covers.
-    pub(crate) fn needs_cut(&self, proposed: Cut, now: LedgerTime, uptime: Duration) -> bool {
+    /// Whether the two nodes differ in entries that no proposed checkpoint covers.
+    pub(crate) fn needs_checkpoint(&self, proposed: CheckpointRequest, now: LedgerTime, uptime: Duration) -> bool {
         match self.comparison {
-            // A push may merely be slow, and the last cut needs time to take effect.
+            // A push may merely be slow, and the last checkpoint needs time to take effect.
             Comparison::DifferentJournals => {
-                self.has_differed_for(HICCUP, uptime) && now.since(self.status.cut.through) >= 2 * DELIVERY_TIME
+                self.has_differed_for(HICCUP, uptime) && now.since(self.status.written.up_to) >= 2 * DELIVERY_TIME
             }
             // The journals will turn out to differ too, and one pull can fetch both.
-            Comparison::DifferentCuts | Comparison::DifferentCheckpoints => {
-                self.knowledge == Knowledge::Unknown && proposed.through < self.met_at.floor()
+            Comparison::DifferentRequests | Comparison::DifferentCheckpoints => {
+                self.knowledge == Knowledge::Unknown && proposed.up_to < self.met_at.floor()
             }
             Comparison::Equal => false,
         }
@@ -311,8 +314,8 @@ impl Remote {
         let patience = CHECKPOINT_TIME / 2;
         let differs = match self.comparison {
             Comparison::DifferentCheckpoints => true,
-            // A node that does not reach the latest cut, as with a full disk, is pulled from as it is.
-            Comparison::DifferentCuts => {
+            // A node that does not reach the latest checkpoint, as with a full disk, is pulled from as it is.
+            Comparison::DifferentRequests => {
                 self.knowledge == Knowledge::Unknown && uptime.saturating_sub(self.unverified_since) >= patience
             }
             Comparison::Equal | Comparison::DifferentJournals => false,

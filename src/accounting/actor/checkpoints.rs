@@ -1,4 +1,4 @@
-//! When to propose a cut, and the task that writes its checkpoint.
+//! When to propose a checkpoint, and the task that writes its checkpoint.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::{Ledger, Message, Shared};
 use crate::entry::LedgerTime;
 use crate::storage::Result;
 use crate::storage::accounts::Accounts;
-use crate::storage::checkpoint_writer::{Cut, Sweep};
+use crate::storage::checkpoint_writer::{CheckpointRequest, HistoryCompaction};
 use crate::timing::{CHECKPOINT_TIME, DELIVERY_TIME, REPAIR_TIME, SILENCE, TICK};
 
 /// Accounts per step. Queries wait for one step at most.
@@ -29,13 +29,13 @@ const MIN_ENTRIES_FOR_MEMORY: usize = 20_000;
 
 /// The state of settlement.
 pub(super) struct Checkpoints {
-    /// The greatest cut that any node has proposed.
-    pub proposed: Cut,
+    /// The greatest checkpoint that any node has proposed.
+    pub proposed: CheckpointRequest,
     /// The free space as last measured.
     pub free_bytes: u64,
     phase: Phase,
-    /// The uptime of the last sweep.
-    swept_at: Duration,
+    /// The uptime of the last compaction.
+    compacted_at: Duration,
     journal: JournalHealth,
 }
 
@@ -45,7 +45,7 @@ enum Phase {
     Idle {
         until: Duration,
     },
-    Running(Cut),
+    Running(CheckpointRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,12 +58,12 @@ enum JournalHealth {
 }
 
 impl Checkpoints {
-    pub(super) const fn new(cut: Cut, is_journal_damaged: bool) -> Self {
+    pub(super) const fn new(request: CheckpointRequest, is_journal_damaged: bool) -> Self {
         Self {
-            proposed: cut,
+            proposed: request,
             free_bytes: u64::MAX,
             phase: Phase::Idle { until: Duration::ZERO },
-            swept_at: Duration::ZERO,
+            compacted_at: Duration::ZERO,
             journal: if is_journal_damaged { JournalHealth::Replaced } else { JournalHealth::Intact },
         }
     }
@@ -76,8 +76,8 @@ impl Checkpoints {
 /// What a task needs to write a checkpoint.
 #[derive(Clone, Copy)]
 struct Order {
-    cut: Cut,
-    sweep: Option<Sweep>,
+    request: CheckpointRequest,
+    compaction: Option<HistoryCompaction>,
     /// The checkpoint includes the journal up to this position.
     position: u64,
     is_disk_full: bool,
@@ -89,30 +89,30 @@ impl Ledger {
         if self.unsettled >= MIN_ENTRIES_FOR_SPACE && !self.checkpoints.is_running() && self.ticks.is_multiple_of(2) {
             self.measure_space(myself);
         }
-        if self.is_sweep_due() {
+        if self.is_compaction_due() {
             // A node archives only what it knows to be stable itself, and may know that later than the proposer.
             let stable = self.watermark().minus(CHECKPOINT_TIME);
             let now = self.shared.clock.now().wall_seconds();
-            self.propose(Some(Sweep { from: self.summary.manifest.sweep_from, stable, now }));
+            self.propose(Some(HistoryCompaction { from: self.summary.manifest.compact_from, stable, now }));
         } else if self.is_memory_worth_a_checkpoint() || self.checkpoints.journal == JournalHealth::Damaged {
             self.propose(None);
         }
     }
 
-    /// Proposes a cut, unless an earlier one has not been written yet.
-    pub(super) fn propose(&mut self, sweep: Option<Sweep>) {
-        let through = self.now().floor();
+    /// Proposes a checkpoint, unless an earlier one has not been written yet.
+    pub(super) fn propose(&mut self, compaction: Option<HistoryCompaction>) {
+        let up_to = self.now().floor();
         let proposed = &mut self.checkpoints.proposed;
-        if *proposed == self.summary.manifest.cut && through > proposed.through {
-            *proposed = Cut { through, sweep };
+        if *proposed == self.summary.manifest.written && up_to > proposed.up_to {
+            *proposed = CheckpointRequest { up_to, compaction };
         }
     }
 
-    fn is_sweep_due(&self) -> bool {
-        let since_sweep = self.uptime().saturating_sub(self.checkpoints.swept_at);
+    fn is_compaction_due(&self) -> bool {
+        let since_compaction = self.uptime().saturating_sub(self.checkpoints.compacted_at);
         let lacks_space = self.unsettled >= MIN_ENTRIES_FOR_SPACE
             && self.checkpoints.free_bytes < self.unsettled as u64 * FREE_BYTES_PER_ENTRY;
-        since_sweep >= self.options.checkpoint_interval
+        since_compaction >= self.options.checkpoint_interval
             || self.unsettled >= self.options.max_unsettled / 4
             || lacks_space
             || (self.unsettled > 0 && self.writer.is_failing())
@@ -123,12 +123,12 @@ impl Ledger {
     fn is_memory_worth_a_checkpoint(&self) -> bool {
         let uptime = self.uptime();
         self.unsettled >= MIN_ENTRIES_FOR_MEMORY.max(self.summary.len)
-            && self.now().since(self.summary.manifest.cut.through) >= REPAIR_TIME + SILENCE
+            && self.now().since(self.summary.manifest.written.up_to) >= REPAIR_TIME + SILENCE
             // A node that is catching up takes the site for smaller than it is.
             && self.summary.completeness.is_complete()
             && !self.remotes.is_any_ahead(&[], uptime)
-            // Nodes can agree only between cuts, so the slowest one sets the pace.
-            && !self.remotes.is_any_at_another_cut(uptime)
+            // Nodes can agree only between checkpoints, so the slowest one sets the pace.
+            && !self.remotes.is_any_at_another_request(uptime)
     }
 
     /// Memory has all entries of the journal, so a checkpoint repairs it.
@@ -153,35 +153,35 @@ impl Ledger {
     }
 
     pub(super) fn start_checkpoint(&mut self, myself: &ActorRef<Message>) {
-        let cut = self.checkpoints.proposed;
+        let request = self.checkpoints.proposed;
         let is_idle = matches!(self.checkpoints.phase, Phase::Idle { until } if self.uptime() >= until);
-        // Other nodes hear of the cut, and the entries before it arrive. It is written before a comparison covers it.
-        let is_ripe = self.now().since(cut.through) >= DELIVERY_TIME - 2 * TICK;
+        // Other nodes hear of the checkpoint, and the entries before it arrive. It is written before a comparison covers it.
+        let is_ripe = self.now().since(request.up_to) >= DELIVERY_TIME - 2 * TICK;
         let is_urgent = self.unsettled >= self.options.max_unsettled / 2;
-        if cut <= self.summary.manifest.cut || !is_idle || !(is_ripe || is_urgent) {
+        if request <= self.summary.manifest.written || !is_idle || !(is_ripe || is_urgent) {
             return;
         }
-        // From here on, no entry of this node can precede the cut.
-        self.shared.intake.observe(cut.through);
+        // From here on, no entry of this node can precede the checkpoint.
+        self.shared.intake.observe(request.up_to);
         self.seal(myself);
         let watermark = self.watermark();
-        let limit = |sweep: Sweep| match sweep.stable <= watermark {
-            true => sweep,
-            false => Sweep { stable: LedgerTime::ZERO, ..sweep },
+        let limit = |compaction: HistoryCompaction| match compaction.stable <= watermark {
+            true => compaction,
+            false => HistoryCompaction { stable: LedgerTime::ZERO, ..compaction },
         };
-        let mark = self.log.mark(cut.through);
+        let mark = self.log.mark(request.up_to);
         let has_failed = self.shared.metrics.checkpoint_disk.error().is_some();
         let order = Order {
-            cut,
-            sweep: cut.sweep.map(limit),
+            request,
+            compaction: request.compaction.map(limit),
             position: mark.position,
             is_disk_full: self.writer.is_failing() || has_failed,
             is_anyone_missing: self.is_anyone_missing(),
         };
         // An idle ledger also writes checkpoints. They are traced only after a failure.
-        let span = if self.log.has_entries_through(cut.through) || has_failed { span() } else { Span::none() };
+        let span = if self.log.has_entries_through(request.up_to) || has_failed { span() } else { Span::none() };
         let shared = self.shared.clone();
-        self.checkpoints.phase = Phase::Running(cut);
+        self.checkpoints.phase = Phase::Running(request);
         self.spawn(myself, async move {
             let result = write(&shared, order).instrument(span.clone()).await;
             match &result {
@@ -211,8 +211,8 @@ impl Ledger {
                 return;
             }
         };
-        if matches!(self.checkpoints.phase, Phase::Running(Cut { sweep: Some(_), .. })) {
-            self.checkpoints.swept_at = uptime;
+        if matches!(self.checkpoints.phase, Phase::Running(CheckpointRequest { compaction: Some(_), .. })) {
+            self.checkpoints.compacted_at = uptime;
         }
         if self.checkpoints.journal == JournalHealth::Damaged {
             self.checkpoints.journal = JournalHealth::Replaced;
@@ -243,21 +243,22 @@ async fn write(shared: &Arc<Shared>, order: Order) -> Result<usize> {
         shared.release_space().await;
     }
     let step_len = if order.is_disk_full { STEP_LEN_WHEN_FULL } else { STEP_LEN };
-    let mut settlement = shared.accounts.run(move |accounts| accounts.begin_settlement(order.cut, order.sweep)).await;
-    while !settlement.is_done() {
+    let mut writer =
+        shared.accounts.run(move |accounts| accounts.begin_checkpoint(order.request, order.compaction)).await;
+    while !writer.is_done() {
         let now = shared.intake.now();
         let counter = shared.clone();
         let step = move |accounts: &mut Accounts| {
             let count = |losses| counter.metrics.count(losses, order.is_anyone_missing);
-            accounts.settle(&mut settlement, step_len, now, count).map(|()| settlement)
+            accounts.settle(&mut writer, step_len, now, count).map(|()| writer)
         };
-        settlement = shared.accounts.run(step).await?;
+        writer = shared.accounts.run(step).await?;
         shared.compact().await;
     }
-    let settled = settlement.entries();
-    shared.accounts.run(move |accounts| accounts.finish_settlement(&settlement)).await?;
+    let settled = writer.entries();
+    shared.accounts.run(move |accounts| accounts.finish_checkpoint(&writer)).await?;
     // The checkpoint is complete without that. The next one tries again, and the journal reports a failing disk.
-    if let Err(error) = shared.journal.run(move |journal| journal.trim(order.position, order.cut.through)).await {
+    if let Err(error) = shared.journal.run(move |journal| journal.trim(order.position, order.request.up_to)).await {
         tracing::debug!(event = "journal_trim_failed", %error, "cannot trim the accounting journal");
     }
     shared.compact().await;

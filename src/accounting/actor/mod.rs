@@ -202,7 +202,7 @@ impl Ledger {
         // No batch is added at that many entries, so the channel is never full.
         let (arrivals, receiver) = mpsc::channel(options.max_unsettled.max(1));
         let shared = Shared {
-            intake: Intake::new(clock.clone(), latest.max(summary.manifest.cut.through), replayed.lead),
+            intake: Intake::new(clock.clone(), latest.max(summary.manifest.written.up_to), replayed.lead),
             clock,
             summary: checkpoint.summary(),
             journal: Store::new(volume.clone(), journal),
@@ -223,7 +223,7 @@ impl Ledger {
             log,
             batcher: Batcher::new(options.batch_delay),
             writer: Writer::new(replayed.end),
-            checkpoints: Checkpoints::new(summary.manifest.cut, replayed.loss.is_some()),
+            checkpoints: Checkpoints::new(summary.manifest.written, replayed.loss.is_some()),
             remotes: Remotes::new(latest, summary.completeness.is_complete()),
             summary,
             repair: Repair::default(),

@@ -50,7 +50,7 @@ impl Ledger {
     fn status(&self) -> Status {
         let now = self.now();
         let manifest = self.summary.manifest;
-        let through = now.minus(DELIVERY_TIME).floor().max(manifest.cut.through);
+        let through = now.minus(DELIVERY_TIME).floor().max(manifest.written.up_to);
         let has_own_entries = self.shared.metrics.local.load(Relaxed) > 0 || self.remotes.had_entries_at_start();
         Status {
             process: self.process,
@@ -58,7 +58,7 @@ impl Ledger {
             lead: self.own_lead(),
             latest: self.latest(),
             proposed: self.checkpoints.proposed,
-            cut: manifest.cut,
+            written: manifest.written,
             digest: manifest.digest,
             through,
             checksum: self.log.checksums.through(through),
@@ -74,7 +74,7 @@ impl Ledger {
         self.now().since(LedgerTime::from_millis(self.shared.clock.now().wall_millis))
     }
 
-    /// Follows another node's clock and cuts, and compares its ledger with this one.
+    /// Follows another node's clock and checkpoints, and compares its ledger with this one.
     pub(super) fn receive_status(&mut self, from: &NodeId, status: Status) {
         let now = self.shared.clock.now();
         self.shared.intake.set_clock(now);
@@ -89,15 +89,15 @@ impl Ledger {
         let comparison = self.compare(&status);
         let stamp = self.now();
         let remote = self.remotes.receive(from, status, comparison, now.uptime);
-        // A cut moves the differences into the checkpoints, where a pull finds them.
-        if remote.needs_cut(self.checkpoints.proposed, stamp, now.uptime) {
+        // A checkpoint moves the differences into the checkpoints, where a pull finds them.
+        if remote.needs_checkpoint(self.checkpoints.proposed, stamp, now.uptime) {
             self.propose(None);
         }
     }
 
     fn compare(&self, status: &Status) -> Comparison {
-        if status.cut != self.summary.manifest.cut {
-            Comparison::DifferentCuts
+        if status.written != self.summary.manifest.written {
+            Comparison::DifferentRequests
         } else if status.digest != self.summary.manifest.digest {
             Comparison::DifferentCheckpoints
         } else if status.checksum != self.log.checksums.through(status.through) {

@@ -33,7 +33,7 @@ impl Clock for RuntimeClock {
 
 async fn start_on(volume: Arc<dyn Volume>, options: Options) -> Arc<Accounting> {
     let accounting = start(Storage::open(volume).unwrap(), options, Arc::new(RuntimeClock(Instant::now())), None).await;
-    // An entry on a whole second would fall into that second's cut.
+    // An entry on a whole second would fall into that second's checkpoint.
     sleep(Duration::from_millis(1)).await;
     accounting
 }
@@ -148,7 +148,7 @@ async fn unsettled_after(accounting: &Arc<Accounting>, users: Range<u32>) -> usi
 async fn checkpoint_begins_once_announces_outnumber_the_accounts() {
     let accounting = start_in_memory().await;
     accounting.initialize(7).await.unwrap();
-    // A cut leaves the entries of its own second.
+    // A checkpoint leaves the entries of its own second.
     for (users, expected) in [
         (0..19_000, 19_000),
         (19_000..38_000, 19_000),

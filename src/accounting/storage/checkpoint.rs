@@ -14,7 +14,7 @@ use tidings_common::record_log::{LogError, RecordLog, Uncommitted};
 use tidings_common::volume::Volume;
 use tokio::sync::watch;
 
-use super::checkpoint_writer::Cut;
+use super::checkpoint_writer::CheckpointRequest;
 use super::index::{Completions, Index, Modified, Row, Share};
 use super::{ACCOUNTS_DIR, Result, StorageError, read_note};
 use crate::batch::encode;
@@ -29,14 +29,16 @@ const DAY_SECONDS: u32 = 86_400;
 /// Describes the contents of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(crate) struct Manifest {
-    /// The last cut that was written completely.
-    pub cut: Cut,
+    /// The last checkpoint that was written completely.
+    #[serde(rename = "cut")]
+    pub written: CheckpointRequest,
     /// XOR of the hashes of all accounts.
     pub digest: u64,
     /// The stamp of the latest announce in any account.
     pub latest: LedgerTime,
-    /// The next account that the sweep visits.
-    pub sweep_from: AccountId,
+    /// The next account that the compaction visits.
+    #[serde(rename = "sweep_from")]
+    pub compact_from: AccountId,
 }
 
 /// What each commit stores.
@@ -257,11 +259,11 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Commits a cut whose entries have all been added. `sweep_from` is where its sweep has ended, if it had one.
-    pub(super) fn commit_cut(&mut self, cut: Cut, sweep_from: Option<AccountId>) -> Result<()> {
+    /// Commits a checkpoint whose entries have all been added. `compact_from` is where its compaction has ended, if it had one.
+    pub(super) fn commit_request(&mut self, request: CheckpointRequest, compact_from: Option<AccountId>) -> Result<()> {
         let before = self.note.manifest;
-        self.note.manifest.cut = cut;
-        self.note.manifest.sweep_from = sweep_from.unwrap_or(before.sweep_from);
+        self.note.manifest.written = request;
+        self.note.manifest.compact_from = compact_from.unwrap_or(before.compact_from);
         self.commit().inspect_err(|_| self.note.manifest = before)
     }
 

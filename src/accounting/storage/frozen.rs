@@ -11,7 +11,7 @@ use tidings_common::frozen::{Format, Tree};
 use tidings_common::volume::Directory;
 
 use super::Storage;
-use super::checkpoint_writer::{Cut, Sweep};
+use super::checkpoint_writer::{CheckpointRequest, HistoryCompaction};
 use super::journal::Record;
 use crate::batch::{Batch, encode};
 use crate::completeness::{Completeness, LedgerIds};
@@ -44,13 +44,16 @@ fn batch(account: AccountId) -> Batch {
 
 fn write(dir: &Path) {
     let mut storage = open(dir);
-    let through = history().latest().ceil();
+    let up_to = history().latest().ceil();
     let histories = BTreeMap::from(ACCOUNTS.map(|id| (id, history())));
-    storage.checkpoint.update(through, histories, |stored, new| *stored = new).unwrap();
-    let sweep = Sweep { from: ACCOUNTS[0], stable: LedgerTime(7), now: 8 };
-    storage.checkpoint.commit_cut(Cut { through, sweep: Some(sweep) }, Some(ACCOUNTS[1])).unwrap();
+    storage.checkpoint.update(up_to, histories, |stored, new| *stored = new).unwrap();
+    let compaction = HistoryCompaction { from: ACCOUNTS[0], stable: LedgerTime(7), now: 8 };
+    storage
+        .checkpoint
+        .commit_request(CheckpointRequest { up_to, compaction: Some(compaction) }, Some(ACCOUNTS[1]))
+        .unwrap();
     storage.mark_complete(LEDGER).unwrap();
-    storage.journal.trim(9, through).unwrap();
+    storage.journal.trim(9, up_to).unwrap();
     storage.journal.append(&[Record { position: 10, bytes: encode(&batch(ACCOUNTS[0])) }]).unwrap();
     storage.journal.commit(Duration::from_millis(1_500)).unwrap();
     // As after a crash, the manifest does not list this one.

@@ -29,8 +29,9 @@ struct Note {
     is_marked: bool,
     /// The checkpoint includes the batches up to this position.
     trimmed: u64,
-    /// The stamp of the cut that has included them.
-    cut: LedgerTime,
+    /// The stamp up to which that checkpoint has settled entries.
+    #[serde(rename = "cut")]
+    settled_up_to: LedgerTime,
     /// Any batches that are missing up to this position have been fetched or given up.
     repaired: u64,
     /// The position of the latest batch.
@@ -52,8 +53,8 @@ pub(crate) struct Replayed {
     /// No batch has had a greater position.
     pub end: u64,
     pub lead: Duration,
-    /// The checkpoint must have reached this cut, or else it is an older copy.
-    pub cut: LedgerTime,
+    /// The checkpoint must have reached this stamp, or else it is an older copy.
+    pub settled_up_to: LedgerTime,
     /// The damaged file, if some batch that the checkpoint lacks was in it.
     pub loss: Option<PathBuf>,
 }
@@ -90,7 +91,7 @@ impl Journal {
         // Without its note, a journal cannot show that damage was harmless.
         let has_lost = has_gap || (log.note().is_empty() && log.damage().is_some());
         let loss = has_lost.then(|| log.damage().unwrap_or(log.path()));
-        let replayed = Replayed { batches, end: note.end, lead: note.lead, cut: note.cut, loss };
+        let replayed = Replayed { batches, end: note.end, lead: note.lead, settled_up_to: note.settled_up_to, loss };
         let damaged_at_start = log.damaged_segments().iter().copied().collect();
         Ok((Self { log, note, ends, damaged_at_start }, replayed))
     }
@@ -121,8 +122,8 @@ impl Journal {
         Ok(self.log.commit(&encode(&self.note))?)
     }
 
-    /// Drops the records up to `position`, which the checkpoint of `cut` includes.
-    pub(crate) fn trim(&mut self, position: u64, cut: LedgerTime) -> Result<()> {
+    /// Drops the records up to `position`, which the checkpoint that reaches `settled_up_to` includes.
+    pub(crate) fn trim(&mut self, position: u64, settled_up_to: LedgerTime) -> Result<()> {
         let is_settled = |segment: &u32| self.ends.get(segment).is_none_or(|end| *end <= position);
         let settled: Vec<u32> =
             self.log.segments().into_iter().map(|(segment, _)| segment).filter(is_settled).collect();
@@ -131,7 +132,7 @@ impl Journal {
         }
         self.note.trimmed = self.note.trimmed.max(position);
         self.note.end = self.note.end.max(position);
-        self.note.cut = cut;
+        self.note.settled_up_to = settled_up_to;
         // The next checkpoint can then remove what is left of this one's entries.
         self.log.rotate();
         self.remove(&settled)
@@ -150,7 +151,7 @@ impl Journal {
                 self.append(&intact)?;
             }
         }
-        self.note = Note { is_marked: true, cut: LedgerTime::ZERO, repaired: self.note.end, ..self.note };
+        self.note = Note { is_marked: true, settled_up_to: LedgerTime::ZERO, repaired: self.note.end, ..self.note };
         self.remove(&damaged)
     }
 

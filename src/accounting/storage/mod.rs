@@ -70,7 +70,7 @@ impl Storage {
         let summary = checkpoint.summary().borrow().clone();
         if let Some(path) = replayed.loss.clone() {
             checkpoint.record_loss(path);
-        } else if summary.completeness.is_complete() && summary.manifest.cut.through < replayed.cut {
+        } else if summary.completeness.is_complete() && summary.manifest.written.up_to < replayed.settled_up_to {
             checkpoint.record_loss(volume.path(ACCOUNTS_DIR));
         }
         Ok(Self { volume, journal, replayed, checkpoint })
