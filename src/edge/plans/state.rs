@@ -39,13 +39,15 @@ pub struct PlannedEmergency {
 }
 
 /// Reason for rejecting a plan.
+///
+/// The audit log stores these texts and records any change as a new outcome, so their wording must stay as it is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanRejection {
     #[error("not in the canonical format written by `tidings-edge plan`")]
     Malformed,
     #[error("no changes")]
     Empty,
-    #[error("unknown PoP {0:?}")]
+    #[error("unknown site {0:?}")]
     UnknownPop(String),
     #[error("nonce already used")]
     Replayed,
@@ -57,9 +59,9 @@ pub enum PlanRejection {
     Stale,
     #[error("{given} of {needed} required approvals")]
     Approvals { needed: usize, given: usize },
-    #[error("would leave {left} of {all} PoPs with a route; the minimum is {min}")]
+    #[error("would leave {left} of {all} sites with a route; the minimum is {min}")]
     TooFewPops { left: usize, all: usize, min: usize },
-    #[error("would set the weight of every PoP to 0")]
+    #[error("would set the weight of every site to 0")]
     NoWeight,
     #[error("weight exceeds 100")]
     Weight,

@@ -239,13 +239,13 @@ pub fn two_regions(dir: &Path, server: &str) -> PathBuf {
 /// Writes the state file that results from a plan with these weights for eu and us.
 pub fn set_weights(dir: &Path, weights: [u8; 2]) {
     let mut state = DesiredState::default();
-    let sites = ["eu", "us"].map(str::to_owned);
+    let pops = ["eu", "us"].map(str::to_owned);
     let change = |weight| PopChange { routes: None, weight: Some(weight) };
     let plan = Plan {
         author: "ann".into(),
         reason: "a test".into(),
-        changes: sites.clone().into_iter().zip(weights.map(change)).collect(),
-        sites: sites.into(),
+        changes: pops.clone().into_iter().zip(weights.map(change)).collect(),
+        pops: pops.into(),
         emergency: 0,
         break_glass: false,
         after: String::new(),

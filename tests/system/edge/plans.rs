@@ -214,7 +214,7 @@ fn assert_rejections(sites: &Sites, approvers: &Approvers) {
         });
     }
     let (code, _, error) = run(site.edge_command(&["plan", "--reason", "x", "withdraw", "site-1", "site-2"]));
-    assert!(code == Some(2) && error.contains("would leave 1 of 3 PoPs with a route"), "{error}");
+    assert!(code == Some(2) && error.contains("would leave 1 of 3 sites with a route"), "{error}");
 }
 
 /// Withdraws and restores the fallback route of a site.
