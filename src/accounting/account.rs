@@ -1,7 +1,22 @@
-//! The merge rule, which turns absolute counters into totals.
+//! The merge rule, which turns the byte counters in announces into an account's totals.
 //!
-//! A *stream* is the announces of one client. A *run* lasts from one reset of its counters to the next. The total is
-//! the sum of each run's highest counters, so a repeated announce adds nothing.
+//! A client does not report what it has transferred since its last announce. It reports counters that grow until it
+//! resets them, usually when it restarts the torrent. The announces of one client are a [`Stream`], and those between
+//! two resets are a [`Run`]. The account is credited with the highest counters of each run, so a repeated or delayed
+//! announce adds nothing:
+//!
+//! | Announce | `uploaded` | Run | Total | Why |
+//! |---|--:|--:|--:|---|
+//! | `started` | 0 | 0 | 0 | The first announce only sets the baseline |
+//! | regular | 300 | 0 | 300 | |
+//! | its retry | 300 | 0 | 300 | The run's peak has not risen |
+//! | `stopped` | 500 | 0 | 500 | |
+//! | `started` | 0 | 1 | 500 | The counters were reset |
+//! | regular | 200 | 1 | 700 | |
+//!
+//! Clients can lie, so two limits apply. Uploads are credited only as fast as a token bucket, the [`Allowance`],
+//! refills. Data that a client reports as corrupt is refunded only up to [`MAX_REFUND`]. An announce that exceeds a
+//! limit is *flagged* for the operator.
 
 use std::cmp::Reverse;
 
@@ -58,7 +73,10 @@ impl Totals {
         }
     }
 
-    /// Credits `uploaded` bytes beyond the old peak of a run, and charges the change of its download.
+    /// Updates the totals after an announce has changed a run from `old` to `new`.
+    ///
+    /// `uploaded` is the part of the upload's increase that the allowance has granted. The download is charged in full,
+    /// less any new refund.
     fn credit(&mut self, old: &Run, new: &Run, uploaded: u64, factors: Factors) {
         // Rounding the counters, not their difference, makes the sum independent of the announces in between.
         let scaled = |counter: u64, percent: u8| i128::from(counter) * i128::from(percent) / 100;
@@ -86,29 +104,32 @@ pub struct Account {
     pub completed_at: Option<u32>,
     /// The user's recent clients.
     pub streams: Vec<Stream>,
-    /// The sum of all counted increases of the counters. Unlike the totals, it never falls.
+    /// The sum of all counted increases of the counters, in bytes. Unlike the totals, it never falls, so it shows which
+    /// of two copies of the account has seen more.
     pub volume: u64,
-    /// `None` before the first announce.
+    /// The upload that can still be credited, or `None` before the first announce.
     pub(crate) allowance: Option<Allowance>,
     /// The sum of the refunds of all runs, in bytes.
     pub(crate) refunded: u64,
-    /// The stamp of the latest announce of any forgotten stream.
+    /// The stamp of the latest announce of any client that [`Self::forget_replaced`] has dropped.
     pub(crate) forgotten: LedgerTime,
 }
 
-/// The part that an announce has played in its stream.
+/// The effect of applying one announce. The account's history uses it to decide whether it must keep the announce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Step {
+    /// The number of the run to which the announce belongs.
     pub run: u32,
-    /// Whether it has begun a stream or a run, is evidence of a reset, has completed the download, or was flagged.
+    /// Whether the announce matters beyond its counters, so that no later one can replace it. That is so if it has
+    /// begun a stream or a run, is evidence of a reset, has completed the download, or was flagged.
     pub is_milestone: bool,
-    /// The announce without which it might belong to another run.
+    /// The stamp of the earlier announce that has decided the run of this one, and must therefore be kept too.
     pub depends_on: Option<LedgerTime>,
     /// The time since the previous announce, if the client has spent it seeding.
     pub seeded: Option<Period>,
 }
 
-/// Whether counters can be those of a client at all.
+/// Returns true if the counters are small enough to come from a real client.
 pub(crate) fn are_valid(counters: Counters) -> bool {
     counters.largest() <= MAX_COUNTER
 }
@@ -124,8 +145,11 @@ impl Account {
         self.streams.iter().map(Stream::latest).max_by_key(|latest| latest.stamp)
     }
 
-    /// Adds an announce, apart from its seed time. Those of a stream must be applied once each, in the order of their
-    /// stamps. Returns `None` if the announce is invalid or outdated.
+    /// Counts an announce of the client whose stream is `id`. Returns `None` if its counters are invalid, or if it has
+    /// arrived too late to be assigned to a run.
+    ///
+    /// The announces of a stream must be applied once each, in the order of their stamps. Seed time is returned instead
+    /// of added, because the periods of several clients may overlap.
     pub(crate) fn apply(&mut self, id: u64, new: Observation) -> Option<Step> {
         if !are_valid(new.counters) {
             self.totals.flagged = self.totals.flagged.saturating_add(1);
@@ -169,7 +193,7 @@ impl Account {
             self.totals.completed = self.totals.completed.saturating_add(1);
             self.completed_at.get_or_insert(new.time);
         }
-        // The client may have stopped in a missing announce.
+        // An echo later than the previous announce shows that one is missing, in which the client may have stopped.
         let has_seeded = new.left == 0 && previous.is_seeding() && new.echo <= Some(previous.stamp);
         Some(Step {
             run: run.number,
@@ -179,8 +203,10 @@ impl Account {
         })
     }
 
-    /// Raises the account's charge to a download that an outdated announce reports. Whichever run that belongs to, the
-    /// user has downloaded at least as much, so a stale `tracker id` makes nothing free.
+    /// Makes sure that the account has been charged for at least `downloaded` bytes in all.
+    ///
+    /// This is for an announce that cannot be assigned to a run. Ignoring it would let a client download for free by
+    /// always sending an old `tracker id`.
     fn charge_at_least(&mut self, downloaded: u64, factors: Factors) {
         let missing = downloaded.saturating_sub(self.totals.raw_downloaded.saturating_add(self.refunded));
         if missing > 0 {
@@ -191,8 +217,11 @@ impl Account {
         }
     }
 
-    /// Whether it is certain that no announce of a stream with this stamp or a later one was counted. The last
-    /// announce of a forgotten stream is an exception: it becomes a baseline, which counts nothing.
+    /// Returns true if nothing from the client `id` was counted at or after `stamp`, so that an announce with that
+    /// stamp can be applied without counting twice. Returns false if in doubt.
+    ///
+    /// It may also return true for the last announce of a forgotten client. That is safe, because the announce then
+    /// opens a new stream, and the first announce of a stream counts nothing.
     pub(crate) fn lacks(&self, id: u64, stamp: LedgerTime) -> bool {
         match self.streams.iter().find(|stream| stream.id == id) {
             Some(stream) => stamp > stream.latest().stamp,
@@ -200,8 +229,14 @@ impl Account {
         }
     }
 
-    /// Forgets the clients that others have replaced. No clock has a say, because forgetting a running client costs it
-    /// credit. `current` is this account after all later announces, and `is_active` tells their streams.
+    /// Drops the streams of clients that seem to be gone, to bound the size of the account. Their totals remain.
+    ///
+    /// Most clients choose a new peer ID at each start, which opens a new stream. A client counts as gone if it has
+    /// stopped and another has started since, or if [`MAX_SUCCESSORS`] later ones have not stopped. There is no
+    /// timeout, because a wrong clock could then drop a running client, which would lose credit.
+    ///
+    /// `self` is the archived part of an account, and `current` is the whole account. `is_active` tells whether a
+    /// stream has announces that are not archived yet. Such streams are always kept.
     pub(crate) fn forget_replaced(&mut self, current: &Self, is_active: impl Fn(u64) -> bool) {
         self.streams.sort_by_key(|stream| Reverse(stream.latest().stamp));
         let mut idle = 0;

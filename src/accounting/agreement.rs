@@ -1,7 +1,13 @@
-//! Compares this node's ledger with each other node's.
+//! Compares this node's ledger with each other node's, and decides when to repair it.
 //!
-//! Twice a second, nodes send each other the digest of their checkpoint and a checksum of the entries since. If both
-//! match, the two *agree*: they have the same entries on disk, up to a stamp about two seconds ago.
+//! Twice a second, nodes send each other a [`Status`] with the digest of their checkpoint and a checksum of the
+//! journal's entries since. If both match, the two *agree*: they have the same entries on disk, up to a stamp about two
+//! seconds ago.
+//!
+//! If the checkpoints differ, a node *pulls* the differing accounts from the other and merges them. Journals are never
+//! pulled. If they differ, a node proposes a checkpoint, which moves the difference to where a pull finds it.
+//!
+//! A node is *complete* if its files have held all of the cluster's accounts, and it has lost nothing since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,16 +29,19 @@ const RETURN_TIME: Duration = REPAIR_TIME.saturating_mul(2);
 /// What a node tells all others about itself.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct Status {
-    /// New on every start.
+    /// Identifies the process, so that other nodes notice a restart.
     pub(crate) process: u64,
     pub(crate) now: LedgerTime,
     /// How far `now` is ahead of its wall clock.
     pub(crate) lead: Duration,
     /// The stamp of its latest entry.
     pub(crate) latest: LedgerTime,
+    /// The greatest checkpoint request that it has heard of.
     pub(crate) proposed: CheckpointRequest,
+    /// The last request that it has written.
     #[serde(rename = "cut")]
     pub(crate) written: CheckpointRequest,
+    /// The digest of all accounts in its checkpoint.
     pub(crate) digest: u64,
     /// The checksum covers the entries in the journal up to this stamp.
     pub(crate) through: LedgerTime,
@@ -183,8 +192,11 @@ impl Remotes {
         reachable.iter().any(is_silent) || self.nodes.values().any(|remote| remote.may_be_ahead(uptime))
     }
 
-    /// Likewise, but ignores nodes that have only restarted or joined. Only its status tells that of a node, so one that
-    /// has sent none counts if this one has just restarted itself.
+    /// Returns true if another node may have entries that this one has missed.
+    ///
+    /// Unlike [`Self::is_any_unverified`], this ignores nodes that have just restarted or joined, because they are the
+    /// ones that have to catch up. Only a node's status reveals that. So shortly after this node's own restart, any
+    /// node in `reachable` that has not sent one counts as ahead.
     pub(crate) fn is_any_ahead(&self, reachable: &[NodeId], uptime: Duration) -> bool {
         let has_just_returned = self.has_returned && uptime < RETURN_TIME;
         (has_just_returned && reachable.iter().any(|node| !self.nodes.contains_key(node)))

@@ -1,11 +1,15 @@
 //! Upload and download accounting that survives the loss of a node.
 //!
-//! The node that receives an announce stamps its absolute counters and appends them to its *journal*. It answers once
-//! another node has stored them. Every node receives every entry, and an [`Account`] is a function of the set of its
+//! The node that receives an announce turns it into an [`Entry`]: the client's absolute byte counters, with a *stamp*
+//! from a hybrid logical clock. It appends the entry to its *journal*, a write-ahead log, and sends it to all other
+//! nodes. The client is answered once one of them has stored it. An [`Account`] is a function of the set of its
 //! entries, so duplicates and reordering are harmless.
 //!
-//! From time to time, entries are *settled*: they move from the journal into the [`AccountHistory`] of their account in the
-//! *checkpoint*. Histories merge, so nodes repair whatever they have missed by comparing and exchanging them.
+//! From time to time, entries are *settled*: they move from the journal into the *checkpoint*, which stores an
+//! [`AccountHistory`] for each account. Histories merge, so nodes repair whatever they have missed by comparing and
+//! exchanging them. The journal and the checkpoint together are a node's *ledger*.
+//!
+//! Start with `account.rs` for how bytes are counted, and with `actor/mod.rs` for how entries are stored.
 //! `docs/design/accounting.md` gives the rationale and the limits.
 
 #![warn(missing_docs, unreachable_pub)]

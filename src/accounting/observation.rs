@@ -86,7 +86,8 @@ impl Observation {
         Moment { stamp: self.stamp, time: self.time }
     }
 
-    /// Partial seeds of libtorrent 2 and Transmission 3 and 4 resume with `paused`.
+    /// Returns true if a client may send this event first after a reset of its counters. Partial seeds of libtorrent 2
+    /// and Transmission 3 and 4 resume with `paused` instead of `started`.
     pub(crate) const fn opens_run(&self) -> bool {
         matches!(self.event, Event::Started | Event::Paused)
     }

@@ -3,10 +3,10 @@
 use crate::entry::Counters;
 use crate::observation::Observation;
 
-/// The extremes of a run's announces.
+/// What has been counted of a client's announces between two resets of its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// Counts the resets of its stream.
+    /// The number of resets in its stream before this run.
     pub number: u32,
     /// The highest value of each counter.
     pub peak: Counters,
@@ -48,6 +48,7 @@ impl Run {
         Self { refunded: run.claimed_refund().min(self.refunded.saturating_add(spare_refund)), ..run }
     }
 
+    /// Returns the bytes that the client claims to be corrupt, but that were not refunded.
     pub(crate) fn denied_refund(&self) -> u64 {
         self.claimed_refund().saturating_sub(self.refunded)
     }

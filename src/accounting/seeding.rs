@@ -1,8 +1,11 @@
 //! Seed time, measured with two clocks of which either can be wrong.
 //!
-//! Stamps measure it, unless they have jumped. A jump shows as a lead that they gain over the wall clock: at once, or
-//! when the clock that has caused it is corrected. A wall clock that is wrong by more than the longest interval between
-//! two announces cannot be mistaken for one.
+//! Each announce has a stamp and a wall-clock time. Stamps advance at the rate of real time, so they normally measure
+//! the seed time. But they jump forward when a node with a fast clock joins, which must not be credited.
+//!
+//! After a jump, more time has passed by the stamps than by the wall clock, and the wall clock is used instead. A jump
+//! lies between two announces, so it cannot exceed the longest interval of the period. A larger difference means that
+//! the wall clock is wrong, and the stamps are used after all.
 
 use std::time::Duration;
 

@@ -1,4 +1,12 @@
-//! The announces of one client, and the run to which each belongs.
+//! The announces of one client, and the detection of resets of its counters.
+//!
+//! Counters that are lower than before have two explanations. Either the client has reset them, and the announce begins
+//! a new [`Run`] whose bytes all count. Or the announce was delayed, and its bytes are already counted.
+//!
+//! To tell these apart, each announce is compared with its *parent*, the one that the client sent before it. Most
+//! clients *echo* the `tracker id` of their last reply, which names the parent and proves the order. Without an echo,
+//! the parent is taken to be the previous announce by stamp, and a reset needs other evidence, such as a `started`
+//! event or a lasting [`Dip`].
 
 use std::time::Duration;
 
@@ -24,12 +32,12 @@ pub struct Stream {
     pub baseline: Baseline,
     /// The client's details in its latest announce, if they are recorded.
     pub client: Option<Box<Client>>,
-    /// The stamp of the first announce, unless the client was running before.
+    /// The stamp of the first announce, or `None` if its event shows that the client was already running.
     pub(crate) started: Option<LedgerTime>,
     pub(crate) is_completed: bool,
     /// Announces and the numbers of their runs, oldest first. Never empty.
     pub(crate) recent: Vec<(Observation, u32)>,
-    /// Those in `recent`.
+    /// The runs to which the announces in `recent` belong.
     pub(crate) runs: Vec<Run>,
     pub(crate) dip: Option<Dip>,
 }
@@ -49,19 +57,20 @@ pub struct Baseline {
 /// reset are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Dip {
-    /// The counters of the first, plus what has been counted since.
+    /// The baseline of the new run, should this be a reset: the counters of the dip's first announce, plus what the old
+    /// run has been credited since.
     pub counted: Counters,
     pub last: Counters,
     pub len: u8,
 }
 
-/// Where an announce belongs.
+/// The run to which an announce belongs, and the evidence for that.
 pub(crate) struct Placement {
     /// Its run, as it was before the announce.
     pub run: Run,
     /// Whether the announce begins that run, or is evidence of a reset.
     pub is_milestone: bool,
-    /// The announce without which it might belong to another run.
+    /// The stamp of the earlier announce that has decided the run.
     pub depends_on: Option<LedgerTime>,
 }
 
@@ -93,17 +102,20 @@ impl Stream {
         self.latest().event == Event::Stopped
     }
 
-    /// Whether the announce with this stamp could still be the parent or the original of a delayed one.
+    /// Returns true if a delayed announce could still arrive that echoes or duplicates the one with this stamp.
     pub(crate) fn is_recent(&self, stamp: LedgerTime) -> bool {
         self.latest().stamp.since(stamp) < RECENT_TTL && self.remembers(stamp)
     }
 
-    /// Whether the client had sent `new` before the latest announce, and it is too late to place it. That happens to an
-    /// unanswered announce if its node's clock was far ahead of those that have answered the next ones.
+    /// Returns true if the client sent `new` before the latest announce, and its run can no longer be determined.
+    ///
+    /// That happens if `new` reached a node whose clock was far ahead and got no reply, and other nodes then answered
+    /// the client's next announces.
     pub(crate) fn has_overtaken(&self, new: &Observation) -> bool {
         let Some(echo) = new.echo else { return false };
         let previous = self.latest();
-        // It would stay the latest announce, and become the parent of one without an echo.
+        // With a stamp so far ahead, `new` would remain the latest announce, and be mistaken for the parent of any
+        // without an echo.
         let is_late = new.stamp.since(previous.stamp) >= RECENT_TTL;
         previous.overtakes(new) && (is_late || !self.remembers(echo))
     }

@@ -1,4 +1,4 @@
-//! When to propose a checkpoint, and the task that writes its checkpoint.
+//! Decides when to propose a checkpoint, and runs the task that writes it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ const MIN_ENTRIES_FOR_SPACE: usize = 1000;
 /// Minimum number of entries for a checkpoint that only saves memory. They take about 5 MB.
 const MIN_ENTRIES_FOR_MEMORY: usize = 20_000;
 
-/// The state of settlement.
+/// This node's progress in writing checkpoints.
 pub(super) struct Checkpoints {
-    /// The greatest checkpoint that any node has proposed.
+    /// The greatest request that any node has proposed.
     pub proposed: CheckpointRequest,
     /// The free space as last measured.
     pub free_bytes: u64,
@@ -118,20 +118,22 @@ impl Ledger {
             || (self.unsettled > 0 && self.writer.is_failing())
     }
 
-    /// A checkpoint rewrites at most all accounts. With as many entries, that costs little for each, and the memory of a
-    /// site follows its size instead of its request rate.
+    /// Returns true if there are enough unsettled entries to write a checkpoint just to free their memory.
+    ///
+    /// A checkpoint rewrites each account at most once, so it is cheap per entry once there are as many entries as
+    /// accounts. Memory use then follows the number of accounts instead of the request rate.
     fn is_memory_worth_a_checkpoint(&self) -> bool {
         let uptime = self.uptime();
         self.unsettled >= MIN_ENTRIES_FOR_MEMORY.max(self.summary.len)
             && self.now().since(self.summary.manifest.written.up_to) >= REPAIR_TIME + SILENCE
-            // A node that is catching up takes the site for smaller than it is.
+            // A node that is catching up underestimates the number of accounts.
             && self.summary.completeness.is_complete()
             && !self.remotes.is_any_ahead(&[], uptime)
             // Nodes can agree only between checkpoints, so the slowest one sets the pace.
             && !self.remotes.is_any_at_another_request(uptime)
     }
 
-    /// Memory has all entries of the journal, so a checkpoint repairs it.
+    /// Records the result of scrubbing the journal. All its entries are also in memory, so a checkpoint repairs damage.
     pub(super) fn note_journal_damage(&mut self, damage: Option<PathBuf>) {
         let Some(path) = damage else {
             self.checkpoints.journal = JournalHealth::Intact;
@@ -144,6 +146,7 @@ impl Ledger {
         self.checkpoints.journal = JournalHealth::Damaged;
     }
 
+    /// Returns the stamp up to which this node is known to have the entries of all nodes.
     pub(super) fn watermark(&self) -> LedgerTime {
         if self.summary.completeness.is_complete() { self.remotes.watermark(self.now()) } else { LedgerTime::ZERO }
     }
@@ -155,13 +158,14 @@ impl Ledger {
     pub(super) fn start_checkpoint(&mut self, myself: &ActorRef<Message>) {
         let request = self.checkpoints.proposed;
         let is_idle = matches!(self.checkpoints.phase, Phase::Idle { until } if self.uptime() >= until);
-        // Other nodes hear of the checkpoint, and the entries before it arrive. It is written before a comparison covers it.
+        // Wait for the request to reach the other nodes, and for their earlier entries to arrive. The wait is a little
+        // shorter than the lag of the checksums, so that the checkpoint is written before nodes compare those entries.
         let is_ripe = self.now().since(request.up_to) >= DELIVERY_TIME - 2 * TICK;
         let is_urgent = self.unsettled >= self.options.max_unsettled / 2;
         if request <= self.summary.manifest.written || !is_idle || !(is_ripe || is_urgent) {
             return;
         }
-        // From here on, no entry of this node can precede the checkpoint.
+        // Advance the clock, so that this node stamps no further entry that the checkpoint should have included.
         self.shared.intake.observe(request.up_to);
         self.seal(myself);
         let watermark = self.watermark();

@@ -1,14 +1,16 @@
 //! The stored form of an account, which merges with any other copy of it.
 //!
-//! A history is a set of announces, and the account is the result of applying the merge rule to them in order. Two
-//! copies merge by union, so nothing depends on which node received an announce, or when the others learned of it. Two
-//! things keep the set small:
+//! A history is a set of announces. *Folding* it applies the [merge rule](crate::account) to them in the order of their
+//! stamps, which yields the account. Two copies merge by union, so nothing depends on which node received an announce,
+//! or when the others learned of it. Two things keep the set small:
 //!
-//! - *Thinning* drops an announce whose counters a later one repeats. About two per run remain.
+//! - *Thinning* drops an announce whose counters a later one includes. About two remain between two resets of a
+//!   client's counters.
 //! - *Archiving* replaces the oldest announces with the account that they add up to. An older announce that arrives
-//!   afterwards is lost, so it waits until all nodes have had the same announces.
+//!   afterwards is lost, so archiving waits until all nodes have had the same announces.
 //!
-//! An announce that sends back a receipt *implies* the announce in it, which the merge rule applies if it is missing.
+//! The `tracker id` of each reply is a *receipt*: an authenticated copy of the announce, which the client sends back
+//! with its next one. If the history lacks the announce in a receipt, the fold uses that copy, and calls it *implied*.
 
 mod encoding;
 #[cfg(test)]
@@ -79,7 +81,7 @@ struct Fold<'a> {
     account: Account,
     /// The announces that are neither invalid nor outdated, in order.
     steps: Vec<(Item<'a>, Step)>,
-    /// Since the start of the archive's last one.
+    /// The disjoint periods of seeding, beginning with the archive's last one.
     periods: Vec<Period>,
 }
 

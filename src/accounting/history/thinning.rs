@@ -1,4 +1,8 @@
-//! Removal of the announces that later ones make redundant.
+//! Removes the announces that later ones make redundant.
+//!
+//! Counters are absolute, so if a client reports 100, 200 and then 300 bytes, the second announce adds nothing to the
+//! totals. It must stay only if something else depends on it, such as the detection of a reset, a change of factors or
+//! the end of a period of seeding. The seed time of a removed announce passes to the next one that stays.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -95,7 +99,7 @@ impl AccountHistory {
     }
 }
 
-/// Returns for each announce whether a later, stored one tells all that it does. `kept` are the counters before the first.
+/// Returns for each announce whether a later, stored one makes it redundant. `kept` has the stream's archived counters.
 fn find_redundant(stream: &Stream, steps: &Steps<'_>, mut kept: Counters) -> Vec<bool> {
     let parents: BTreeSet<LedgerTime> = steps.iter().filter_map(|(_, step)| step.depends_on).collect();
     let mut redundant = vec![false; steps.len()];
@@ -116,7 +120,7 @@ fn find_redundant(stream: &Stream, steps: &Steps<'_>, mut kept: Counters) -> Vec
             kept = own.counters;
         }
     }
-    // An implied announce has no place for the seed time before it.
+    // An implied announce is not stored, so it cannot inherit the seed time of the one before it.
     for at in (1..steps.len()).rev() {
         redundant[at - 1] &= redundant[at] || steps[at].0.stored.is_some();
     }

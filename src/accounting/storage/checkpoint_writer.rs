@@ -1,8 +1,14 @@
-//! Moves entries from memory into the checkpoint.
+//! Writes checkpoints, which move entries from the journal into the stored histories of their accounts.
 //!
-//! Any node can propose a *checkpoint*, and all that hear of it settle the entries up to its stamp. Nodes that have received
-//! the same entries then have identical checkpoints, so comparing two digests verifies all accounts. No node waits for
-//! another.
+//! An entry is *unsettled* until then: it is kept in memory, and in the journal in case of a crash. Settling it frees
+//! both.
+//!
+//! Any node can propose a [`CheckpointRequest`], which spreads with the status that nodes send each other. Every node
+//! then settles the entries up to the same stamp, without waiting for the others. Nodes that have received the same
+//! entries end up with identical checkpoints, so comparing two digests verifies all accounts.
+//!
+//! To write one, call [`Accounts::begin_checkpoint`], then [`Accounts::settle`] until the writer is done, and then
+//! [`Accounts::finish_checkpoint`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,25 +21,29 @@ use crate::batch::Batch;
 use crate::entry::{AccountId, Entry, LedgerTime};
 use crate::history::Losses;
 
-/// Number of accounts that a compaction compacts.
+/// Number of stored accounts that one compaction visits, besides those with new entries.
 const COMPACTION_LEN: usize = 32_768;
 
-/// The instructions for a checkpoint. Of two checkpoints, the greater one counts.
+/// Asks all nodes to write the same checkpoint. If several nodes propose one at once, the greatest request wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct CheckpointRequest {
-    /// The entries up to this whole second are settled.
+    /// The checkpoint includes all entries with this stamp or an earlier one. It is a whole second.
     #[serde(rename = "through")]
     pub up_to: LedgerTime,
-    /// Absent from a checkpoint that only serves to repair a difference or to save memory.
+    /// `None` if the checkpoint only serves to repair a difference or to save memory.
     #[serde(rename = "sweep")]
     pub compaction: Option<HistoryCompaction>,
 }
 
-/// Compaction of the histories that a checkpoint changes, and of [`COMPACTION_LEN`] others.
+/// The parameters with which a checkpoint shrinks histories, by replacing old announces with their totals.
+///
+/// It covers the accounts that have new entries, and [`COMPACTION_LEN`] more, so that idle ones get their turn. The
+/// proposer chooses the parameters, because all nodes must reach the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct HistoryCompaction {
+    /// The first account to visit, which is where the previous compaction has ended.
     pub from: AccountId,
-    /// All nodes have had the same entries up to this stamp.
+    /// All nodes have had the same entries up to this stamp, so no older one is expected, and these can be archived.
     pub stable: LedgerTime,
     /// The proposer's time in seconds since the Unix epoch.
     pub now: u32,
@@ -42,10 +52,10 @@ pub(crate) struct HistoryCompaction {
 /// A checkpoint in progress. It is written in steps, between which queries can run.
 pub(crate) struct CheckpointWriter {
     request: CheckpointRequest,
-    /// What this node does of the checkpoint's compaction.
+    /// The request's compaction. It archives nothing if this node cannot confirm that its stamp is stable.
     compaction: Option<HistoryCompaction>,
     batches: Vec<Arc<Batch>>,
-    /// The work that is left, with the lowest account last.
+    /// The remaining work in descending order of accounts, so that it can be popped in ascending order.
     work: Vec<(AccountId, Work)>,
     /// Where the next compaction begins.
     compact_from: Option<AccountId>,
@@ -54,7 +64,9 @@ pub(crate) struct CheckpointWriter {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
+    /// Adds the entry at these indexes of `batches` to the account.
     Add { batch: u32, entry: u32 },
+    /// Visits the account even if it has no new entries.
     Compact,
 }
 
@@ -70,7 +82,7 @@ impl CheckpointWriter {
 }
 
 impl Accounts {
-    /// Lists the entries of a checkpoint and the accounts of `compaction`, by account.
+    /// Plans a checkpoint by listing the entries to settle and the accounts to compact. Nothing is written yet.
     pub(crate) fn begin_checkpoint(
         &mut self,
         request: CheckpointRequest,
@@ -93,7 +105,9 @@ impl Accounts {
         CheckpointWriter { request, compaction, batches, work, compact_from, entries }
     }
 
-    /// Writes the next `len` accounts. After a crash, the journal may repeat their entries, which changes nothing.
+    /// Writes the next `len` accounts of a checkpoint, and reports to `count` what their histories could not keep.
+    ///
+    /// After a crash, the journal may replay the same entries. That is harmless, because a history ignores duplicates.
     pub(crate) fn settle(
         &mut self,
         writer: &mut CheckpointWriter,
@@ -109,7 +123,8 @@ impl Accounts {
                 entries.push(&batches[batch as usize].entries[entry as usize]);
             }
         }
-        // An archive of what is left after damage could displace the announces that other nodes still have.
+        // A damaged checkpoint may lack announces. If it archived the rest, it could no longer merge the missing ones
+        // from other nodes.
         let compaction = compaction.map(|compaction| {
             if self.checkpoint.has_loss() {
                 HistoryCompaction { stable: LedgerTime::ZERO, ..compaction }
@@ -130,7 +145,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Commits a settlement that is done, and drops its entries from memory.
+    /// Commits the checkpoint of a writer that is done, and drops the settled entries from memory.
     pub(crate) fn finish_checkpoint(&mut self, writer: &CheckpointWriter) -> Result<()> {
         self.checkpoint.commit_request(writer.request, writer.compact_from)?;
         self.unsettled().evict(writer.batches.len(), writer.request.up_to);

@@ -1,4 +1,8 @@
-//! Whether a reason concerns many clients, or a few that ask again and again.
+//! Estimates whether failed requests come from many hosts, or from a few that keep retrying.
+//!
+//! A thousand refusals of one broken client need no attention, but one refusal each of a thousand clients does. So for
+//! each transport and [`Reason`], requests are counted in a few buckets, by a hash of the client's host. Before the
+//! health checks judge a count, they subtract what the busiest hosts have contributed: see [`HostCounts::excess`].
 
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -13,10 +17,10 @@ use tidings_telemetry::trace::{Caller, Transport};
 use super::request::Subject;
 
 const BUCKETS: usize = 64;
-/// Fewer hosts than this have a problem of their own.
+/// The number of hosts that a problem must affect before it is attributed to the tracker instead of the clients.
 const MIN_HOSTS: usize = 5;
 
-/// Numbers of requests, by a keyed hash of the client's host. It holds no address.
+/// Request counts in buckets, which a keyed hash of the client's host selects. No address is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostCounts(pub [u32; BUCKETS]);
 
@@ -27,14 +31,17 @@ impl Default for HostCounts {
 }
 
 impl HostCounts {
-    /// Adds the occurrences of another period.
+    /// Adds the counts of another period.
     pub fn extend(&mut self, other: &Self) {
         for (sum, count) in self.0.iter_mut().zip(other.0) {
             *sum = sum.saturating_add(count);
         }
     }
 
-    /// Returns the occurrences by which the four most frequent hosts exceed the fifth. With fewer hosts, that is all.
+    /// Returns the number of requests to disregard because a few hosts have caused them.
+    ///
+    /// Each bucket is capped at the count of the fifth largest, and the result is what that removes. For the counts
+    /// 900, 3, 2, 2 and 2, it is 899. If fewer than five buckets are in use, it is all requests.
     pub fn excess(mut self) -> u64 {
         self.0.sort_unstable_by(|one, other| other.cmp(one));
         let common = self.0[MIN_HOSTS - 1];
@@ -42,7 +49,9 @@ impl HostCounts {
     }
 }
 
-/// Counts refusals, failures and warnings by host, except for addresses that may stand for many clients.
+/// Counts refusals, failures and warnings by host.
+///
+/// Addresses that may be proxies are left out, so their requests are never disregarded as those of a single client.
 pub struct AffectedHosts {
     hasher: RandomState,
     /// Indexed by transport, then reason.
@@ -65,7 +74,7 @@ impl AffectedHosts {
         self.buckets(caller.transport, reason)[bucket].fetch_add(u32::try_from(count).unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// Returns the occurrences since the last call.
+    /// Returns the counts since the last call, and resets them.
     pub fn take(&self, transport: Transport, reason: Reason) -> HostCounts {
         HostCounts(self.buckets(transport, reason).each_ref().map(|bucket| bucket.swap(0, Relaxed)))
     }
@@ -81,7 +90,8 @@ fn bucket(hasher: &RandomState, ip: IpAddr) -> usize {
 
 /// Whether the address may be that of a proxy or NAT, with any number of clients behind it.
 fn may_be_proxy(caller: &Caller, reason: Reason) -> bool {
-    // Anyone can send a datagram with a private source. Only a rule that it then trips harms the clients there.
+    // The source of a datagram can be forged, so an invalid one from a private address is no sign of a proxy. A refusal
+    // is different: the rule that caused it also applies to any real clients behind that address.
     let is_genuine = caller.transport != Transport::Udp || reason.outcome() == Outcome::Refused;
     matches!(reason, Reason::UntrustedProxy | Reason::GatewayAddress | Reason::BadProxy | Reason::MissingProxyHeader)
         || is_genuine && is_private(caller.ip)
