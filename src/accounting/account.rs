@@ -25,9 +25,8 @@ use serde::{Deserialize, Serialize};
 use crate::allowance::Allowance;
 use crate::entry::{Counters, Factors, LedgerTime};
 use crate::observation::Observation;
-use crate::run::Run;
 use crate::seeding::Period;
-use crate::stream::{Placement, Stream};
+use crate::stream::{Placement, Run, Stream};
 
 /// How much of an account's download can be refunded, when pieces turn out to be corrupt.
 pub(crate) const MAX_REFUND: u64 = 64 << 20;

@@ -20,7 +20,6 @@ mod agreement;
 mod allowance;
 mod backup;
 mod batch;
-mod clock;
 mod codec;
 mod completeness;
 mod entry;
@@ -30,14 +29,12 @@ mod metrics;
 mod observation;
 mod repair;
 mod replication;
-mod run;
 mod seeding;
 mod service;
 mod storage;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod timeline;
 mod timing;
 
 pub use account::{Account, Totals};
@@ -46,14 +43,13 @@ pub use backup::BackupPage;
 pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report, UploadRate};
 pub use history::{AccountHistory, Losses};
-pub use metrics::Metrics;
+pub use metrics::{Metrics, Timeline, Write};
 pub use observation::Observation;
 pub use replication::{AccountingRequest, AccountingService};
 pub use service::{Accounting, LedgerParts, Observer, Options, Recorded, Unrecorded};
 pub use storage::accounts::{Page, Subscription};
 pub use storage::{ACCOUNTS_DIR, JOURNAL_DIR, Storage, StorageError};
 pub use stream::{Baseline, Stream};
-pub use timeline::{Timeline, Write};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

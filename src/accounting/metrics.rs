@@ -1,8 +1,11 @@
-//! The counters of the ledger.
+//! The counters of the ledger, and the timelines that explain a slow or failed announce.
 
+use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use tidings_cluster::NodeId;
 use tidings_common::disk::DiskMonitor;
 
 use crate::history::Losses;
@@ -39,5 +42,32 @@ impl Metrics {
         self.late.fetch_add(losses.late, Relaxed);
         self.flagged.fetch_add(losses.flagged, Relaxed);
         self.overflows.fetch_add((losses.has_overflowed && is_anyone_missing).into(), Relaxed);
+    }
+}
+
+/// The timestamps of a batch until it is stored. All times are uptimes.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline {
+    /// When the batch was closed and sent.
+    pub sealed: Duration,
+    /// The writes that had ended when the announces were released, in that order.
+    pub writes: Vec<Write>,
+}
+
+/// The wait for one node to store a batch.
+#[derive(Clone, Debug)]
+pub struct Write {
+    /// `None` for this node, which is awaited only if no other has stored the batch.
+    pub node: Option<NodeId>,
+    /// From the start of the wait to the answer.
+    pub during: Range<Duration>,
+    /// A short label, such as `timeout`; `None` if the batch was stored.
+    pub error: Option<&'static str>,
+}
+
+impl Timeline {
+    /// Whether some node has stored the batch.
+    pub fn is_stored(&self) -> bool {
+        self.writes.iter().any(|write| write.error.is_none())
     }
 }

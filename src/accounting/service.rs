@@ -21,11 +21,10 @@ use crate::agreement::{Profile, Replica};
 use crate::completeness::{Completeness, LedgerIds};
 use crate::entry::{AccountId, Entry, LedgerTime, Report};
 use crate::intake::Outcome;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Timeline};
 use crate::storage::accounts::{Accounts, Page, Subscription};
 use crate::storage::index::Completions;
 use crate::storage::{Storage, StorageError};
-use crate::timeline::Timeline;
 use crate::timing::WRITE_TIMEOUT;
 
 /// Tuning parameters.

@@ -4,8 +4,8 @@ use hdrhistogram::Histogram;
 
 use crate::in_flight::Nanos;
 use crate::job::Job;
+use crate::metrics::Timeline;
 use crate::response::TrackerResponse;
-use crate::timeline::Timeline;
 
 /// Maximum distinct messages kept per error category.
 const MAX_MESSAGES: usize = 5;

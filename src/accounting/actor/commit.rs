@@ -15,10 +15,10 @@ use super::{Ledger, Message};
 use crate::batch::{Batch, encode};
 use crate::completeness::Completeness;
 use crate::intake::Urgency;
+use crate::metrics::{Timeline, Write};
 use crate::replication::{self, AccountingReply};
 use crate::storage::Result;
 use crate::storage::journal::Journal;
-use crate::timeline::{Timeline, Write};
 use crate::timing::{BATCH_INTERVAL, DELIVERY_TIME, HICCUP, WRITE_TIMEOUT};
 
 /// Maximum size of the batches that wait for the disk. Beyond it, announces fail.

@@ -11,9 +11,8 @@ use crate::allowance::Allowance;
 use crate::codec::{Reader, Writer};
 use crate::entry::{Client, Counters, LedgerTime};
 use crate::observation::{Moment, Observation};
-use crate::run::Run;
 use crate::seeding::Period;
-use crate::stream::{Baseline, Dip, Stream};
+use crate::stream::{Baseline, Dip, Run, Stream};
 
 impl AccountHistory {
     /// Encodes it. Equal histories give equal bytes.

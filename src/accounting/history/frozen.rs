@@ -7,9 +7,8 @@ use crate::account::{Account, Totals};
 use crate::allowance::Allowance;
 use crate::entry::{Client, Counters, Factors, LedgerTime, UploadRate};
 use crate::observation::Observation;
-use crate::run::Run;
 use crate::seeding::Period;
-use crate::stream::{Baseline, Dip, Stream};
+use crate::stream::{Baseline, Dip, Run, Stream};
 
 pub(crate) const EVENTS: [Event; 5] = [Event::Started, Event::None, Event::Paused, Event::Completed, Event::Stopped];
 

@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use crate::actor::Message;
 use crate::agreement::Status;
 use crate::batch::Batch;
+use crate::metrics::Write;
 use crate::repair::{PAGE_BYTES, Pull, Pulled};
 use crate::service::Accounting;
-use crate::timeline::Write;
 use crate::timing::DELIVERY_TIME;
 
 #[cfg(test)]

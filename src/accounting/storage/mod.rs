@@ -9,7 +9,6 @@ pub(crate) mod index;
 pub(crate) mod journal;
 #[cfg(test)]
 mod tests;
-mod unsettled;
 
 use std::path::PathBuf;
 use std::sync::Arc;
