@@ -35,7 +35,6 @@
 #![warn(missing_docs, unreachable_pub)]
 
 mod acl;
-mod answer;
 mod changes;
 mod client;
 mod cluster;
@@ -55,10 +54,8 @@ mod swarms;
 mod token;
 pub mod trace_tree;
 mod traces;
-mod workers;
 
 pub use acl::*;
-pub use answer::*;
 pub use changes::*;
 pub use client::{ApiClient, ClientError};
 pub use cluster::*;
@@ -77,4 +74,3 @@ pub use reqwest::StatusCode;
 pub use swarms::*;
 pub use token::{Token, TokenError};
 pub use traces::*;
-pub use workers::*;
