@@ -13,16 +13,14 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::RemoteNode;
-use super::connection::{CloseReason, Connection, Traffic};
+use super::api::{Dispatch, RemoteNode};
+use super::connection::{CloseReason, Connection, Shared, Traffic};
 use super::handshake::{self, Established, HandshakeError, Mismatch};
 use super::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 use super::limits::Class;
 use super::net::{Listener, Stream};
 use super::pool::Pool;
 use super::server_side::{ReplySender, ServerSide};
-use super::service::Dispatch;
-use super::shared::Shared;
 use super::status::InboundStatus;
 use crate::NodeId;
 use crate::rpc::{Hello, Opening};

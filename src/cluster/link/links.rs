@@ -13,15 +13,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::api::RemoteNode;
+use super::api::{Dispatch, RemoteNode};
+use super::connection::{LogLimiter, Shared};
 use super::inbound::Inbound;
 use super::limits::{Class, LinkLimits};
 use super::net::Net;
 use super::outbound::Link;
 use super::pool::Pool;
 use super::security::Security;
-use super::service::Dispatch;
-use super::shared::{LogLimiter, Shared};
 use super::status::{InboundStatus, LinkStatus};
 use crate::NodeId;
 use crate::rpc::Hello;

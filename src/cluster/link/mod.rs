@@ -17,7 +17,6 @@ mod client_side;
 mod connection;
 mod handshake;
 mod handshake_limiter;
-mod health;
 mod inbound;
 mod limits;
 mod links;
@@ -29,20 +28,17 @@ mod pending;
 mod pool;
 mod security;
 mod server_side;
-mod service;
-mod shared;
 mod status;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use api::{Completion, LinkError, RemoteNode, VERSIONS};
-pub use health::Health;
+pub use api::{Completion, Dispatch, LinkError, RemoteNode, Service, Services, VERSIONS};
 pub use limits::{Class, LinkLimits};
 pub use links::{LinkConfig, Links};
 pub use outbound::Link;
+pub use path::Health;
 pub use security::{IdentityProof, Security, Verify};
 pub use server_side::{IncomingRequest, ReplyTo};
-pub use service::{Dispatch, Service, Services};
 pub use status::{ClassStatus, ConnectFailure, InboundStatus, LinkState, LinkStatus, RoundTrip};

@@ -15,14 +15,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{Completion, LinkError, RemoteNode};
 use super::client_side::{Channel, ClientSide, ConnectedGuard};
-use super::connection::{CloseReason, Connection};
+use super::connection::{CloseReason, Connection, Shared};
 use super::handshake::{self, Established, HandshakeError, Mismatch};
-use super::health::Health;
 use super::limits::{Class, LinkLimits};
 use super::outgoing::PushError;
-use super::path::Path;
+use super::path::{Health, Path};
 use super::pool::Pool;
-use super::shared::Shared;
 use super::status::{ConnectFailure, LinkState, LinkStatus};
 use crate::rpc::{self, RejectReason, Request};
 

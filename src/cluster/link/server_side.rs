@@ -11,9 +11,9 @@ use tidings_common::faults;
 use tidings_telemetry::trace::TraceContext;
 use tokio::time::Instant;
 
+use super::api::Dispatch;
 use super::connection::{CloseReason, Role};
 use super::outgoing::{Outgoing, PushError};
-use super::service::Dispatch;
 use crate::NodeId;
 use crate::rpc::{self, Frame, FrameError, RejectReason, Request, RequestTraces, ServiceId};
 

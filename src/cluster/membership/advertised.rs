@@ -6,8 +6,7 @@ use tidings_common::identity::{Label, Mode};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
-use crate::membership::member::{Member, NodeId, PartitionSet, Region};
-use crate::membership::suspicion::{Level, MAX_SUSPICIONS, Suspicion, Suspicions};
+use crate::membership::member::{Level, MAX_SUSPICIONS, Member, NodeId, PartitionSet, Region, Suspicion, Suspicions};
 
 /// A node's identity and settings, constant for the lifetime of its process.
 #[derive(Clone, Debug, PartialEq, Eq)]

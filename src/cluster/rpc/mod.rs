@@ -10,7 +10,6 @@
 pub mod announces;
 mod frame;
 mod message;
-mod pull;
 mod replication;
 mod tracker;
 
@@ -20,6 +19,5 @@ pub use frame::{
     write_pong, write_refuse, write_reject, write_reply, write_request, write_welcome,
 };
 pub use message::{Class, Hello, RejectReason, Request, ServiceId};
-pub use pull::{BUCKETS, PullReply, PullRequest, Selection, Window};
-pub use replication::{ReplicationReply, ReplicationRequest};
+pub use replication::{BUCKETS, PullReply, PullRequest, ReplicationReply, ReplicationRequest, Selection, Window};
 pub use tracker::{ListCursor, TrackerReply, TrackerRequest};

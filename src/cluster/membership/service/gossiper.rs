@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
@@ -17,12 +18,15 @@ const PHI_THRESHOLD: f64 = 8.0;
 /// Longer gaps are excluded from the mean heartbeat interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Every restart leaves a dead generation, which chitchat lists in each digest and keeps contacting. It is therefore
-/// dropped soon, and [`DeadNodes`](super::dead_nodes::DeadNodes) remembers the nodes that have not returned.
+/// dropped soon, and [`DeadNodes`](DeadNodes) remembers the nodes that have not returned.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(20);
 /// Has no effect, because keys are never deleted.
 const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
 
 pub(super) const FACTS_DIGEST: &str = "facts";
+
+/// Time for which a dead node is listed and contacted.
+const RETENTION: Duration = Duration::from_mins(15);
 
 /// A running chitchat instance.
 pub(super) struct Gossiper {
@@ -103,4 +107,55 @@ pub(super) fn observations(chitchat: &Chitchat) -> Vec<ObservedNode> {
             advertised: Advertised::read(&id.node_id, |key| state.get(key)),
         })
         .collect()
+}
+
+pub(super) struct DeadNodes {
+    me: NodeId,
+    nodes: BTreeMap<Arc<str>, DeadNode>,
+}
+
+struct DeadNode {
+    /// Its newest generation.
+    observation: ObservedNode,
+    since: Duration,
+}
+
+impl DeadNodes {
+    pub(super) fn new(me: NodeId) -> Self {
+        Self { me, nodes: BTreeMap::new() }
+    }
+
+    /// Records the dead nodes in `observed`, and adds those that chitchat has dropped. `now` must be monotonic.
+    pub(super) fn update(&mut self, observed: &mut Vec<ObservedNode>, now: Duration) {
+        self.record(observed, now);
+        for DeadNode { observation, .. } in self.nodes.values() {
+            match observed.iter_mut().find(|other| other.start == observation.start) {
+                // The heartbeats of a returning node arrive before its state.
+                Some(returning) if returning.advertised.is_err() => returning.clone_from(observation),
+                Some(_) => {}
+                None => observed.push(observation.clone()),
+            }
+        }
+    }
+
+    /// Returns the gossip address of the dead node whose turn it is.
+    pub(super) fn address(&self, turn: usize) -> Option<SocketAddr> {
+        let node = self.nodes.values().nth(turn.checked_rem(self.nodes.len())?)?;
+        Some(node.observation.start.gossip)
+    }
+
+    fn record(&mut self, observed: &[ObservedNode], now: Duration) {
+        let others = observed.iter().filter(|node| node.advertised.is_ok() && *node.start.id != *self.me.as_str());
+        for dead in others.clone().filter(|node| !node.alive) {
+            match self.nodes.get_mut(&dead.start.id) {
+                Some(known) if known.observation.start == dead.start => known.observation.clone_from(dead),
+                Some(known) if known.observation.start.generation >= dead.start.generation => {}
+                _ => _ = self.nodes.insert(dead.start.id.clone(), DeadNode { observation: dead.clone(), since: now }),
+            }
+        }
+        for live in others.filter(|node| node.alive) {
+            self.nodes.remove(&live.start.id);
+        }
+        self.nodes.retain(|_, node| now.saturating_sub(node.since) < RETENTION);
+    }
 }

@@ -16,11 +16,9 @@ use tokio_util::sync::CancellationToken;
 use crate::gossip::clocks::Clocks;
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
-use crate::membership::member::{Members, NodeId, PartitionSet};
+use crate::membership::member::{Members, NodeId, PartitionSet, Suspicions};
 use crate::membership::revocations;
-use crate::membership::suspicion::Suspicions;
 
-mod dead_nodes;
 mod gossiper;
 mod seeds;
 mod worker;

@@ -12,8 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dead_nodes::DeadNodes;
-use super::gossiper::{Gossiper, facts_digests, observations, start};
+use super::gossiper::{DeadNodes, Gossiper, facts_digests, observations, start};
 use super::{MembershipConfig, MembershipError, Seed, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;

@@ -9,8 +9,7 @@ use tidings_common::faults;
 
 use crate::gossip::clocks::ClockReading;
 use crate::membership::advertised::{Advertised, AdvertisedError, NodeDescriptor};
-use crate::membership::conflict::{Conflict, Difference};
-use crate::membership::groups::{Group, IncompatibleGroups};
+use crate::membership::conflict::{Conflict, Difference, Group, IncompatibleGroups};
 use crate::membership::member::{Member, Members, NodeId};
 
 /// Time for a newly seen node's state, or the last heartbeats of this node's previous run, to propagate.
