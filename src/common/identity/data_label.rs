@@ -5,15 +5,15 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::labelled::Labelled;
 use super::{ClusterId, Label, Mode};
 use crate::faults;
 use crate::record_log::{LogError, RecordLog, Survey, Uncommitted};
-use crate::volume::Volume;
+use crate::volume::{File, Lock, Volume, Work};
 
 const LABEL_LOG: &str = "site";
 /// The logs that hold a cluster's data.
@@ -383,4 +383,47 @@ fn infer(logs: &[(&str, Survey)]) -> Option<Record> {
     let has_records = logs.iter().any(|(_, log)| log.has_records);
     let label = labels.rev().max_by_key(|label| label.mode).copied().or(has_records.then_some(UNKNOWN))?;
     Some(Record { label, former: Vec::new(), state: State::Derived })
+}
+
+pub(super) struct Labelled {
+    pub volume: Arc<dyn Volume>,
+    pub label: Label,
+}
+
+impl Volume for Labelled {
+    fn label(&self) -> Option<Label> {
+        Some(self.label)
+    }
+
+    fn lock(&self, directory: &str) -> io::Result<Lock> {
+        self.volume.lock(directory)
+    }
+
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.volume.list(directory)
+    }
+
+    fn file(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.volume.file(name)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.volume.remove(name)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.volume.path(name)
+    }
+
+    fn available(&self) -> u64 {
+        self.volume.available()
+    }
+
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        self.volume.reserve(bytes)
+    }
+
+    fn execute(&self, work: Work) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        self.volume.execute(work)
+    }
 }

@@ -10,7 +10,6 @@
 mod data_label;
 #[cfg(test)]
 mod frozen;
-mod labelled;
 #[cfg(test)]
 mod tests;
 

@@ -9,7 +9,6 @@
 
 mod manifest;
 mod segment;
-mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +21,6 @@ use std::time::Duration;
 
 use self::manifest::{Contents, Manifest};
 use self::segment::{HEADER_BYTES, Segment};
-pub(crate) use self::survey::Survey;
 use crate::identity::Label;
 use crate::volume::{Lock, Volume};
 
@@ -374,5 +372,32 @@ impl RecordLog {
     /// Returns the log's directory, for messages.
     pub fn path(&self) -> PathBuf {
         self.volume.path(self.name)
+    }
+}
+
+/// What a log's directory holds. A missing directory holds nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The labels in the intact copies of the manifest.
+    pub labels: Vec<Label>,
+    /// The note of the last commit.
+    pub note: Vec<u8>,
+    pub has_records: bool,
+}
+
+impl Survey {
+    pub(crate) fn take(volume: &dyn Volume, log: &str) -> Result<Self, LogError> {
+        let files = match volume.list(log) {
+            Ok(files) => files,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(LogError::Io { path: volume.path(log), error }),
+        };
+        let mut copies = manifest::read_copies(volume, log, &files)?;
+        Ok(Self {
+            labels: copies.iter().filter_map(|contents| contents.label).collect(),
+            has_records: files.iter().any(|file| Segment::number(file).is_some())
+                || copies.iter().any(|contents| !contents.lengths.is_empty()),
+            note: copies.pop().map(|contents| contents.note).unwrap_or_default(),
+        })
     }
 }
