@@ -1,4 +1,4 @@
-//! Default limits, derived from the available memory.
+//! Fixed bounds that several layers of a node share, and default limits derived from the available memory.
 
 use super::settings::Limits;
 
@@ -22,6 +22,12 @@ const HOST_SHARE: usize = 32;
 const MIN_PEERS_PER_HOST: usize = 1_000;
 /// Upper bound for the derived per-host limit. A prefix gets four times as much, which takes at most 55 MB.
 const MAX_PEERS_PER_HOST: usize = 125_000;
+
+/// Maximum number of info hashes per HTTP or WebTorrent scrape. Transmission 3.00 sends up to 100.
+pub const MAX_SCRAPE_HASHES: usize = 100;
+
+/// Maximum number of peers per swarm. A position in a swarm has 24 bits, which this must fit.
+pub const MAX_PEERS_PER_SWARM: u32 = 1_000_000;
 
 impl Limits {
     /// Replaces the limits that are 0 (automatic) with values that fit in `memory` bytes.

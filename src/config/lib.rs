@@ -2,7 +2,6 @@
 
 #![warn(unreachable_pub)]
 
-mod bounds;
 mod capacity;
 mod error;
 mod events;
@@ -18,10 +17,9 @@ mod sample_ratio;
 mod service_links;
 mod settings;
 mod size;
-mod suggest;
 mod validate;
 
-pub use bounds::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
+pub use capacity::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, file_to_watch, load_node};
