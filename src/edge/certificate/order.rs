@@ -10,8 +10,8 @@ use instant_acme::{
 };
 use tidings_common::files;
 
+use super::CertificateSettings;
 use super::lease::Lease;
-use super::settings::CertificateSettings;
 use crate::dns::DnsError;
 
 /// A certificate chain and its private key, both PEM.

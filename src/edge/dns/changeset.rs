@@ -173,7 +173,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::dns::selection::select_addresses;
+    use crate::dns::reconciler::select_addresses;
 
     const NAME: &str = "tracker.example.org";
 

@@ -1,22 +1,19 @@
 //! DNS failover: keeps the tracker's records identical on independent name servers, with one atomic update each.
 
 mod changeset;
-mod error;
 mod powerdns;
 mod reconciler;
 mod records;
 mod rfc2136;
 #[cfg(feature = "route53")]
 mod route53;
-mod selection;
 mod server;
 mod settings;
 mod txt;
 
 pub use changeset::{ChangeSet, RecordChange, Records, UnsafeChange};
-pub use error::DnsError;
 pub use reconciler::{ReconcileError, Reconciler, ServerResult};
 pub use records::{RecordKey, RecordSet, RecordType};
-pub use server::DnsServer;
 pub(crate) use server::next_serial;
+pub use server::{DnsError, DnsServer};
 pub use settings::{DnsSettings, EXAMPLE, ServerSettingsError};

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::changeset::{ChangeSet, RecordChange, Records};
-use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
-use super::server::DnsServer;
+use super::server::{DnsError, DnsServer, REQUEST_TIMEOUT};
 use super::txt;
 use crate::http::{self, HttpError};
 

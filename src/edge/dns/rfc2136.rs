@@ -15,9 +15,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::changeset::{ChangeSet, RecordChange, Records};
-use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
-use super::server::DnsServer;
+use super::server::{DnsError, DnsServer, REQUEST_TIMEOUT};
 use super::txt;
 
 type DnsName = Name<Vec<u8>>;

@@ -19,9 +19,8 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::changeset::{ChangeSet, RecordChange, Records};
-use super::error::{DnsError, REQUEST_TIMEOUT};
 use super::records::{RecordKey, RecordSet, RecordType};
-use super::server::DnsServer;
+use super::server::{DnsError, DnsServer, REQUEST_TIMEOUT};
 use super::txt;
 use crate::error_chain;
 

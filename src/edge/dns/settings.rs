@@ -16,11 +16,10 @@ use tidings_protocol::client::TrackerUrl;
 use tidings_protocol::is_private;
 
 use super::changeset::{Records, SERVICES_PREFIX};
-use super::error::DnsError;
 use super::powerdns::PowerDns;
 use super::records::{RecordKey, RecordSet, RecordType};
 use super::rfc2136::Rfc2136Server;
-use super::server::DnsServer;
+use super::server::{DnsError, DnsServer};
 use crate::certificate::CertificateSettings;
 use crate::plans::{DesiredState, PlanError, SavedState};
 use crate::settings::{self, SettingsError, check_duration};

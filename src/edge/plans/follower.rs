@@ -11,12 +11,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::error::PlanError;
 use super::evaluate::{Evaluation, PlanOutcome};
 use super::plan::Plan;
-use super::settings::PlanSettings;
 use super::state::{DesiredState, PLAN_TTL_MILLIS};
 use super::store::PlanStore;
+use super::{PlanError, PlanSettings};
 use crate::error_chain;
 use crate::settings::EdgeSettings;
 use crate::webhook::{Subject, Webhook};

@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 use tidings_common::{files, format};
 
 use super::audit::{AuditLog, AuditRecord};
-use super::error::PlanError;
 use super::evaluate::{Evaluation, PlanOutcome, Submission, evaluate};
-use super::settings::PlanSettings;
 use super::state::{DesiredState, PlannedEmergency};
+use super::{PlanError, PlanSettings};
 
 /// Maximum delay from publication to starting emergency mode. After a longer outage of this PoP, an operator may
 /// already have stopped the emergency.

@@ -24,9 +24,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::bird::{Bird, BirdError};
-use super::health::Health;
+use super::health::{Health, Steering};
 use super::status::PopStatus;
-use super::steering::Steering;
 use crate::plans::{FollowerHandle, PlanError};
 use crate::settings::{BirdSettings, EdgeSettings};
 use crate::webhook::{Subject, Webhook};

@@ -2,13 +2,9 @@
 
 mod agent;
 mod bird;
-mod drain;
 mod health;
 mod status;
-mod steering;
 
 pub use agent::{AgentError, run};
-pub use drain::{DrainError, drain, resume};
-pub use health::{Health, HealthPolicy};
-pub use status::{PopStatus, StatusError, status};
-pub use steering::Steering;
+pub use health::{Health, HealthPolicy, Steering};
+pub use status::{DrainError, PopStatus, StatusError, drain, resume, status};
