@@ -9,8 +9,6 @@
 
 #![warn(unreachable_pub)]
 
-mod census;
-mod engine;
 mod error;
 mod http;
 mod in_flight;
@@ -20,9 +18,7 @@ mod pacer;
 mod phase;
 mod population;
 mod private;
-mod progress;
 mod report;
-mod response;
 mod run;
 mod sockets;
 mod spec;
@@ -32,14 +28,12 @@ mod udp;
 mod verify;
 mod workload;
 
-pub use census::Census;
 pub use error::Error;
 pub use live::LiveLoad;
 pub use population::{FIRST_PORT, MAX_PEERS_PER_ADDRESS, Population};
 pub use private::{PASSKEY_PLACEHOLDER, Site};
-pub use progress::Progress;
 pub use report::PhaseReport;
 pub use run::LoadTest;
 pub use spec::{Arrivals, Mix, Spec, Target, Transport};
-pub use stats::{ErrorCount, Stats};
-pub use verify::Recall;
+pub use stats::{ErrorCount, Progress, Stats};
+pub use verify::{Census, Recall};

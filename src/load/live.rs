@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::census::{Census, CensusState, CensusWorkload};
-use crate::engine::Engine;
 use crate::error::Error;
-use crate::phase::Pace;
+use crate::phase::{Engine, Pace};
 use crate::population::Population;
 use crate::private::{PASSKEY_PLACEHOLDER, Site};
-use crate::progress::Progress;
 use crate::spec::{Arrivals, Mix, Spec, Target, Transport};
+use crate::stats::Progress;
+use crate::verify::{Census, CensusState, CensusWorkload};
 use crate::workload::MixedLoad;
 
 /// The load restarts at this interval, which applies new targets and bounds the per-second timeline.

@@ -1,4 +1,4 @@
-//! Worker event loop: sends due requests, receives responses and expires timeouts.
+//! Worker threads and their event loop, which sends due requests, receives responses and expires timeouts.
 
 use std::time::Duration;
 
@@ -8,14 +8,55 @@ use tidings_common::clock::{Clock, SystemClock};
 use crate::error::Error;
 use crate::in_flight::Nanos;
 use crate::pacer::{LATE_THRESHOLD, Pacer};
-use crate::progress::{Progress, Reported};
+use crate::population::Population;
 use crate::sockets::Sockets;
-use crate::spec::Spec;
-use crate::stats::Stats;
+use crate::spec::{Spec, Transport};
+use crate::stats::{Progress, Reported, Stats};
 use crate::workload::Workload;
+use crate::{http, udp};
 
 /// Maximum open-loop sends between two polls.
 const MAX_BURST: usize = 64;
+
+/// The workers of a run. Their sockets outlive the phases.
+pub(crate) struct Engine<'a> {
+    workers: Vec<Box<dyn Sockets<'a> + Send + 'a>>,
+}
+
+impl<'a> Engine<'a> {
+    /// Creates the workers and opens their sockets.
+    pub(crate) fn new(spec: &'a Spec, population: &'a Population) -> Result<Self, Error> {
+        let worker = |worker| -> Result<Box<dyn Sockets<'a> + Send + 'a>, Error> {
+            Ok(match spec.transport {
+                Transport::Udp => Box::new(udp::Worker::new(spec, population, worker)?),
+                Transport::Http => Box::new(http::Worker::new(spec, population, worker)?),
+            })
+        };
+        Ok(Self { workers: (0..spec.workers).map(worker).collect::<Result<_, _>>()? })
+    }
+
+    /// Runs one phase on all workers and merges their statistics.
+    pub(crate) fn run<W: Workload + Send>(
+        &mut self,
+        workload: impl Fn(u32) -> W,
+        pace: Pace,
+        progress: &Progress,
+    ) -> Result<Stats, Error> {
+        std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (index, worker) in (0..).zip(&mut self.workers) {
+                let mut workload = workload(index);
+                threads.push(scope.spawn(move || run_phase(&mut **worker, &mut workload, pace, index, progress)));
+            }
+            let mut total = Stats::default();
+            for thread in threads {
+                let stats = thread.join().map_err(|_| Error::WorkerPanicked)??;
+                total.merge(&stats);
+            }
+            Ok(total)
+        })
+    }
+}
 
 /// Send rate and end condition of a phase.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +87,7 @@ impl Pace {
 }
 
 /// Runs one phase and drains the requests still in flight at its end.
-pub(crate) fn run_phase<'a>(
+fn run_phase<'a>(
     sockets: &mut (impl Sockets<'a> + ?Sized),
     workload: &mut dyn Workload,
     pace: Pace,

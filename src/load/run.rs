@@ -2,14 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::Engine;
 use crate::error::Error;
-use crate::phase::Pace;
+use crate::phase::{Engine, Pace};
 use crate::population::Population;
-use crate::progress::Progress;
 use crate::report::PhaseReport;
 use crate::spec::{Spec, Target};
-use crate::stats::Stats;
+use crate::stats::{Progress, Stats};
 use crate::verify::{Findings, Pass, Verify};
 use crate::workload::{Fill, MixedLoad};
 

@@ -4,9 +4,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tidings_protocol::Event;
 
-use crate::job::{Job, PeerState};
+use crate::job::{Job, PeerState, TrackerResponse};
 use crate::population::Population;
-use crate::response::TrackerResponse;
 use crate::spec::Mix;
 
 /// Maximum info hashes per scrape in the mixed load. Real clients send only a few.

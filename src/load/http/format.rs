@@ -6,10 +6,9 @@ use tidings_protocol::Family;
 use tidings_protocol::client::{ReplyError, announce_target_with_counters, read_announce, read_scrape, scrape_target};
 use tidings_protocol::udp::Peers;
 
-use crate::job::Job;
+use crate::job::{Job, TrackerResponse};
 use crate::population::Population;
 use crate::private::{PASSKEY_PLACEHOLDER, Transferred};
-use crate::response::TrackerResponse;
 use crate::spec::{Spec, Target};
 
 /// Appends the request for `job`.

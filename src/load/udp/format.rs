@@ -5,9 +5,8 @@ use std::borrow::Cow;
 use tidings_protocol::Counts;
 use tidings_protocol::udp::{ConnectionId, Options, Response, TransactionId, encode_scrape};
 
-use crate::job::Job;
+use crate::job::{Job, TrackerResponse};
 use crate::population::Population;
-use crate::response::TrackerResponse;
 
 /// Appends the request for `job`. `hashes` is scratch space.
 pub(crate) fn encode_request(

@@ -1,8 +1,407 @@
 //! Load over UDP (BEP 15).
 
 mod format;
-mod request;
 mod source;
-mod worker;
 
-pub(crate) use worker::Worker;
+use std::io::ErrorKind;
+
+use mio::event::Event;
+use mio::{Events, Interest, Token};
+use tidings_protocol::Counts;
+use tidings_protocol::udp::{Response, TransactionId, encode_connect, parse_response};
+
+use self::format::{convert_response, encode_request};
+use self::source::{Purpose, QueuedJob, Sent, Source};
+use crate::error::Error;
+use crate::in_flight::{InFlight, MAX_IN_FLIGHT, Nanos, PendingRequest};
+use crate::job::Job;
+use crate::population::Population;
+use crate::sockets::{MAX_FAILURES, MAX_QUEUED, SECOND, Sockets, WorkerState};
+use crate::spec::Spec;
+use crate::stats::RequestKind;
+use crate::workload::Workload;
+
+/// One thread's share of the sources.
+pub(crate) struct Worker<'a> {
+    core: WorkerState<'a>,
+    sources: Vec<Source>,
+    in_flight: InFlight<Sent>,
+    next_refresh: Nanos,
+    out: Vec<u8>,
+    hashes: Vec<[u8; 20]>,
+    counts: Vec<Counts>,
+}
+
+impl<'a> Worker<'a> {
+    /// Opens the sockets of the sources whose index is `worker` modulo the worker count.
+    pub(crate) fn new(spec: &'a Spec, population: &'a Population, worker: u32) -> Result<Self, Error> {
+        let core = WorkerState::new(spec, population)?;
+        let mut sources = Vec::new();
+        for index in (worker..spec.sources).step_by(spec.workers as usize) {
+            let mut source = Source::new(spec, index)?;
+            let registry = core.poll.registry();
+            let token = Token(sources.len());
+            registry.register(&mut source.socket, token, Interest::READABLE).map_err(Error::Poll)?;
+            sources.push(source);
+        }
+        let timeout = spec.timeout.as_nanos() as Nanos;
+        let in_flight = match spec.open {
+            Some((rate, _)) => (f64::from(rate) / f64::from(spec.workers) * spec.timeout.as_secs_f64() * 1.5) as usize,
+            None => 0,
+        };
+        let capacity = (in_flight + (spec.window as usize + 1) * sources.len()).clamp(4096, MAX_IN_FLIGHT);
+        Ok(Self {
+            core,
+            sources,
+            in_flight: InFlight::new(capacity, timeout),
+            next_refresh: 0,
+            out: Vec::with_capacity(2048),
+            hashes: Vec::new(),
+            counts: Vec::new(),
+        })
+    }
+
+    /// Refreshes connection IDs that are about to expire, a few at a time.
+    fn refresh_connections(&mut self, now: Nanos) {
+        if now < self.next_refresh || self.core.spec.connect_each {
+            return;
+        }
+        self.next_refresh = now + SECOND / 10;
+        let budget = self.sources.len().div_ceil(50);
+        let due = (0..self.sources.len()).filter(|source| self.sources[*source].needs_refresh(now)).take(budget);
+        for source in due.collect::<Vec<_>>() {
+            self.connect(source);
+        }
+    }
+
+    fn connect(&mut self, source: usize) {
+        let now = self.core.now();
+        if let Some(id) = self.begin(source, Purpose::Connect, now, 0) {
+            self.sources[source].connecting = true;
+            self.out.clear();
+            encode_connect(&mut self.out, id);
+            self.send(source);
+        }
+    }
+
+    fn launch(
+        &mut self,
+        workload: &mut dyn Workload,
+        source: usize,
+        purpose: Purpose,
+        scheduled: Nanos,
+        attempts: u32,
+    ) {
+        let (job, connects) = match purpose {
+            Purpose::Job(job) => (job, false),
+            Purpose::ConnectFor(job) => (job, true),
+            Purpose::Connect => return,
+        };
+        let Some(transaction_id) = self.begin(source, purpose, scheduled, attempts) else {
+            return self.skip(workload, source, job, scheduled);
+        };
+        self.sources[source].in_flight += 1;
+        self.out.clear();
+        if connects {
+            encode_connect(&mut self.out, transaction_id);
+        } else {
+            self.encode(source, job, transaction_id);
+        }
+        self.send(source);
+    }
+
+    fn begin(&mut self, source: usize, purpose: Purpose, scheduled: Nanos, attempts: u32) -> Option<TransactionId> {
+        let sent = self.core.now();
+        let job = Sent { purpose, target: self.sources[source].target, attempts };
+        self.in_flight.begin(PendingRequest { job, source: source as u32, scheduled, sent }).map(TransactionId)
+    }
+
+    fn encode(&mut self, source: usize, job: Job, transaction_id: TransactionId) {
+        let ids = (self.sources[source].last_connection_id(), transaction_id);
+        let job = (&job, self.core.spec.num_want);
+        encode_request(&mut self.out, &mut self.hashes, self.core.population, job, ids);
+    }
+
+    /// Sends the datagram in `self.out`.
+    fn send(&mut self, source: usize) {
+        self.core.stats.sent += 1;
+        self.sources[source].send(&self.out, &mut self.core.stats.io);
+    }
+
+    /// Drains a socket, stopping early when nothing is in flight: epoll reports the next datagram anyway.
+    fn receive(&mut self, workload: &mut dyn Workload, source: usize) {
+        let mut buffer = [0; 4096];
+        loop {
+            match self.sources[source].socket.recv(&mut buffer) {
+                Ok(len) => self.datagram(workload, source, &buffer[..len]),
+                Err(e) if e.kind() == ErrorKind::WouldBlock => break,
+                Err(e) => self.core.stats.io.add(&e.to_string()),
+            }
+            let s = &self.sources[source];
+            if s.in_flight == 0 && !s.connecting {
+                break;
+            }
+        }
+        self.core.ready.push(source);
+    }
+
+    fn datagram(&mut self, workload: &mut dyn Workload, source: usize, datagram: &[u8]) {
+        let response = match parse_response(datagram, self.sources[source].family) {
+            Ok(response) => response,
+            Err(e) => return self.core.stats.malformed.add(&e.to_string()),
+        };
+        let Some(pending) = self.in_flight.finish(response.transaction_id().0) else {
+            self.core.stats.stray += 1;
+            return;
+        };
+        if pending.source as usize != source {
+            self.core.stats.malformed.add("transaction ID belongs to another source");
+            return self.fail(workload, &pending);
+        }
+        let now = self.core.now();
+        let job = match (pending.job.purpose, response) {
+            (Purpose::Job(job), _) => job,
+            // The source has failed over in the meantime.
+            (Purpose::Connect, Response::Connect { .. }) if pending.job.target != self.sources[source].target => return,
+            (purpose, Response::Connect { connection_id, .. }) => {
+                self.core.stats.record_latency(RequestKind::Connect, now - pending.sent);
+                self.sources[source].set_connection_id(connection_id, now);
+                return self.connected(workload, source, purpose, pending.scheduled, pending.job.attempts);
+            }
+            (_, Response::Error { message, .. }) => {
+                self.core.stats.errors.add(&String::from_utf8_lossy(message));
+                self.core.stats.record_failure(pending.scheduled);
+                return self.fail(workload, &pending);
+            }
+            _ => {
+                self.core.stats.malformed.add("unexpected response type for a connect request");
+                return self.fail(workload, &pending);
+            }
+        };
+        // Moved out so that the response can borrow it while `self` is mutated.
+        let mut counts = std::mem::take(&mut self.counts);
+        self.record_response(workload, source, &pending, job, response, &mut counts);
+        self.counts = counts;
+    }
+
+    fn record_response(
+        &mut self,
+        workload: &mut dyn Workload,
+        source: usize,
+        pending: &PendingRequest<Sent>,
+        job: Job,
+        response: Response<'_>,
+        counts: &mut Vec<Counts>,
+    ) {
+        let now = self.core.now();
+        let Some(response) = convert_response(response, counts) else {
+            self.core.stats.malformed.add("unexpected connect response");
+            return self.fail(workload, pending);
+        };
+        if !self.core.stats.record_response(&job, self.core.spec.num_want, [pending.scheduled, now], &response) {
+            return self.fail(workload, pending);
+        }
+        let source = &mut self.sources[source];
+        source.in_flight -= 1;
+        source.failures = 0;
+        workload.succeeded(source.index, job, &response);
+    }
+
+    /// Sends the requests that were waiting for a connection ID.
+    fn connected(
+        &mut self,
+        workload: &mut dyn Workload,
+        source: usize,
+        purpose: Purpose,
+        scheduled: Nanos,
+        attempts: u32,
+    ) {
+        match purpose {
+            Purpose::ConnectFor(job) => {
+                self.sources[source].in_flight -= 1;
+                self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
+            }
+            _ => {
+                self.sources[source].connecting = false;
+                while let Some(QueuedJob { job, scheduled, attempts }) = self.sources[source].waiting.pop_front() {
+                    self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
+                }
+            }
+        }
+    }
+
+    /// Retries or fails timed-out requests.
+    fn expire(&mut self, workload: &mut dyn Workload, now: Nanos) {
+        while let Some(pending) = self.in_flight.expire(now) {
+            if self.core.spec.attempts > 1 {
+                self.retry(workload, &pending);
+            } else {
+                self.lose(workload, &pending);
+            }
+            self.core.ready.push(pending.source as usize);
+        }
+    }
+
+    fn lose(&mut self, workload: &mut dyn Workload, pending: &PendingRequest<Sent>) {
+        match pending.job.purpose {
+            Purpose::Connect => self.core.stats.lost += 1,
+            Purpose::Job(_) | Purpose::ConnectFor(_) => self.core.stats.record_lost(pending.scheduled),
+        }
+        self.fail(workload, pending);
+    }
+
+    /// Retries after a timeout, on the next target if failover is enabled.
+    fn retry(&mut self, workload: &mut dyn Workload, pending: &PendingRequest<Sent>) {
+        let targets = &self.core.spec.targets;
+        let allowed = self.core.spec.attempts;
+        let at = pending.source as usize;
+        let source = &mut self.sources[at];
+        if self.core.spec.failover
+            && let Err(e) = source.fail_over(pending.job.target, targets)
+        {
+            self.core.stats.io.add(&e.to_string());
+        }
+        let Sent { purpose, attempts, target } = pending.job;
+        let left = source.target != target;
+        match purpose {
+            Purpose::Job(_) | Purpose::ConnectFor(_) if attempts + 1 >= allowed => self.lose(workload, pending),
+            Purpose::Job(job) | Purpose::ConnectFor(job) => {
+                source.in_flight -= 1;
+                self.core.stats.retries += 1;
+                self.request(workload, at, job, pending.scheduled, attempts + 1);
+            }
+            // Queued requests are already waiting for the new target.
+            Purpose::Connect if left && source.connecting => {}
+            Purpose::Connect => {
+                source.connecting = false;
+                for QueuedJob { job, scheduled, attempts } in std::mem::take(&mut source.waiting) {
+                    if attempts + 1 >= allowed {
+                        self.skip(workload, at, job, scheduled);
+                    } else {
+                        self.request(workload, at, job, scheduled, attempts + 1);
+                    }
+                }
+            }
+        }
+        if !self.sources[at].waiting.is_empty() && !self.sources[at].connecting {
+            self.connect(at);
+        }
+    }
+
+    /// Sends a request, or queues it until there is a connection ID.
+    fn request(&mut self, workload: &mut dyn Workload, source: usize, job: Job, scheduled: Nanos, attempts: u32) {
+        if self.core.spec.connect_each {
+            self.launch(workload, source, Purpose::ConnectFor(job), scheduled, attempts);
+        } else if self.sources[source].connection_id(self.core.now()).is_some() {
+            self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
+        } else {
+            if !self.sources[source].connecting {
+                self.connect(source);
+            }
+            if self.sources[source].waiting.len() < MAX_QUEUED {
+                self.sources[source].waiting.push_back(QueuedJob { job, scheduled, attempts });
+            } else {
+                self.skip(workload, source, job, scheduled);
+            }
+        }
+    }
+
+    /// Fails a request. A failed connect also fails all requests queued behind it.
+    fn fail(&mut self, workload: &mut dyn Workload, pending: &PendingRequest<Sent>) {
+        let at = pending.source as usize;
+        let source = &mut self.sources[at];
+        source.failures += 1;
+        match pending.job.purpose {
+            Purpose::Job(job) | Purpose::ConnectFor(job) => {
+                source.in_flight -= 1;
+                workload.failed(source.index, job);
+            }
+            Purpose::Connect => {
+                source.connecting = false;
+                for QueuedJob { job, scheduled, .. } in std::mem::take(&mut source.waiting) {
+                    self.skip(workload, at, job, scheduled);
+                }
+            }
+        }
+    }
+
+    /// Counts a request that cannot be sent.
+    fn skip(&mut self, workload: &mut dyn Workload, source: usize, job: Job, scheduled: Nanos) {
+        self.core.stats.record_unsent(scheduled);
+        workload.failed(self.sources[source].index, job);
+    }
+}
+
+impl<'a> Sockets<'a> for Worker<'a> {
+    fn core(&mut self) -> &mut WorkerState<'a> {
+        &mut self.core
+    }
+
+    fn source(&self, source: usize) -> Option<u32> {
+        self.sources.get(source).map(|source| source.index)
+    }
+
+    /// Obtains connection IDs up front so that the first requests do not wait. The phase retries failed connects.
+    fn prepare(&mut self) -> Result<(), Error> {
+        struct Nothing;
+        impl Workload for Nothing {
+            fn next(&mut self, _source: u32) -> Option<Job> {
+                None
+            }
+        }
+        let now = self.core.now();
+        for source in 0..self.sources.len() {
+            self.sources[source].failures = 0;
+            if self.sources[source].connection_id(now).is_none() {
+                self.connect(source);
+            }
+        }
+        let mut events = Events::with_capacity(1024);
+        while self.in_flight.len() > 0 {
+            let now = self.core.now();
+            self.expire(&mut Nothing, now);
+            self.core.wait(&mut events, None, [self.in_flight.next_expiry(), None])?;
+            for event in &events {
+                self.receive(&mut Nothing, event.token().0);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_capacity(&mut self, source: usize, may_give_up: bool) -> bool {
+        let s = &self.sources[source];
+        if s.in_flight >= self.core.spec.window || may_give_up && s.failures >= MAX_FAILURES {
+            return false;
+        }
+        let connected = self.core.spec.connect_each || self.sources[source].connection_id(self.core.now()).is_some();
+        if !connected && !self.sources[source].connecting {
+            self.connect(source);
+        }
+        connected
+    }
+
+    fn submit(&mut self, workload: &mut dyn Workload, source: usize, job: Job, scheduled: Nanos) {
+        self.core.stats.record_sent(scheduled);
+        self.request(workload, source, job, scheduled, 0);
+    }
+
+    fn maintain(&mut self, workload: &mut dyn Workload, now: Nanos, sending: bool) {
+        self.expire(workload, now);
+        if sending {
+            self.refresh_connections(now);
+        }
+    }
+
+    fn handle(&mut self, workload: &mut dyn Workload, event: &Event) {
+        self.receive(workload, event.token().0);
+    }
+
+    fn is_idle(&self) -> bool {
+        // A queued request implies a connect in flight.
+        self.in_flight.len() == 0
+    }
+
+    fn next_expiry(&self) -> Option<Nanos> {
+        self.in_flight.next_expiry()
+    }
+}

@@ -8,9 +8,9 @@ use mio::net::UdpSocket;
 use tidings_protocol::Family;
 use tidings_protocol::udp::ConnectionId;
 
-use super::request::QueuedJob;
 use crate::error::Error;
 use crate::in_flight::Nanos;
+use crate::job::Job;
 use crate::population::Population;
 use crate::sockets::SECOND;
 use crate::spec::{Spec, Target};
@@ -20,6 +20,31 @@ use crate::stats::ErrorCount;
 const ID_LIFETIME: Nanos = 60 * SECOND;
 /// Age at which a connection ID is refreshed, early enough that no announce has to wait.
 const ID_REFRESH_AGE: Nanos = 50 * SECOND;
+
+/// A job waiting for a connection ID, with its scheduled time and number of previous attempts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueuedJob {
+    pub job: Job,
+    pub scheduled: Nanos,
+    pub attempts: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    /// Obtain a connection ID for the source.
+    Connect,
+    /// Obtain a connection ID for a single job (`Spec::connect_each`).
+    ConnectFor(Job),
+    Job(Job),
+}
+
+/// An in-flight request, with its target index and number of previous attempts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sent {
+    pub purpose: Purpose,
+    pub target: usize,
+    pub attempts: u32,
+}
 
 pub(crate) struct Source {
     /// Index among the sources of all workers.
