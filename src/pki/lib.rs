@@ -5,9 +5,7 @@
 
 #![warn(unreachable_pub)]
 
-mod access;
 mod authority;
-mod authority_rotation;
 mod error;
 mod files;
 #[cfg(test)]
@@ -17,7 +15,6 @@ mod issuer;
 mod ledger;
 mod node_dirs;
 pub mod pin;
-mod renewal;
 mod revocation;
 mod rotation;
 mod tokens;
@@ -28,19 +25,17 @@ use std::time::Duration;
 use tidings_cluster::key_dir::{CA, CERT};
 use tidings_common::files::Staged;
 
-pub use self::access::with_dir;
 pub use self::authority::DAY;
 use self::authority::{Authority, CA_KEY, now};
-pub use self::authority_rotation::rotate_authority;
 pub use self::error::PkiError;
+pub use self::files::with_dir;
 pub use self::install::{bootstrap, renew_own};
 pub use self::issuer::{Credentials, ISSUER_NAME, Refusal, current_pin, enroll, issuer_identity, refresh};
 use self::node_dirs::SharedFiles;
-pub use self::node_dirs::check_id;
+pub use self::node_dirs::{check_id, renew, renew_due};
 pub use self::pin::Pin;
-pub use self::renewal::{renew, renew_due};
 pub use self::revocation::{CertifiedNode, adopt_revocations, certified_nodes, has_issued, revoke, revoke_node};
-pub use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_shared_key};
+pub use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_authority, rotate_shared_key};
 pub use self::tokens::{
     JoiningHost, TokenRecord, TokenSecret, create_token, read_tokens, revoke_all_tokens, revoke_token,
 };
