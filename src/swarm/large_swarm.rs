@@ -9,9 +9,9 @@ use tidings_protocol::{Counts, LocalNetworks};
 
 use super::fair_reply::SHARES;
 use super::hash::KeyedHash;
-use super::hosts::SwarmHosts;
 use super::index::Index;
 use super::peers::PeerSelection;
+use super::quota_key::SwarmHosts;
 use super::record::{AddressFamily, Record, Second};
 use super::stamp::Role;
 

@@ -6,7 +6,6 @@ mod busiest;
 mod digest;
 mod fair_reply;
 mod hash;
-mod hosts;
 mod index;
 mod large_swarm;
 mod partition;
@@ -19,7 +18,6 @@ mod stamp;
 mod store;
 #[cfg(test)]
 mod tests;
-mod user_keys;
 
 pub use busiest::{Busiest, SAMPLED, Sampler};
 pub use digest::{Checksum, Digest, EPOCH_MILLIS, item_id};
@@ -27,13 +25,12 @@ pub use hash::{KeyedHash, mix};
 pub use index::scan_order;
 pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
-pub use record::{AddressFamily, Layout, Record, Second, V4, V6};
+pub use record::{AddressFamily, Layout, Record, Second, UserV4, UserV6, V4, V6};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
 pub use store::{
     AppliedAnnounce, Concentration, Explanation, FoundPeer, Limit, Merged, PREFIX_FACTOR, PeerCount, PeerFilter,
     PeersOf, Requester, SearchCursor, Store, Withheld,
 };
-pub use user_keys::{UserV4, UserV6};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tidings_protocol::{Counts, LocalNetworks, is_private_peer};
 
 use super::hash::KeyedHash;
-use super::hosts::SwarmHosts;
 use super::large_swarm::{LargeSwarm, for_uploaders, push, start};
+use super::quota_key::SwarmHosts;
 use super::record::{AddressFamily, Record, Second};
 use super::scan_order;
 use super::stamp::Role;

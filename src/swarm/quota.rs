@@ -6,9 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_protocol::LocalNetworks;
 
-use super::hosts::NodeHosts;
 use super::index::MAX_POSITIONS;
-use super::quota_key::QuotaKey;
+use super::quota_key::{NodeHosts, QuotaKey};
 use super::record::{AddressFamily, Record};
 use super::stamp::Role;
 

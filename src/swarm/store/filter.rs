@@ -1,4 +1,4 @@
-//! Hiding the peers that a filter excludes.
+//! Adapts replies: hides the peers that a filter excludes, and gives each client the addresses that it can reach.
 //!
 //! A hidden record is treated like a tombstone by selection and counts. Only this store knows that it is hidden, so copies
 //! stay equal while their filters differ, and the peer is back as soon as the filter allows it.
@@ -10,9 +10,10 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tidings_protocol::{InfoHash, health_check};
+use tidings_protocol::{InfoHash, health_check, is_private_peer};
 
 use super::Store;
+use crate::peers::PeerSelection;
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
@@ -114,5 +115,30 @@ impl<F: AddressFamily> Store<F> {
             self.filtering.swarms_left = at;
         }
         checked
+    }
+}
+
+impl<F: AddressFamily> Store<F> {
+    /// Adds peers with private addresses, under the external one, to the public peers in `out[start..]`.
+    ///
+    /// They are selected separately, because a whole LAN may amount to one port and must not crowd out the others.
+    #[inline]
+    pub(super) fn add_external(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>, start: usize) {
+        let external = self.quota.local_networks().external();
+        if !selection.is_public || external.get(F::FAMILY).is_none() {
+            return;
+        }
+        let end = out.len();
+        let with_private = PeerSelection { is_public: false, ..*selection };
+        self.swarms[at].peers.select_reply(&with_private, self.quota.local_networks(), out);
+        let selected = out[end..].chunks_exact(F::FAMILY.stride());
+        let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();
+        if private.is_empty() {
+            out.truncate(end);
+            return;
+        }
+        let peers = [&out[start..end], &private.concat()[..]].concat();
+        out.truncate(start);
+        out.extend(external.for_internet(&peers, F::FAMILY, selection.want));
     }
 }

@@ -6,10 +6,8 @@ mod expiry;
 mod explain;
 mod filter;
 mod partitions;
-mod reachable;
 mod replicated;
 mod search;
-mod users;
 
 use std::hint::black_box;
 use std::sync::Arc;
