@@ -19,7 +19,7 @@ use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
 use zerocopy::FromZeros;
 
 use super::Refusal;
-use super::pressure::Pressure;
+use super::share::Pressure;
 
 /// Maximum number of keys that a table tracks at a time.
 const SLOTS: usize = 65_536;
