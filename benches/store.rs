@@ -12,9 +12,8 @@ use tidings_common::clock::Now;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store, V4};
 use tidings_tracker::partition::Partitions;
-use tidings_tracker::partition::anti_entropy::chunk::ChunkWriter;
-use tidings_tracker::partition::anti_entropy::copy::SCAN_STEP;
-use tidings_tracker::partition::anti_entropy::scan::{ScanCursor, ScanScope};
+use tidings_tracker::partition::anti_entropy::scan::{SCAN_STEP, ScanCursor, ScanScope};
+use tidings_tracker::partition::anti_entropy::source::ChunkWriter;
 use tidings_tracker::partition::merge::merge_chunk;
 
 const SWARMS: u32 = 1_000_000;

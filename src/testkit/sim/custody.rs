@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Partition, Second, Stamp, Store};
-use tidings_tracker::partition::anti_entropy::chunk::ChunkWriter;
 use tidings_tracker::partition::anti_entropy::scan::{ScanCursor, ScanScope};
+use tidings_tracker::partition::anti_entropy::source::ChunkWriter;
 use tidings_tracker::partition::{Owners, SharedRoutes, merge};
 
 use super::World;

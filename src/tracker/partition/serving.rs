@@ -8,7 +8,7 @@ use tidings_common::clock::{Clock, Now};
 use tidings_swarm::{KeyedHash, Partition};
 use tidings_telemetry::trace::Steps;
 
-use crate::partition::anti_entropy::copy::{LocalCopy, OwnerUnavailable};
+use crate::partition::anti_entropy::scan::{LocalCopy, OwnerUnavailable};
 use crate::partition::merge::{self, MergeCounts};
 use crate::partition::owner::{DeltaAck, DeltaBatch, OwnerMessage, Owners, Partitions};
 use crate::partition::record_codec::{self, Malformed, RecordBatch};

@@ -9,9 +9,9 @@ use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
 use tidings_swarm::{Partition, PartitionCount, *};
 
 use crate::partition::Partitions;
-use crate::partition::anti_entropy::chunk::ChunkWriter;
 use crate::partition::anti_entropy::digest::Window;
 use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope};
+use crate::partition::anti_entropy::source::ChunkWriter;
 use crate::partition::merge::MergeCounts;
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
 use crate::partition::{AnyRecord, StoredFamily};

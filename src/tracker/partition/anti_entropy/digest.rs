@@ -3,8 +3,7 @@
 pub use tidings_cluster::rpc::Window;
 use tidings_swarm::{AddressFamily, Checksum, Digest, HlcTime, Layout, Partition, Record, Role, Second, Stamp, V4};
 
-use super::copy::{self, LocalCopy, OwnerUnavailable, Reader};
-use super::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
+use super::scan::{self, LocalCopy, OwnerUnavailable, Reader, ScanCursor, ScanScope, ScannedSwarm, Visitor};
 use crate::partition::{Partitions, map_stores};
 
 /// Returns the checksum of the records of all stores in all epochs that overlap `window`.
@@ -44,7 +43,7 @@ pub(super) async fn scrub(copy: &impl LocalCopy) -> Result<bool, OwnerUnavailabl
     })
     .await?;
     let scope = ScanScope { shareable_only: false, ..copy.scope(u64::MAX) };
-    let (Recomputed(recomputed), _) = copy::read(copy, scope, ScanCursor::START, Recomputed::default()).await?;
+    let (Recomputed(recomputed), _) = scan::read(copy, scope, ScanCursor::START, Recomputed::default()).await?;
     copy.visit(move |partitions, _| {
         let digests = digests_mut(partitions, partition).zip(&recomputed);
         digests.fold(false, |corrupt, (digest, recomputed)| digest.finish_scrub(recomputed) | corrupt)

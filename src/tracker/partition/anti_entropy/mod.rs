@@ -6,8 +6,6 @@
 //!
 //! The partition manager schedules pulls. See docs/design/anti-entropy.md.
 
-pub mod chunk;
-pub mod copy;
 pub mod digest;
 pub mod pull;
 pub mod scan;

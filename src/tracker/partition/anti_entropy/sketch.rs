@@ -9,8 +9,7 @@ use tidings_cluster::rpc::Selection;
 use tidings_common::clock::Now;
 use tidings_swarm::{AddressFamily, Second, item_id, mix};
 
-use super::copy::{self, LocalCopy, OwnerUnavailable, Reader};
-use super::scan::{ScanCursor, ScannedSwarm, Visitor};
+use super::scan::{self, LocalCopy, OwnerUnavailable, Reader, ScanCursor, ScannedSwarm, Visitor};
 use crate::partition::Partitions;
 
 /// Maximum number of differences per sketch.
@@ -185,7 +184,7 @@ pub(super) async fn fill(
     sketch: Sketch,
 ) -> Result<Sketch, OwnerUnavailable> {
     let writer = SketchWriter { sketch, selection: selection.clone(), salt, now: Second::default(), ttl: 0 };
-    let (writer, _) = copy::read(copy, copy.scope(selection.buckets), ScanCursor::START, writer).await?;
+    let (writer, _) = scan::read(copy, copy.scope(selection.buckets), ScanCursor::START, writer).await?;
     Ok(writer.sketch)
 }
 

@@ -9,9 +9,9 @@ use tidings_common::clock::Now;
 use tidings_common::volume;
 use tidings_swarm::Totals;
 
-use super::context::{Context, records};
 use super::format::{AppendPosition, FrameReader, SnapshotError};
 use super::log::{ChangeLog, Frame};
+use super::{Context, records};
 
 /// Maximum bytes between syncs, so that no sync takes long enough to overflow the change logs.
 const MAX_UNSYNCED: u64 = 16 << 20;

@@ -9,18 +9,22 @@
 //!
 //! Times are Unix milliseconds, and the ages in a batch are relative to `wall`. The second checksum tells a corrupt
 //! length from a frame that a crash cut short. A tag binds its frame to the file, the offset and `wall`.
+//!
+//! Nonces are random. A counter would repeat when a torn frame is overwritten after a crash.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 
+use chacha20poly1305::aead::{Aead, Payload};
+use chacha20poly1305::{Error, KeyInit, XChaCha20Poly1305};
 use tidings_common::format::VERSION;
-
-use super::sealed::SnapshotKey;
 
 const MAGIC: [u8; 8] = *b"TIDSNAP\n";
 const HEADER_LEN: u64 = 27;
 const FRAME_HEAD_LEN: u64 = 20;
 /// Maximum payload size, which bounds allocations.
 const MAX_PAYLOAD: u32 = 1 << 20;
+
+const NONCE_LEN: usize = 24;
 
 /// Error while reading a snapshot file.
 #[derive(Debug, thiserror::Error)]
@@ -223,4 +227,33 @@ fn array<const N: usize>(source: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     source.read_exact(&mut bytes)?;
     Ok(bytes)
+}
+
+/// A 256-bit snapshot encryption key. Redacted in `Debug` output.
+#[derive(Clone)]
+pub struct SnapshotKey(pub [u8; 32]);
+
+impl std::fmt::Debug for SnapshotKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SnapshotKey")
+    }
+}
+
+impl SnapshotKey {
+    /// Returns the nonce, the ciphertext and a tag that also covers `aad`.
+    pub(super) fn seal(&self, msg: &[u8], aad: &[u8]) -> Result<Vec<u8>, Error> {
+        let nonce: [u8; NONCE_LEN] = rand::random();
+        let sealed = self.cipher().encrypt(&nonce.into(), Payload { msg, aad })?;
+        Ok([&nonce[..], &sealed].concat())
+    }
+
+    /// Reverses [`SnapshotKey::seal`].
+    pub(super) fn open(&self, sealed: &[u8], aad: &[u8]) -> Result<Vec<u8>, Error> {
+        let (nonce, msg) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(Error)?;
+        self.cipher().decrypt(&(*nonce).into(), Payload { msg, aad })
+    }
+
+    fn cipher(&self) -> XChaCha20Poly1305 {
+        XChaCha20Poly1305::new(&self.0.into())
+    }
 }

@@ -1,10 +1,13 @@
-//! The buffer in which an owner collects changed records for the snapshot thread.
+//! The two sources of a snapshot's records: the buffer in which an owner collects changes for the log, and the stepwise
+//! copy of all its records for the base.
 
 use tidings_common::clock::Now;
 use tidings_protocol::InfoHash;
-use tidings_swarm::{AddressFamily, Record, Second};
+use tidings_swarm::{AddressFamily, Partition, PartitionCount, Record, Second};
 
+use crate::partition::anti_entropy::scan::{ScanCursor, ScanScope, ScannedSwarm, Visitor};
 use crate::partition::record_codec::RecordBatch;
+use crate::partition::{Partitions, map_stores};
 
 /// Maximum bytes that an owner buffers while the disk is slow.
 pub(super) const MAX_LOG_BUFFER: usize = 8 << 20;
@@ -12,6 +15,9 @@ pub(super) const MAX_LOG_BUFFER: usize = 8 << 20;
 const FRAME_SIZE: usize = 60 << 10;
 /// Maximum records per entry, which bounds the size of a frame.
 const ENTRY_RECORDS: usize = 1_024;
+
+/// Maximum records read per step, during which announces wait.
+pub(super) const MAX_STEP: usize = 768;
 
 /// Records whose ages are relative to one moment.
 #[derive(Debug)]
@@ -83,5 +89,53 @@ impl ChangeLog {
             batch.push(swarm, completed, records, second);
             self.bytes += batch.bytes().len() - before;
         }
+    }
+}
+
+/// The position of a copy. A record that exists throughout the copy is visited exactly once.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BaseCursor {
+    count: PartitionCount,
+    partition: Partition,
+    within: ScanCursor,
+}
+
+impl BaseCursor {
+    pub(super) fn new(count: PartitionCount) -> Self {
+        Self { count, partition: Partition(0), within: ScanCursor::START }
+    }
+
+    /// Copies up to `budget` records. Also returns the cursor to resume from, or `None` at the end.
+    pub(super) fn step(mut self, partitions: &Partitions, now: Now, budget: usize) -> (Frame, Option<Self>) {
+        let mut copier = Copier { frame: Frame::new(now), read: 0 };
+        while self.count.contains(self.partition) {
+            let partition = self.partition;
+            if copier.read > budget / 2 {
+                return (copier.frame, Some(self));
+            }
+            if map_stores!(partitions, |store| store.partition_len(partition) > 0).contains(&true) {
+                let budget = budget - copier.read;
+                let scope = ScanScope { partition, buckets: u64::MAX, budget, shareable_only: false };
+                if let Some(within) = self.within.scan(partitions, scope, &mut copier) {
+                    return (copier.frame, Some(Self { within, ..self }));
+                }
+            }
+            self.partition = Partition(partition.0 + 1);
+            self.within = ScanCursor::START;
+        }
+        (copier.frame, None)
+    }
+}
+
+struct Copier {
+    frame: Frame,
+    read: usize,
+}
+
+impl Visitor for Copier {
+    fn visit<F: AddressFamily>(&mut self, slice: ScannedSwarm<'_, F>) {
+        let second = self.frame.second();
+        self.read += slice.records.len().max(1);
+        self.frame.batch.push(&slice.info_hash, slice.completed.unwrap_or(0), slice.records, second);
     }
 }

@@ -11,10 +11,9 @@ use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Role, Second, Stamp, Store};
 
 use super::SnapshotKey;
-use super::base::{BaseCursor, MAX_STEP};
 use super::format::{AppendPosition, DataFrame, FrameReader, SnapshotError};
-use super::log::MAX_LOG_BUFFER;
-use super::replay::{FileClock, ReplayBatch};
+use super::log::{BaseCursor, MAX_LOG_BUFFER, MAX_STEP};
+use super::restore::{FileClock, ReplayBatch};
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
 use crate::partition::{Partitions, merge, testing};
 

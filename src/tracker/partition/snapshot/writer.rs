@@ -14,11 +14,10 @@ use tidings_common::clock::Now;
 use tidings_swarm::Totals;
 use tidings_telemetry::trace::names;
 
-use super::base::{BaseCursor, MAX_STEP};
-use super::context::{Context, MAX_CLOCK_STEP, Stop, records, visit_blocking};
 use super::file::SnapshotFile;
-use super::replay::RestoreCounts;
-use super::restore::{Restored, restore};
+use super::log::{BaseCursor, MAX_STEP};
+use super::restore::{RestoreCounts, Restored, restore};
+use super::{Context, MAX_CLOCK_STEP, Stop, records, visit_blocking};
 use crate::partition::OwnerHandle;
 
 /// Interval at which changes are written, and so about the most that a crash of the process loses.
