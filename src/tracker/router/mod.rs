@@ -10,7 +10,6 @@ mod forward;
 mod full_scrape;
 mod hedge;
 mod replay;
-mod sample;
 mod scrape;
 mod service;
 mod stale;
