@@ -15,7 +15,6 @@ mod reports;
 mod schema;
 mod swarms;
 mod sync;
-mod time;
 mod witness;
 mod writer;
 

@@ -1,7 +1,6 @@
 //! Brings the site's tables up to date with a set of accounts: reads their [`rows`], works out the [`update`] of each,
 //! and writes those with a few [`statements`].
 
-pub(crate) mod audit;
 mod handover;
 pub(crate) mod markers;
 mod rows;
