@@ -1,6 +1,6 @@
-//! Where the serving threads leave their announces for the ledger.
+//! Where the serving threads leave their announces for the ledger, and the clock that stamps them.
 //!
-//! It takes the place of a message for each announce, which would cost a context switch in each direction.
+//! The intake takes the place of a message for each announce, which would cost a context switch in each direction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Details of a single node and its clients.
+//! Details of a single node, its background workers and its clients.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! Verification: compares a tracker's swarms with the announces it acknowledged.
+//! Verification: compares a tracker's swarms with the announces it acknowledged, after a run or, as a [`Census`],
+//! during one.
 
 use std::collections::HashSet;
 use std::fmt;

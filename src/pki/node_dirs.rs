@@ -1,4 +1,4 @@
-//! Per-node subdirectories of the cluster key directory.
+//! Per-node subdirectories of the cluster key directory, and the renewal of their certificates.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! Rotation of the symmetric keys that all nodes share.
+//! Rotation of the symmetric keys that all nodes share, and of the CA.
+//!
+//! The CA is rotated without downtime: nodes trust both CAs, get certificates from the new one, then drop the old one.
 
 use std::path::Path;
 use std::time::Duration;

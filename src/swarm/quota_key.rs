@@ -3,9 +3,9 @@
 //! Each peer counts against the quotas of its host, of that host's network prefix and, in private mode, of its user.
 //! The quotas limit how many records one party can store, and how many places it can take in a reply.
 //!
-//! The node and each large swarm keep a two-row count-min sketch (Cormode and Muthukrishnan, 2005). Estimates are never
-//! too low, and are too high on average by the number of records per column. Removing a record decrements its counters,
-//! so errors do not accumulate.
+//! To count the records of each key, the node and each large swarm keep a two-row count-min sketch (Cormode and
+//! Muthukrishnan, 2005). Estimates are never too low, and are too high on average by the number of records per column.
+//! Removing a record decrements its counters, so errors do not accumulate.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::fmt;

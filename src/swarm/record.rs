@@ -1,7 +1,7 @@
 //! Peer records and their representation in each address family.
 //!
-//! Users share addresses, and anyone can name any port. With the user in the key, an announce cannot touch the record of
-//! another user, on any node and in any order.
+//! In private mode, the key of a record includes its user, because users share addresses, and anyone can name any port.
+//! With the user in the key, an announce cannot touch the record of another user, on any node and in any order.
 
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

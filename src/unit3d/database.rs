@@ -1,8 +1,9 @@
 //! A connection with timeouts, and helpers for building statements.
 //!
-//! Statements are plain text, because their number of rows varies. Their values are only numbers and hexadecimal digits.
+//! Statements are plain text, because their number of rows varies. Their values are only numbers and hexadecimal
+//! digits.
 //!
-//! UNIT3D sends and reads them as UTC text, in a session with the server's time zone. Unless that is UTC too, a
+//! UNIT3D sends and reads times as UTC text, in a session with the server's time zone. Unless that is UTC too, a
 //! `TIMESTAMP` column holds another instant than the site means. So the adapter also goes by the text.
 
 use std::fmt::Display;

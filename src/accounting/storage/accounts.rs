@@ -1,7 +1,7 @@
 //! The current state of all accounts: the checkpoint, plus the unsettled entries in memory.
 //!
-//! They are indexed by account only when a query needs that. The index is built on whichever blocking thread reads first,
-//! and the allocator keeps each thread's peak, so it holds only their positions.
+//! Unsettled entries are indexed by account only when a query needs that. The index is built on whichever blocking
+//! thread reads first, and the allocator keeps each thread's peak, so it holds only their positions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

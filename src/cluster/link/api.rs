@@ -1,4 +1,4 @@
-//! The link interface: completions for outbound requests, a service for inbound requests, and errors.
+//! The link interface: completions for outbound requests, services for inbound requests and their registry, and errors.
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;

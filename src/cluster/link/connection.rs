@@ -1,4 +1,4 @@
-//! The I/O loop of an established connection: one task reads, dispatches frames and writes.
+//! The state that a node's connections share, and the I/O loop of each: one task reads, dispatches frames and writes.
 
 use std::collections::HashMap;
 use std::future::poll_fn;

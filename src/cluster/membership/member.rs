@@ -1,4 +1,4 @@
-//! The typed view of a cluster's members.
+//! The typed view of a cluster's members, including which nodes each one suspects of answering late.
 
 use std::collections::BTreeMap;
 use std::fmt;

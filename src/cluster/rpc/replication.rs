@@ -1,4 +1,4 @@
-//! Messages of the replication service: deltas and anti-entropy.
+//! Messages of the replication service: deltas and anti-entropy. The source of a pull keeps no state between requests.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -1,4 +1,5 @@
-//! Renewal loop: orders a certificate when one is due and uploads it to the local node.
+//! Renewal loop: orders a certificate when one is due and uploads it to the local node. A certificate can also be
+//! rotated early and revoked, for example after a key compromise.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Health state machine with hysteresis and flap damping. Performs no I/O and reads no clock.
+//! Health state machine with hysteresis and flap damping, and the routing decision that follows from it. Performs no
+//! I/O and reads no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Decides whether a new peer is stored.
+//! Decides whether a new peer is stored, and finds the peers that a user already has in a swarm.
 //!
 //! Each quota key has a fixed allowance in a swarm and on the node. Nothing is evicted, since copies would then differ.
 //! Instead, all allowances shrink with the free room (the dynamic threshold of Choudhury and Hahne, 1998). That stops

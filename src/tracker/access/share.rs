@@ -1,4 +1,5 @@
-//! Fair division of a bounded resource, such as a queue, among hosts and their prefixes.
+//! Fair division of a bounded resource, such as a queue, among hosts and their prefixes, and a measure of how full the
+//! shared queues are.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! Scrapes, fanned out to local owners and remote nodes.
+//! Reads that do not join a swarm: scrapes, which fan out to local owners and remote nodes, and samples of peers.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

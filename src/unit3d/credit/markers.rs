@@ -1,7 +1,8 @@
 //! The columns in which each of the site's rows says how much credit from Tidings it includes.
 //!
 //! A marker changes in the same statement as its total, and is dumped and restored with it. So whichever tables are
-//! restored, and whatever was written in between, the marker shows what its row lacks.
+//! restored, and whatever was written in between, the marker shows what its row lacks. An audit compares the markers in
+//! `users` and `torrents` with the sums of their accounts.
 
 use std::array;
 

@@ -1,7 +1,8 @@
 //! The transactions of the node that holds the lease.
 //!
-//! Each step only moves a row to what the ledger says that it should include. So it may be interrupted, repeated, or run on
-//! a database that has nothing wrong.
+//! Reconciling makes the database agree with the ledger after any of its tables was restored. Each of its steps only
+//! moves a row to what the ledger says that it should include. So it may be interrupted, repeated, or run on a database
+//! that has nothing wrong.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,4 +1,5 @@
-//! Adapter for chitchat: startup, publishing the local state and reading remote states.
+//! Adapter for chitchat: startup, publishing the local state and reading remote states. It remembers dead nodes for
+//! longer than chitchat does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

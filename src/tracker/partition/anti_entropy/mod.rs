@@ -2,7 +2,7 @@
 //!
 //! * [`pull`] runs on the node being repaired, and [`source`] answers its requests.
 //! * [`digest`]s locate differences in time, and [`sketch`]es identify the differing records.
-//! * [`scan`] reads a [`copy`] incrementally, in an order shared by all nodes, and [`chunk`] encodes what it reads.
+//! * [`scan`] reads a copy incrementally, in an order shared by all nodes.
 //!
 //! The partition manager schedules pulls. See docs/design/anti-entropy.md.
 

@@ -1,4 +1,4 @@
-//! The source side of a pull.
+//! The source side of a pull, which answers with digests, sketches and chunks of records.
 
 use serde_bytes::ByteBuf;
 use tidings_cluster::rpc::{PullReply, PullRequest, RejectReason, Selection, Window};
