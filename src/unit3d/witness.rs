@@ -1,7 +1,9 @@
-//! Notices at once that one of the site's tables has been replaced by an older copy.
+//! Detects that one of the site's tables has been restored from an older copy.
 //!
-//! The volume of an account only grows, and so do the markers of its user, its torrent and its row in `history`. The cluster
-//! remembers them for the last account that it has credited, so every earlier copy of such a table has less.
+//! Each row that Tidings credits has a `tidings_volume` column, a count of bytes that only grows. The cluster remembers
+//! these volumes outside the database for one account, the *witness*, which is the last that it has credited. Any older
+//! copy of a table has a lower volume for that account, or lacks its row. Reading one row of each table is therefore
+//! enough, and cheap enough for every transaction.
 
 use std::collections::BTreeMap;
 

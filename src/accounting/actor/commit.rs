@@ -1,4 +1,4 @@
-//! The way of a batch from the intake, or from another node, to the journal.
+//! Commits batches: takes them from the intake or from another node, and writes them to the journal.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -1,4 +1,8 @@
-//! The batches since the last checkpoint, and their way to the journal.
+//! Tracks the batches since the last checkpoint: which still have to be written to the journal, and the checksums of
+//! those that are in it.
+//!
+//! Batches have consecutive *positions* in the order in which this node received them. That order differs between
+//! nodes, so checksums are sums over each second of stamps, which any two nodes can compare.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,8 @@
-//! The times that order the announces of a peer.
+//! The clock that timestamps announces on the node that receives them.
+//!
+//! Of two announces of a peer, the later one wins. A forwarded announce may reach several holders, and may reach them
+//! late, so it carries the time of its arrival here. All its copies then yield the same record, and none overwrites a
+//! newer announce.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,7 +46,8 @@ impl AnnounceClock {
 
     /// Returns `count` increasing times, which are not before the Unix time `wall_millis`.
     pub(crate) fn issue(&self, count: usize, wall_millis: u64) -> impl Iterator<Item = HlcTime> + use<> {
-        // After the wall clock was set back, holders would replace the times of before.
+        // Ignore times from before the wall clock was set back. Holders would find them too far ahead, and replace
+        // them.
         let plausible = |bits: u64| if bits <= limit(wall_millis) { bits } else { 0 };
         let after_owners = plausible(self.observed.load(Relaxed) + 1);
         let earliest = HlcTime::from_millis(wall_millis).to_bits().max(after_owners);

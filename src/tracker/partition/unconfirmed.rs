@@ -1,4 +1,7 @@
 //! Tracks the records that this node must hand over before it may drop them.
+//!
+//! A node drops a partition only after another node has confirmed that it has the records. More can arrive during that
+//! handover. Remembering the oldest stamp among them lets the next round cover only the records from then on.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -30,7 +30,7 @@ const ACTIVE_SECONDS: u64 = 7200;
 pub(crate) enum Mode {
     /// They can, so `users` and `torrents` get each difference.
     Incremental,
-    /// They cannot, so `users` and `torrents` are left to an [`audit`].
+    /// They cannot, so `users` and `torrents` are left to the audit of their [`markers`].
     Reconciling,
 }
 
