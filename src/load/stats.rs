@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 
 use crate::in_flight::Nanos;
 use crate::job::{Job, TrackerResponse};
-use crate::metrics::Timeline;
+use crate::timeline::Timeline;
 
 /// Maximum distinct messages kept per error category.
 const MAX_MESSAGES: usize = 5;

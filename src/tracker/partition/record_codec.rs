@@ -311,7 +311,7 @@ mod tests {
         #[test]
         fn decodes_or_rejects_arbitrary_bytes(
             bytes in prop::collection::vec(
-                prop_oneof![prop::scrape::select(Layout::ALL.map(layout_tag).to_vec()), Just(0), Just(4), any::<u8>()],
+                prop_oneof![prop::sample::select(Layout::ALL.map(layout_tag).to_vec()), Just(0), Just(4), any::<u8>()],
                 0..400,
             ),
         ) {

@@ -444,7 +444,7 @@ mod tests {
     }
 
     fn edits() -> impl Strategy<Value = Vec<Edit>> {
-        let access = prop::scrape::select(vec![UserAccess::Full, UserAccess::SeedOnly, UserAccess::Disabled]);
+        let access = prop::sample::select(vec![UserAccess::Full, UserAccess::SeedOnly, UserAccess::Disabled]);
         let edit = prop_oneof![
             3 => any::<u8>().prop_map(Edit::Factor),
             3 => access.prop_map(Edit::Access),

@@ -576,7 +576,7 @@ proptest! {
     #![proptest_config(crate::proptest_config())]
 
     #[test]
-    fn corrupted_changes_do_not_panic(position: prop::scrape::Index, byte: u8) {
+    fn corrupted_changes_do_not_panic(position: prop::sample::Index, byte: u8) {
         let mut bytes = remote_put(1, rows([1, 2])).encode().unwrap();
         *position.get_mut(&mut bytes) = byte;
         let _ = Change::<Numbers>::decode(&bytes);

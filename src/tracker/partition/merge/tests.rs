@@ -26,7 +26,7 @@ enum Step {
         at: usize,
     },
     /// An earlier delta is delivered to the other node, possibly as a duplicate.
-    Deliver(prop::scrape::Index),
+    Deliver(prop::sample::Index),
     /// One node copies the other.
     Copy {
         from: usize,
@@ -40,7 +40,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (0u32..12, 0usize..2).prop_map(|(number, at)| Step::Complete { number, at }),
-        5 => any::<prop::scrape::Index>().prop_map(Step::Deliver),
+        5 => any::<prop::sample::Index>().prop_map(Step::Deliver),
         1 => (0usize..2).prop_map(|from| Step::Copy { from }),
         1 => (0u32..12, 0usize..2).prop_map(|(number, at)| Step::Renew { number, at }),
     ]
@@ -112,7 +112,7 @@ proptest! {
     fn stopped_peer_is_never_resurrected(
         before in prop::collection::vec((0u64..600, any::<bool>()), 1..10),
         arrivals in prop::collection::vec(
-            (any::<prop::scrape::Index>(), any::<bool>(), 0u32..600, 0u64..400_000),
+            (any::<prop::sample::Index>(), any::<bool>(), 0u32..600, 0u64..400_000),
             1..60,
         ),
         others in 0u32..60,

@@ -153,7 +153,7 @@ fn info_hash(swarm: u32) -> InfoHash {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    prop::scrape::select(vec![Event::None, Event::Started, Event::Completed, Event::Stopped, Event::Paused])
+    prop::sample::select(vec![Event::None, Event::Started, Event::Completed, Event::Stopped, Event::Paused])
 }
 
 proptest! {

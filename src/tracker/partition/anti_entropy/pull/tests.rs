@@ -151,7 +151,7 @@ fn populated(lost: impl Fn(u32) -> bool) -> [Node; 2] {
 }
 
 fn events() -> impl Strategy<Value = Event> {
-    prop::scrape::select(vec![
+    prop::sample::select(vec![
         Event::None,
         Event::None,
         Event::Started,
