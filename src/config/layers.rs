@@ -8,10 +8,11 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
 
-use super::error::{self, Error, Origin, Problem};
+use super::error::{Error, Origin, Problem};
 use super::reference::{SECTIONS, Section, default_of, example_of};
 use super::sample_ratio::AUTO;
 use super::service_links::is_service_link;
+use super::suggest;
 
 /// A value for one key, with its source.
 pub(super) struct Assignment {
@@ -85,7 +86,7 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
         }
         let origin = Origin::Variable(name.to_string());
         let Some((section, key)) = find_variable(&name) else {
-            return Err(Error::new(origin, Problem::UnknownVariable { hint: error::variable(&name) }));
+            return Err(Error::new(origin, Problem::UnknownVariable { hint: suggest::variable(&name) }));
         };
         let Some(text) = value.to_str() else {
             return Err(Error::new(origin, Problem::NotUtf8));
@@ -125,13 +126,13 @@ fn find_section(name: &str) -> Result<&'static Section, Problem> {
     SECTIONS
         .iter()
         .find(|section| section.name == name)
-        .ok_or_else(|| Problem::UnknownSection { name: name.into(), hint: error::section(name) })
+        .ok_or_else(|| Problem::UnknownSection { name: name.into(), hint: suggest::section(name) })
 }
 
 fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
     section.keys.iter().find(|key| **key == name).copied().ok_or_else(|| Problem::UnknownKey {
         name: format!("{}.{name}", section.name),
-        hint: error::key(section.name, name),
+        hint: suggest::key(section.name, name),
     })
 }
 
@@ -139,5 +140,5 @@ fn find_variable(name: &str) -> Option<(&'static str, &'static str)> {
     SECTIONS
         .iter()
         .flat_map(|section| section.keys.iter().map(|key| (section.name, *key)))
-        .find(|(section, key)| error::variable_name(section, key) == name)
+        .find(|(section, key)| suggest::variable_name(section, key) == name)
 }

@@ -17,6 +17,7 @@ mod sample_ratio;
 mod service_links;
 mod settings;
 mod size;
+mod suggest;
 mod validate;
 
 pub use capacity::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};

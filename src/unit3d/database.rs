@@ -1,10 +1,6 @@
 //! A connection with timeouts, and helpers for building statements.
 //!
-//! Statements are plain text, because their number of rows varies. Their values are only numbers and hexadecimal
-//! digits.
-//!
-//! UNIT3D sends and reads times as UTC text, in a session with the server's time zone. Unless that is UTC too, a
-//! `TIMESTAMP` column holds another instant than the site means. So the adapter also goes by the text.
+//! Statements are plain text, because their number of rows varies. Their values are only numbers and hexadecimal digits.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -25,11 +21,6 @@ use crate::Adapter;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to the next row of a result.
 const ROW_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The current time, to compare with.
-pub(crate) const NOW: &str = "UTC_TIMESTAMP()";
-const EPOCH: &str = "TIMESTAMP'1970-01-01 00:00:00'";
-
 /// `wait_timeout` releases the locks of a writer that hangs in a transaction. The site's queries queue behind a statement
 /// that waits for a whole table, so `lock_wait_timeout` is short.
 const SESSION: &str = "SET SESSION wait_timeout = 12, innodb_lock_wait_timeout = 10, lock_wait_timeout = 3; \
@@ -196,23 +187,4 @@ pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
 /// Formats a binary literal.
 pub(crate) fn binary(bytes: impl AsRef<[u8]>) -> String {
     format!("X'{}'", hex::encode(bytes))
-}
-
-/// Selects the rows of `peers` that are ahead as if by a time zone. Larger offsets are mere garbage.
-pub(crate) const IS_AHEAD: &str =
-    "peers.updated_at BETWEEN UTC_TIMESTAMP() + INTERVAL 10 MINUTE AND UTC_TIMESTAMP() + INTERVAL 15 HOUR";
-
-/// Returns an expression for the seconds from the Unix epoch to the time in `column`.
-pub(crate) fn seconds(column: &str) -> String {
-    format!("TIMESTAMPDIFF(SECOND, {EPOCH}, {column})")
-}
-
-/// Returns an expression that converts Unix time in `seconds` to a [`storable`] time.
-pub(crate) fn from_seconds(seconds: &str) -> String {
-    storable(&format!("{EPOCH} + INTERVAL {seconds} SECOND"))
-}
-
-/// Moves a time out of the hour that the session's zone skips in spring, which a `TIMESTAMP` column would refuse.
-pub(crate) fn storable(time: &str) -> String {
-    format!("FROM_UNIXTIME(UNIX_TIMESTAMP({time}))")
 }

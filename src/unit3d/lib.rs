@@ -15,6 +15,7 @@ mod reports;
 mod schema;
 mod swarms;
 mod sync;
+mod time;
 mod witness;
 mod writer;
 

@@ -9,10 +9,10 @@ use serde_json::{Map, Value, json};
 use tidings_accounting::{LedgerTime, Metrics};
 use tokio::time::sleep;
 
-use crate::Adapter;
 use crate::credit::IS_LISTED;
-use crate::database::{self, Connection, Result, Row, binary, list};
+use crate::database::{Connection, Result, Row, binary, list};
 use crate::model::{SiteTorrent, download_factor, upload_factor};
+use crate::{Adapter, time};
 
 const WINDOW_SECONDS: [u32; 5] = [1, 10, 60, 900, 7200];
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,7 +101,7 @@ async fn report_unregistered(adapter: &Adapter) -> Result<()> {
         list(announced.keys())
     );
     let full: BTreeSet<u32> = connection.select(sql, |row| row.get::<u32>("user_id")).await?;
-    let now = database::storable(database::NOW);
+    let now = time::storable(time::NOW);
     let mut rows = Vec::new();
     for (user, info_hashes) in announced.iter().filter(|(user, _)| !full.contains(user)) {
         rows.extend(info_hashes.iter().map(|info_hash| format!("({user},{},{now},{now})", binary(**info_hash))));
@@ -133,7 +133,7 @@ impl Connection {
         let peers = format!(
             "SELECT user_id, peer_id, ip, port, {}, uploaded, downloaded, seeder, active, visible, connectable \
              FROM peers WHERE torrent_id = {id}",
-            database::seconds("updated_at")
+            time::seconds("updated_at")
         );
         let peers: Map<_, _> = self.select(peers, peer).await?;
         let torrent = |row: &Row| {

@@ -7,8 +7,8 @@ use tidings_protocol::private::UserClient;
 use tidings_swarm::{HlcTime, Role, Stamp};
 
 use crate::credit::IS_LISTED;
-use crate::database::{self, Result, Row};
-use crate::{Adapter, schema};
+use crate::database::{Result, Row};
+use crate::{Adapter, schema, time};
 
 /// Number of records that are merged at once.
 const BATCH_LEN: usize = 4096;
@@ -25,10 +25,10 @@ pub(crate) async fn load(adapter: &Adapter) -> Result<()> {
          LEFT JOIN tidings_accounts AS given ON given.user_id = peers.user_id AND given.incarnation = {incarnation} \
              AND given.torrent = {torrent_id} AND given.ledger = {ledger} \
          WHERE {IS_LISTED} AND NOT ({is_ahead}) AND {time} > COALESCE(given.announced, 0)",
-        time = database::seconds("peers.updated_at"),
+        time = time::seconds("peers.updated_at"),
         incarnation = schema::incarnation(),
         torrent_id = schema::torrent_id(),
-        is_ahead = database::IS_AHEAD,
+        is_ahead = time::IS_AHEAD,
     );
     let records: Vec<_> = adapter.connect().await?.select(sql, record).await?;
     let mut peers = 0;

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::range::RANGES;
-use crate::{AccessMode, DonorBenefits, Donors, default_file, error};
+use crate::{AccessMode, DonorBenefits, Donors, default_file, suggest};
 
 /// Loads in-memory layers, stripping the temporary directory from errors.
 fn load_all(file: Option<&str>, environment: &[(&str, &str)], flags: &[&str]) -> Result<Settings, String> {
@@ -87,7 +87,7 @@ fn rejects_bare_numbers_in_every_layer() {
             for error in [
                 file_error(&format!("[{section}]\n{key} = {number}")),
                 flag_error(&format!("{section}.{key}={number}")),
-                variable_error(&error::variable_name(section, key), number),
+                variable_error(&suggest::variable_name(section, key), number),
             ] {
                 assert!(error.contains(range.key) && error.contains("(missing unit); example: \""), "{error}");
             }

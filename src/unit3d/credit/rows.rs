@@ -12,9 +12,9 @@ use tidings_tracker::tables::directory::Torrent;
 use super::markers::{HISTORY, Markers};
 use super::sql::{Rows, Values, values};
 use super::sums::Sums;
-use crate::database::{self, Connection, Error, Result, Row};
+use crate::database::{Connection, Error, Result, Row};
 use crate::model::donor_benefits;
-use crate::schema;
+use crate::{schema, time};
 
 /// The rows of one account.
 #[derive(Clone, Debug, Default)]
@@ -204,10 +204,10 @@ fn select_site_rows(keys: &Rows) -> String {
          LEFT JOIN torrents ON torrents.id = new.torrent DIV {base} AND {torrent_id} = new.torrent \
          LEFT JOIN history ON history.user_id = new.user_id AND history.torrent_id = torrents.id \
          LEFT JOIN peers ON peers.user_id = new.user_id AND peers.torrent_id = torrents.id",
-        history_time = database::seconds("history.updated_at"),
+        history_time = time::seconds("history.updated_at"),
         markers = HISTORY.select_list(),
-        peer_time = database::seconds("peers.updated_at"),
-        is_ahead = database::IS_AHEAD,
+        peer_time = time::seconds("peers.updated_at"),
+        is_ahead = time::IS_AHEAD,
         keys = keys.table(),
         incarnation = schema::incarnation(),
         base = Torrent::SITE_ID_BASE,

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 
-use crate::database::{self, list};
+use crate::database::list;
+use crate::time;
 
 /// The value of a column. All values of one column have the same variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,10 +48,8 @@ impl Value {
         match self {
             Self::Unsigned(_) | Self::Signed(_) => format!("new.{column}"),
             Self::Bytes(_) => format!("UNHEX(new.{column})"),
-            Self::Time(_) => database::from_seconds(&format!("NULLIF(new.{column}, 0)")),
-            Self::Fingerprint(_) => {
-                format!("new.{column} + UNIX_TIMESTAMP({})", database::from_seconds("new.updated_at"))
-            }
+            Self::Time(_) => time::from_seconds(&format!("NULLIF(new.{column}, 0)")),
+            Self::Fingerprint(_) => format!("new.{column} + UNIX_TIMESTAMP({})", time::from_seconds("new.updated_at")),
         }
     }
 }

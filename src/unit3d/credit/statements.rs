@@ -12,8 +12,8 @@ use super::rows::{AccountRows, Given, HistoryRow, PeerRow, TorrentRow, account_k
 use super::sql::{Column, Rows, Table, Value, Values, values};
 use super::sums::Sums;
 use super::update::{Peer, Update};
-use crate::database::{self, list};
-use crate::schema;
+use crate::database::list;
+use crate::{schema, time};
 
 const BIGINT_MAX: i64 = i64::MAX;
 
@@ -96,7 +96,7 @@ pub(crate) fn recount(condition: &str) -> String {
              torrents.updated_at = {} \
          WHERE torrents.id {condition} \
              AND (seeders <> COALESCE(counted.seeding, 0) OR leechers <> COALESCE(counted.leeching, 0))",
-        database::storable(database::NOW)
+        time::storable(time::NOW)
     )
 }
 
@@ -138,7 +138,7 @@ fn reuse_peers(updates: &[&Update<'_>]) -> Option<String> {
         })
     };
     let rows = Rows::collect(peers(updates).filter_map(row))?;
-    let created_at = database::from_seconds("new.created_at");
+    let created_at = time::from_seconds("new.created_at");
     Some(PEERS.update(&rows, &format!("peers.peer_id = UNHEX(new.successor), peers.created_at = {created_at}")))
 }
 
@@ -243,7 +243,7 @@ pub(super) fn credit_users(differences: impl Iterator<Item = Difference>) -> Opt
 /// One statement, so that it locks the rows in the order of their IDs.
 pub(super) fn credit_torrents(differences: impl Iterator<Item = Difference>) -> Option<String> {
     let rows = additions(&markers::TORRENTS, differences)?;
-    let updated_at = format!("torrents.updated_at = {}", database::storable(database::NOW));
+    let updated_at = format!("torrents.updated_at = {}", time::storable(time::NOW));
     Some(TORRENTS.update(&rows, &format!("{}, {updated_at}", TORRENTS.assignments(&rows))))
 }
 

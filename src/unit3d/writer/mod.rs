@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use self::memory::Memory;
 use self::session::Session;
 pub(crate) use self::session::{Reconciled, Request};
-use crate::Adapter;
 use crate::credit::Mode;
-use crate::database::{self, Connection, Error, Result, Row};
+use crate::database::{Connection, Error, Result, Row};
+use crate::{Adapter, time};
 
 const LEASE_END: &str = "UTC_TIMESTAMP(3) + INTERVAL 10 SECOND";
 const IS_EXPIRED: &str = "lease_until < UTC_TIMESTAMP(3)";
@@ -172,7 +172,7 @@ impl Writer<'_> {
 
 /// Fails if the previous tracker's rows seem to be in the future. Its clients would earn nothing until then.
 async fn check_time_zone(connection: &mut Connection) -> Result<()> {
-    let sql = format!("SELECT 1 FROM peers WHERE tidings_fingerprint IS NULL AND {} LIMIT 1", database::IS_AHEAD);
+    let sql = format!("SELECT 1 FROM peers WHERE tidings_fingerprint IS NULL AND {} LIMIT 1", time::IS_AHEAD);
     match connection.select_one(sql, |_| Some(())).await? {
         Some(()) => Err(Error::TimeZone),
         None => Ok(()),
