@@ -17,7 +17,7 @@ pub(super) fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) 
 }
 
 pub(super) fn make_dir(path: &Path) -> Result<(), PkiError> {
-    make_dir(path).map_err(io_error("create the directory", path))
+    files::make_dir(path).map_err(io_error("create the directory", path))
 }
 
 pub(super) fn read(path: &Path) -> Result<String, PkiError> {
@@ -38,7 +38,7 @@ pub(super) fn publish(staged: Staged, dir: &Path) -> Result<(), PkiError> {
 }
 
 pub(super) fn replace(path: &Path, text: &str) -> Result<(), PkiError> {
-    replace(path, text.as_bytes()).map_err(io_error("write", path))
+    files::replace(path, text.as_bytes()).map_err(io_error("write", path))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), PkiError> {
