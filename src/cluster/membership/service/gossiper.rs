@@ -19,7 +19,7 @@ const PHI_THRESHOLD: f64 = 8.0;
 /// Longer gaps are excluded from the mean heartbeat interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Every restart leaves a dead generation, which chitchat lists in each digest and keeps contacting. It is therefore
-/// dropped soon, and [`DeadNodes`](DeadNodes) remembers the nodes that have not returned.
+/// dropped soon, and [`DeadNodes`] remembers the nodes that have not returned.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(20);
 /// Has no effect, because keys are never deleted.
 const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
