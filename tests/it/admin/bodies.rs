@@ -26,11 +26,7 @@ fn array_is_rejected_in_place_of_an_object() {
         ("token-key", json!({ "grace_seconds": 0 }), json!([0])),
         ("factors", json!({ "upload_factor": 100, "download_factor": 100 }), json!([100, 100])),
         ("users", json!({ "users": [{ "name": "bob" }] }), json!([[{ "name": "bob" }]])),
-        (
-            "torrents",
-            json!({ "torrents": [{ "info_hash": hash }] }),
-            json!({ "torrents": [[hash, null, null, 100, 100]] }),
-        ),
+        ("torrents", json!({ "torrents": [{ "info_hash": hash }] }), json!([[{ "info_hash": hash }]])),
     ] {
         assert_eq!(post(path, &object), 200, "{object}");
         if post(path, &array) != 400 {

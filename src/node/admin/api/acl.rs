@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, Problem, check_note};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json, segment};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment};
 use crate::admin::state::AdminState;
 
 const DEFAULT_LIMIT: usize = 1000;
@@ -104,7 +104,7 @@ pub(super) async fn update_acl(
 ) -> Response {
     blocking(move || {
         let name = segment(name).parse()?;
-        let request: AclRequest = json::parse(&body)?;
+        let request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
         Ok(state.context.tables.acls.get(name).update(request)?)
     })

@@ -8,7 +8,7 @@ use tidings_api::{CertificateReport, CertificateRequest, Problem, check_note};
 use tidings_tracker::frontend::http::{CertificateInfo, SharedCertificate};
 use tidings_tracker::metadata::Audit;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::admin::state::AdminState;
 
 /// Get the shared HTTPS certificate.
@@ -37,7 +37,7 @@ pub(super) async fn set_certificate(
     LimitedBody(body): LimitedBody,
 ) -> Response {
     blocking(move || {
-        let CertificateRequest { chain, key, author, reason } = json::parse(&body)?;
+        let CertificateRequest { chain, key, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;
         state.context.certificate.share(chain, key, Audit { author, reason })?;
         Ok(report(&state.context.certificate))

@@ -10,7 +10,7 @@ use tidings_tracker::metadata::Audit;
 use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
@@ -40,7 +40,7 @@ pub(super) async fn set_emergency(
     LimitedBody(body): LimitedBody,
 ) -> Response {
     blocking(move || {
-        let EmergencyRequest { duration_seconds, author, reason } = json::parse(&body)?;
+        let EmergencyRequest { duration_seconds, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;
         let duration = Duration::from_secs(duration_seconds.into());
         if duration > MAX_EMERGENCY {

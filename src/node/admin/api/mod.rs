@@ -11,7 +11,6 @@ pub(super) mod events;
 #[cfg(test)]
 mod frozen;
 pub(super) mod history;
-mod json;
 pub(super) mod lookup;
 mod node;
 pub(super) mod nodes;
@@ -38,6 +37,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use serde::Serialize;
+use serde::de::{DeserializeOwned, Error as _};
 use tidings_api::Problem;
 use utoipa::IntoResponses;
 
@@ -138,6 +138,14 @@ enum BodyResponses {
     /// The request body exceeds 2 MiB
     #[response(status = PAYLOAD_TOO_LARGE, content_type = "application/problem+json")]
     TooLarge(Problem),
+}
+
+/// Parses a JSON request body. serde would also take an array for a struct, and assign its elements by position.
+fn parse_object<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(serde_json::Error::custom("expected an object"));
+    }
+    serde_json::from_slice(body)
 }
 
 /// Returns a path parameter. One that is not UTF-8 becomes empty, which every handler rejects with its own error.

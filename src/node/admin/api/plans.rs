@@ -9,7 +9,7 @@ use axum::response::Response;
 use tidings_api::{PlanRequest, PlansReport, Problem, check_note};
 use tidings_tracker::metadata::Audit;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::admin::state::AdminState;
 
 /// List the published change plans.
@@ -48,7 +48,7 @@ pub(super) async fn publish_plan(
     LimitedBody(body): LimitedBody,
 ) -> Response {
     blocking(move || {
-        let PlanRequest { text, author, reason } = json::parse(&body)?;
+        let PlanRequest { text, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;
         state.context.tables.plans.publish(&text, Audit { author, reason }, rand::random())?;
         Ok(PlansReport { plans: state.context.tables.plans.list() })

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, IntoResponses};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json, segment};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
 
@@ -190,7 +190,7 @@ pub(super) async fn list_users(Enabled(private): Enabled, query: PageResult) -> 
 pub(super) async fn save_users(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         // serde's messages quote values, which may be passkeys.
-        let request: UsersRequest = json::parse(&body).map_err(|it| ApiError::Users(it.line(), it.column()))?;
+        let request: UsersRequest = parse_object(&body).map_err(|it| ApiError::Users(it.line(), it.column()))?;
         Ok(private.save_users(request.users)?)
     })
     .await
@@ -261,7 +261,7 @@ pub(super) async fn list_torrents(Enabled(private): Enabled, query: PageResult) 
 #[utoipa::path(post, path = "/api/v1/private/torrents", params(Bearer), request_body = TorrentsRequest,
     responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, BodyResponses, Errors))]
 pub(super) async fn save_torrents(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
-    blocking(move || Ok(private.save_torrents(json::parse::<TorrentsRequest>(&body)?.torrents)?)).await
+    blocking(move || Ok(private.save_torrents(parse_object::<TorrentsRequest>(&body)?.torrents)?)).await
 }
 
 /// Unregister a torrent. The totals are kept.
@@ -288,7 +288,7 @@ pub(super) async fn get_factors(Enabled(private): Enabled) -> Response {
     responses((status = OK, body = SiteFactors), AuthResponses, BodyResponses, Errors))]
 pub(super) async fn set_factors(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
-        let FactorsRequest { upload_factor, download_factor } = json::parse(&body)?;
+        let FactorsRequest { upload_factor, download_factor } = parse_object(&body)?;
         Ok(site_factors(private.set_site_factors(upload_factor, download_factor)?))
     })
     .await
@@ -305,14 +305,14 @@ pub(super) async fn get_token_key(Enabled(private): Enabled) -> Response {
 #[utoipa::path(post, path = "/api/v1/private/token-key", params(Bearer), request_body = RotationRequest,
     responses((status = OK, body = TokenKey), AuthResponses, BodyResponses, Errors))]
 pub(super) async fn rotate_token_key(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
-    blocking(move || Ok(private.rotate_token_secret(json::parse::<RotationRequest>(&body)?.grace_seconds)?)).await
+    blocking(move || Ok(private.rotate_token_secret(parse_object::<RotationRequest>(&body)?.grace_seconds)?)).await
 }
 
 /// Sign an announce token or an invite token.
 #[utoipa::path(post, path = "/api/v1/private/tokens", params(Bearer), request_body = TokenRequest,
     responses((status = OK, body = IssuedToken), AuthResponses, BodyResponses, Errors))]
 pub(super) async fn issue_token(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
-    blocking(move || Ok(private.issue_token(&json::parse(&body)?)?)).await
+    blocking(move || Ok(private.issue_token(&parse_object(&body)?)?)).await
 }
 
 /// Revoke one token, or all tokens and certificates of a user.
@@ -320,7 +320,7 @@ pub(super) async fn issue_token(Enabled(private): Enabled, LimitedBody(body): Li
     responses((status = OK, body = Revocation), AuthResponses, BodyResponses, Errors))]
 pub(super) async fn revoke(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
-        let revocation = json::parse(&body)?;
+        let revocation = parse_object(&body)?;
         match &revocation {
             Revocation::TokenId(id) if (1..=MAX_TOKEN_ID_BYTES).contains(&id.len()) && !id.starts_with("eyJ") => {
                 private.revoke_token(id.clone())?;

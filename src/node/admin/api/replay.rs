@@ -9,7 +9,7 @@ use axum::response::Response;
 use tidings_api::{MAX_REPLAY_BATCH, MESSAGE_PACK, Problem, ReplayReport, ReplayRequest};
 use tidings_tracker::workers::run_blocking;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
 
@@ -61,6 +61,6 @@ fn parse(body: &[u8], is_packed: bool) -> Result<ReplayRequest, String> {
     if is_packed {
         tidings_cluster::rpc::decode(body).map_err(|_| "in MessagePack".into())
     } else {
-        json::parse(body).map_err(|error| format!("at line {}, column {}", error.line(), error.column()))
+        parse_object(body).map_err(|error| format!("at line {}, column {}", error.line(), error.column()))
     }
 }

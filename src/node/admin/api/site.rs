@@ -7,7 +7,7 @@ use axum::response::Response;
 use tidings_api::PopReport;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::admin::state::AdminState;
 
 /// Report the state of this node's PoP, for display in `/api/v1/nodes`.
@@ -32,7 +32,7 @@ pub(super) async fn report_site(
 }
 
 fn parse(body: &[u8]) -> Result<PopReport, ApiError> {
-    let report: PopReport = json::parse(body)?;
+    let report: PopReport = parse_object(body)?;
     let digest = &report.state_digest;
     let is_hex = digest.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     if is_hex && matches!(digest.len(), 0 | 64) { Ok(report) } else { Err(ApiError::Digest) }

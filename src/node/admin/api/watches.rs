@@ -10,7 +10,7 @@ use tidings_api::{Problem, WatchReport, WatchRequest};
 use tidings_tracker::outcomes::{MAX_WATCH, Subject};
 
 use super::lookup::NamedSubject;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, json};
+use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
 use crate::admin::context::Context;
 use crate::admin::fanout::{self, MemberReport, ReportRequest};
 use crate::admin::response::{ok, problem};
@@ -37,7 +37,7 @@ pub(super) async fn start_watch(
 ) -> Response {
     let context = &*state.context;
     let invalid = |detail: &str| problem(StatusCode::BAD_REQUEST, detail);
-    let WatchRequest { subject, duration_seconds, id } = match json::parse(&body) {
+    let WatchRequest { subject, duration_seconds, id } = match parse_object(&body) {
         Ok(request) => request,
         Err(error) => return invalid(&format!("invalid request body: {error}")),
     };
