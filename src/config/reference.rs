@@ -227,7 +227,7 @@ mod tests {
         let mut settings: Settings = toml::from_str(&uncommented(&default_file())).unwrap();
         // A tracker is either public or private.
         let mut private = settings.clone();
-        (private.private.enabled, private.announce.full_scrape_dir) = (true, None);
+        private.private.enabled = true;
         (private.cluster.authority_dir, private.cluster.join_listen) = (None, None);
         assert_eq!(private.validate(), Ok(()));
         (settings.private, settings.unit3d) = Default::default();

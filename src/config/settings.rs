@@ -194,12 +194,6 @@ pub struct Announce {
     pub public_stats: bool,
     /// Return every swarm for an HTTP scrape without an info hash. Expensive with many swarms.
     pub full_scrape: bool,
-    /// Directory to which a full scrape is exported every ten minutes, as `scrape.zst`, for a web server to publish. It
-    /// covers the whole cluster.
-    ///
-    /// Example: `"/var/www/scrapes"`
-    #[serde(with = "off")]
-    pub full_scrape_dir: Option<PathBuf>,
     /// Networks with public addresses that can reach private ones, such as a campus or a LAN's IPv6 prefix. Their
     /// clients also get peers with private addresses, and each of their addresses counts as a host of its own in limits.
     /// Private networks are always local. Use the same list on all nodes.
@@ -241,7 +235,6 @@ impl Default for Announce {
             webtorrent_origins: Vec::new(),
             public_stats: false,
             full_scrape: false,
-            full_scrape_dir: None,
             local_networks: Vec::new(),
             external_ipv4: None,
             external_ipv6: None,

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
 use tidings_config::Settings;
 use tidings_node::server::Node;
-use tidings_protocol::{Announce, Event, InfoHash, PeerAddr, bencode};
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::binary::command;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, leecher};
@@ -509,31 +509,4 @@ fn unusable_data_dir_gives_one_line_error() {
         assert!(errors.contains(problem) && errors.contains("node.data_dir"), "{errors}");
         assert_eq!(errors.lines().count(), 1, "{errors}");
     }
-}
-
-#[tokio::test]
-async fn full_scrape_files_contain_restored_swarms() {
-    let dir = TempDir::new().unwrap();
-    let data_dir = dir.path().join("data");
-    let node = start(settings(&data_dir)).await;
-    announce(&node, 2).await;
-    node.stop().await;
-
-    let scrapes = dir.path().join("scrapes");
-    fs::create_dir(&scrapes).unwrap();
-    let mut settings = settings(&data_dir);
-    settings.announce.full_scrape_dir = Some(scrapes.clone());
-    let node = start(settings).await;
-    let file = "scrape.zst";
-    eventually(file, async || scrapes.join(file).exists()).await;
-    let text = zstd::decode_all(fs::File::open(scrapes.join(file)).unwrap()).unwrap();
-    let reply = bencode::parse(&text).unwrap();
-    let swarm = |number: u8| reply.get("files").unwrap().get([number; 20]);
-    for number in 0..SWARMS {
-        let counts = ["complete", "incomplete", "downloaded"];
-        let counts = counts.map(|key| swarm(number).unwrap().get(key).unwrap().as_int().unwrap());
-        assert_eq!(counts, [1, 1, 1]);
-    }
-    assert!(swarm(SWARMS).is_none());
-    node.stop().await;
 }

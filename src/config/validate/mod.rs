@@ -236,9 +236,9 @@ impl Settings {
             "announce.webtorrent serves peers without authorization: turn it off in private mode"
         );
         ensure!(
-            !announce.public_stats && !announce.full_scrape && announce.full_scrape_dir.is_none(),
-            ["announce.public_stats", "announce.full_scrape", "announce.full_scrape_dir"],
-            "announce.public_stats, announce.full_scrape and announce.full_scrape_dir publish counts without \
+            !announce.public_stats && !announce.full_scrape,
+            ["announce.public_stats", "announce.full_scrape"],
+            "announce.public_stats and announce.full_scrape publish counts without \
              authorization: turn them off in private mode"
         );
         ensure!(

@@ -8,13 +8,11 @@ use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::outcomes::KernelLosses;
-use tidings_tracker::router::FullScrapes;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::core::Core;
-use super::scrape_files::write_scrapes;
 use super::{heap, inspection};
 use crate::admin::{self, Context};
 
@@ -64,12 +62,6 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     });
     if let Some(webtorrent) = &context.webtorrent {
         webtorrent.spawn_renewal(workers);
-    }
-    if let Some(dir) = context.settings.announce.full_scrape_dir.clone() {
-        workers.spawn("scrape-files", (dir, context.clone()), |(dir, context)| {
-            let scrapes = FullScrapes::new(context.router.clone());
-            write_scrapes(dir, scrapes, context.http.access.clone(), context.clock.clone())
-        });
     }
     if let Some(tls) = context.http.tls.clone().filter(|_| context.settings.tls.shared) {
         workers.spawn("shared-certificate", (context.certificate.clone(), tls), |(shared, tls)| shared.serve(tls));

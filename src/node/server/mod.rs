@@ -20,7 +20,6 @@ mod private;
 mod pseudonyms;
 mod restarts;
 mod scaling;
-mod scrape_files;
 mod secret;
 mod site;
 mod sockets;

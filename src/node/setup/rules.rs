@@ -51,7 +51,6 @@ pub const RULES: &[(&str, Rule)] = &[
     ("announce.proxy_header", Value(Region)),
     ("announce.proxy_protocol", Value(Region)),
     ("announce.http_socket", Presence(Region)),
-    ("announce.full_scrape_dir", Exempt),
     ("announce.external_ipv4", Value(Custom)),
     ("announce.external_ipv6", Value(Custom)),
     // Each node may have its own certificate. The chain in use has facts of its own.
