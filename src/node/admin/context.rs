@@ -28,7 +28,6 @@ use tidings_webtorrent::WebTorrent;
 use tokio::sync::{Notify, watch};
 
 use super::health::Health;
-use super::last_replies::LastReplies;
 use super::load::LoadMeter;
 use crate::setup::Setup;
 
@@ -60,7 +59,6 @@ pub struct Context {
     pub load: LoadMeter,
     pub health: Health,
     pub setup: Setup,
-    pub last_replies: LastReplies,
     /// `None` without a data directory.
     pub snapshots: Option<Arc<SnapshotStatus>>,
     /// `None` on a standalone node.

@@ -75,11 +75,6 @@ impl Request for ReportRequest {
 }
 
 impl ReportRequest {
-    /// Whether callers repeat the request, so that a reply of a few seconds ago will do.
-    fn is_periodic(&self) -> bool {
-        matches!(self, Self::Node | Self::Events | Self::Swarms | Self::History)
-    }
-
     /// Returns how much longer than usual a node may work on the request.
     fn extra_time(&self) -> Duration {
         match self {
@@ -87,15 +82,6 @@ impl ReportRequest {
             _ => Duration::ZERO,
         }
     }
-}
-
-/// An encoded report.
-#[derive(Clone)]
-pub(super) struct Reply {
-    pub(super) report: Arc<[u8]>,
-    pub(super) latency: Duration,
-    /// The uptime at which it arrived.
-    pub(super) received: Duration,
 }
 
 /// A remote member, with its report and the latency of the request.
@@ -114,8 +100,7 @@ pub(super) enum ReportError {
     UnexpectedReply,
 }
 
-/// Requests a report from all other members concurrently, except those that have left. A periodic report of a
-/// suspected or demoted member may be a few seconds old.
+/// Requests a report from all other members concurrently, except those that have left.
 pub(super) async fn query_members<T: DeserializeOwned>(
     context: &Context,
     request: ReportRequest,
@@ -127,7 +112,7 @@ pub(super) async fn query_members<T: DeserializeOwned>(
     let request = &request;
     let requests = others.map(|member| async move {
         let report = match view.links.link(&NodeId::from(&*member.id)) {
-            Some(link) => query(context, member, link, request).await,
+            Some(link) => query(context, &link, request).await,
             None if member.state.is_alive() => Err(ReportError::NotLinked),
             None => Err(ReportError::Unreachable),
         };
@@ -145,10 +130,10 @@ pub(super) async fn query_nearest<T: DeserializeOwned>(
     let Some(view) = &context.cluster else { return Vec::new() };
     let members = members::list(context);
     let others = members.iter().filter(|member| member.id != context.settings.node.id && member.state.is_alive());
-    let linked = others.filter_map(|member| Some((member, view.links.link(&NodeId::from(&*member.id))?)));
-    let mut nearest: Vec<_> = linked.filter(|(_, link)| link.is_connected(Class::Bulk)).collect();
-    nearest.sort_by_cached_key(|(_, link)| link.median_round_trip());
-    let requests = nearest.into_iter().take(count).map(|(member, link)| query(context, member, link, &request));
+    let linked = others.filter_map(|member| view.links.link(&NodeId::from(&*member.id)));
+    let mut nearest: Vec<_> = linked.filter(|link| link.is_connected(Class::Bulk)).collect();
+    nearest.sort_by_cached_key(|link| link.median_round_trip());
+    let requests = nearest.iter().take(count).map(|link| query(context, link, &request));
     join_all(requests).await.into_iter().flatten().map(|(report, _)| report).collect()
 }
 
@@ -162,38 +147,19 @@ pub(super) fn max_timeout(context: &Context) -> Duration {
     view.links.all().iter().map(|link| timeout(link)).max().unwrap_or_default()
 }
 
+/// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
 async fn query<T: DeserializeOwned>(
     context: &Context,
-    member: &MemberStatus,
-    link: Arc<Link>,
+    link: &Link,
     request: &ReportRequest,
 ) -> Result<(T, Duration), ReportError> {
-    let patience = (timeout(&link) + request.extra_time()).min(MAX_REMOTE_TIMEOUT);
-    // A slow node that has died must not seem to respond.
-    let is_slow = (member.demoted || link.is_suspected()) && link.is_connected(Class::Bulk);
-    let reply = if is_slow && request.is_periodic() {
-        let key = (link.target().clone(), request.clone());
-        let refresh = fetch(link, request.clone(), MAX_REMOTE_TIMEOUT, context.clock.clone());
-        context.last_replies.get(key, context.clock.uptime(), patience, refresh).await?
-    } else {
-        fetch(link, request.clone(), patience, context.clock.clone()).await?
-    };
-    let report = rpc::decode(&reply.report).map_err(|_| ReportError::UnexpectedReply)?;
-    Ok((report, reply.latency))
-}
-
-/// Uses the bulk connection, which has no circuit breaker, so that a slow report cannot divert announces.
-async fn fetch(
-    link: Arc<Link>,
-    request: ReportRequest,
-    timeout: Duration,
-    clock: Arc<dyn Clock>,
-) -> Result<Reply, ReportError> {
-    let sent = clock.uptime();
-    match link.call(Class::Bulk, &request, timeout).await {
-        Ok(report) if report.len() <= MAX_REPORT_BYTES => {
-            let received = clock.uptime();
-            Ok(Reply { report: report.into_vec().into(), latency: received.saturating_sub(sent), received })
+    let timeout = (timeout(link) + request.extra_time()).min(MAX_REMOTE_TIMEOUT);
+    let sent = context.clock.uptime();
+    match link.call(Class::Bulk, request, timeout).await {
+        Ok(bytes) if bytes.len() <= MAX_REPORT_BYTES => {
+            let latency = context.clock.uptime().saturating_sub(sent);
+            let report = rpc::decode(&bytes).map_err(|_| ReportError::UnexpectedReply)?;
+            Ok((report, latency))
         }
         Ok(_) | Err(LinkError::Rejected(_)) => Err(ReportError::UnexpectedReply),
         Err(_) => Err(ReportError::Unreachable),

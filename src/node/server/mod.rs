@@ -211,7 +211,6 @@ impl Node {
             load: admin::LoadMeter::default(),
             health: admin::health::Health::default(),
             setup,
-            last_replies: admin::LastReplies::default(),
             snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
             cluster: cluster.as_ref().map(Cluster::view),
             replication: core.common.replication.clone(),
