@@ -1,5 +1,6 @@
 //! Cluster-wide queries, and a cache for their results.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,6 +99,48 @@ pub(super) enum ReportError {
     Unreachable,
     /// The request was rejected, or the reply is not a valid report.
     UnexpectedReply,
+}
+
+/// The reports of all nodes, including this one. Both lists are sorted by node ID.
+pub(super) struct Reports<T> {
+    pub(super) received: Vec<Received<T>>,
+    /// The nodes that have sent no report.
+    pub(super) missing: Vec<String>,
+}
+
+/// A report, and the node that has made it.
+pub(super) struct Received<T> {
+    pub(super) node: String,
+    pub(super) region: String,
+    pub(super) report: T,
+}
+
+impl<T: DeserializeOwned> Reports<T> {
+    /// Sends `request` to all other members, while `local` makes the report of this node.
+    pub(super) async fn gather(
+        context: &Context,
+        request: ReportRequest,
+        local: impl Future<Output = Option<T>>,
+    ) -> Self {
+        // Only gateway nodes are not linked, and they hold no swarms.
+        let needs_gateways = request != ReportRequest::Swarms;
+        let (local, others) = tokio::join!(local, query_members::<T>(context, request));
+        let own = &context.settings.node;
+        let mut nodes = BTreeMap::from([(own.id.clone(), (own.region.clone(), local))]);
+        for MemberReport { member, report } in others {
+            if needs_gateways || !matches!(report, Err(ReportError::NotLinked)) {
+                nodes.insert(member.id, (member.region, report.ok().map(|(report, _)| report)));
+            }
+        }
+        let mut reports = Self { received: Vec::new(), missing: Vec::new() };
+        for (node, (region, report)) in nodes {
+            match report {
+                Some(report) => reports.received.push(Received { node, region, report }),
+                None => reports.missing.push(node),
+            }
+        }
+        reports
+    }
 }
 
 /// Requests a report from all other members concurrently, except those that have left.

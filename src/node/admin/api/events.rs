@@ -9,7 +9,7 @@ use tidings_api::{EventsReport, NodeEvent};
 use tidings_telemetry::events::{self, Event};
 
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::fanout::{Received, ReportRequest, Reports};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
@@ -38,17 +38,11 @@ impl LocalEvents {
 }
 
 pub(in crate::admin) async fn gather(context: &Context) -> EventsReport {
-    let tag = |node: &str, events: Vec<Event>| {
-        let node = node.to_owned();
-        events.into_iter().map(move |event| NodeEvent { node: node.clone(), event })
-    };
-    let mut all: Vec<_> = tag(&context.settings.node.id, events::last()).collect();
-    let mut missing = Vec::new();
-    for MemberReport { member, report } in fanout::query_members::<LocalEvents>(context, ReportRequest::Events).await {
-        match report {
-            Ok((LocalEvents { events }, _)) => all.extend(tag(&member.id, events)),
-            Err(_) => missing.push(member.id),
-        }
+    let local = async { Some(LocalEvents { events: events::last() }) };
+    let Reports { received, missing } = Reports::gather(context, ReportRequest::Events, local).await;
+    let mut all = Vec::new();
+    for Received { node, report, .. } in received {
+        all.extend(report.events.into_iter().map(|event| NodeEvent { node: node.clone(), event }));
     }
     all.sort_by_key(|event| std::cmp::Reverse(event.event.time_unix_millis));
     EventsReport { events: all, missing }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tidings_api::{HISTORY_POINTS, HistoryPoint, HistoryReport, NodeHistory};
 
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::fanout::{Received, ReportRequest, Reports};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
@@ -32,18 +32,12 @@ impl LocalHistory {
 }
 
 pub(in crate::admin) async fn gather(context: &Context) -> HistoryReport {
-    let own = &context.settings.node;
-    let mut nodes =
-        vec![NodeHistory { id: own.id.clone(), region: own.region.clone(), points: context.load.history() }];
-    let mut missing = Vec::new();
-    for MemberReport { member, report } in fanout::query_members(context, ReportRequest::History).await {
-        match report {
-            Ok((LocalHistory { mut points }, _)) => {
-                points.truncate(HISTORY_POINTS);
-                nodes.push(NodeHistory { id: member.id, region: member.region, points });
-            }
-            Err(_) => missing.push(member.id),
-        }
+    let local = async { Some(LocalHistory::new(context)) };
+    let Reports { received, missing } = Reports::gather(context, ReportRequest::History, local).await;
+    let mut nodes = Vec::new();
+    for Received { node, region, mut report } in received {
+        report.points.truncate(HISTORY_POINTS);
+        nodes.push(NodeHistory { id: node, region, points: report.points });
     }
     nodes.sort_by(|a, b| (&a.region, &a.id).cmp(&(&b.region, &b.id)));
     HistoryReport { time_unix_millis: context.clock.now().wall_millis, nodes, missing }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::webtorrent;
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::admin::fanout::{self, ReportRequest, Reports};
 use crate::admin::response::ok;
 use crate::admin::state::AdminState;
 
@@ -51,18 +51,9 @@ impl LocalSwarms {
 }
 
 pub(in crate::admin) async fn gather(context: &Context) -> SwarmsReport {
-    let (own, others) =
-        tokio::join!(LocalSwarms::find(context), fanout::query_members::<LocalSwarms>(context, ReportRequest::Swarms));
-    let mut missing: Vec<_> = own.is_none().then(|| context.settings.node.id.clone()).into_iter().collect();
-    let mut parts = Vec::from_iter(own);
-    for MemberReport { member, report } in others {
-        match report {
-            Ok((part, _)) => parts.push(part),
-            // Gateway nodes hold no swarms.
-            Err(ReportError::NotLinked) => {}
-            Err(_) => missing.push(member.id),
-        }
-    }
+    let Reports { received, missing } =
+        Reports::gather(context, ReportRequest::Swarms, LocalSwarms::find(context)).await;
+    let parts: Vec<_> = received.into_iter().map(|it| it.report).collect();
     let webtorrent = webtorrent::sum(parts.iter().filter_map(|part| part.webtorrent.as_ref()));
     let swarms = merged(parts.into_iter().flat_map(|part| part.swarms).collect());
     SwarmsReport { swarms, webtorrent, missing }

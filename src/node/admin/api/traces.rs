@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::fanout::{self, Received, ReportRequest, Reports};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
 
@@ -107,12 +107,6 @@ pub(in crate::admin) struct LocalSpans {
     parts: TraceParts,
 }
 
-/// Fan-out results: each reply with its node's id and region, and the ids of the nodes that did not respond.
-struct Replies<T> {
-    replies: Vec<([String; 2], T)>,
-    missing: Vec<String>,
-}
-
 impl TracesError {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
@@ -129,11 +123,10 @@ fn missing_suffix(missing: &[String]) -> String {
 pub(in crate::admin) async fn gather(context: &Context, query: &TraceQuery) -> TracesReport {
     let TraceQuery { filter, node } = query;
     let request = ReportRequest::FindTraces(filter.clone());
-    let Replies { replies, missing } =
-        Replies::gather(context, LocalTraces::find(context, filter.clone()), request).await;
-    let retention_disabled =
-        replies.iter().filter(|(_, local)| !local.retained).map(|([node, _], _)| node.clone()).collect();
-    let mut traces = merge_traces(replies.into_iter().map(|([node, _], local)| (node, local.traces)));
+    let Reports { received, missing } =
+        Reports::gather(context, request, LocalTraces::find(context, filter.clone())).await;
+    let retention_disabled = received.iter().filter(|it| !it.report.retained).map(|it| it.node.clone()).collect();
+    let mut traces = merge_traces(received.into_iter().map(|it| (it.node, it.report.traces)));
     if let Some(node) = node {
         traces.retain(|listed| listed.nodes.contains(node) || listed.awaited_node() == Some(node));
     }
@@ -158,9 +151,9 @@ pub(in crate::admin) async fn find(context: &Context, id: &str) -> Result<TraceR
 }
 
 /// Adds the nodes' spans to the report, and returns the ids of the traces that link to them.
-fn add_spans(report: &mut TraceReport, Replies { replies, missing }: Replies<LocalSpans>) -> BTreeSet<String> {
+fn add_spans(report: &mut TraceReport, Reports { received, missing }: Reports<LocalSpans>) -> BTreeSet<String> {
     let mut linked = BTreeSet::new();
-    for ([node, region], LocalSpans { retained, version, parts }) in replies {
+    for Received { node, region, report: LocalSpans { retained, version, parts } } in received {
         if !retained {
             push_unique(&mut report.retention_disabled, node);
             continue;
@@ -187,33 +180,9 @@ fn push_unique(names: &mut Vec<String>, name: String) {
     }
 }
 
-async fn parts(context: &Context, mut traces: Vec<[u8; 16]>) -> Replies<LocalSpans> {
+async fn parts(context: &Context, mut traces: Vec<[u8; 16]>) -> Reports<LocalSpans> {
     traces.truncate(MAX_LINKED);
-    Replies::gather(context, LocalSpans::find(context, traces.clone()), ReportRequest::Spans(traces)).await
-}
-
-impl<T: serde::de::DeserializeOwned> Replies<T> {
-    /// Queries this node and all others concurrently.
-    async fn gather(context: &Context, local: impl Future<Output = Option<T>>, request: ReportRequest) -> Self {
-        let (local, others) = tokio::join!(local, fanout::query_members::<T>(context, request));
-        let node = &context.settings.node;
-        let mut all = Self { replies: Vec::new(), missing: Vec::new() };
-        all.add([node.id.clone(), node.region.clone()], local);
-        for MemberReport { member, report } in others {
-            all.add([member.id, member.region], report.ok().map(|(reply, _)| reply));
-        }
-        all
-    }
-
-    fn add(&mut self, node: [String; 2], reply: Option<T>) {
-        match reply {
-            Some(reply) => self.replies.push((node, reply)),
-            None => {
-                let [node, _] = node;
-                self.missing.push(node);
-            }
-        }
-    }
+    Reports::gather(context, ReportRequest::Spans(traces.clone()), LocalSpans::find(context, traces)).await
 }
 
 impl LocalTraces {

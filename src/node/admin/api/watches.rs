@@ -12,7 +12,7 @@ use tidings_tracker::outcomes::{MAX_WATCH, Subject};
 use super::lookup::NamedSubject;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportRequest};
+use crate::admin::fanout::{ReportRequest, Reports};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
 
@@ -53,14 +53,12 @@ pub(super) async fn start_watch(
         Err(error) => return error.response(),
     };
 
-    let mut answers = vec![(context.settings.node.id.clone(), start_local(context, id, subject, duration_seconds))];
-    let others = fanout::query_members::<bool>(context, ReportRequest::Watch { id, subject, duration_seconds }).await;
-    for MemberReport { member, report } in others {
-        answers.push((member.id, report.is_ok_and(|(is_watching, _)| is_watching)));
-    }
-    answers.sort();
-    let with_answer = |answer| answers.iter().filter(|(_, it)| *it == answer).map(|(node, _)| node.clone()).collect();
-    ok(&WatchReport { id: format!("{id:016x}"), nodes: with_answer(true), missing: with_answer(false) })
+    let request = ReportRequest::Watch { id, subject, duration_seconds };
+    let local = async { Some(start_local(context, id, subject, duration_seconds)) };
+    let Reports { mut received, mut missing } = Reports::gather(context, request, local).await;
+    missing.extend(received.extract_if(.., |it| !it.report).map(|it| it.node));
+    missing.sort();
+    ok(&WatchReport { id: format!("{id:016x}"), nodes: received.into_iter().map(|it| it.node).collect(), missing })
 }
 
 /// Returns whether this node now traces the subject.

@@ -23,7 +23,7 @@ use super::traces::merge_traces;
 use super::{AuthResponses, swarm};
 use crate::admin::auth::AuthError;
 use crate::admin::context::Context;
-use crate::admin::fanout::{self, LookupRequest, MemberReport, ReportRequest};
+use crate::admin::fanout::{LookupRequest, ReportRequest, Reports};
 use crate::admin::response::{ok, problem};
 use crate::admin::state::AdminState;
 
@@ -183,20 +183,10 @@ pub(in crate::admin) async fn find(
         region: context.settings.node.region.clone(),
         has_token: state.auth.check_token(headers).is_ok(),
     };
-    let (own, others, nodes) = tokio::join!(
-        LocalLookup::find(context, &request),
-        fanout::query_members::<LocalLookup>(context, ReportRequest::Lookup(request.clone())),
-        state.nodes(),
-    );
-    let mut parts = vec![(context.settings.node.id.clone(), own)];
-    let mut missing = Vec::new();
-    for MemberReport { member, report } in others {
-        match report {
-            Ok((part, _)) => parts.push((member.id, part)),
-            Err(_) => missing.push(member.id),
-        }
-    }
-    parts.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let local = async { Some(LocalLookup::find(context, &request).await) };
+    let reports = Reports::gather(context, ReportRequest::Lookup(request.clone()), local);
+    let (Reports { received, missing }, nodes) = tokio::join!(reports, state.nodes());
+    let parts: Vec<_> = received.into_iter().map(|it| (it.node, it.report)).collect();
 
     let mut report = LookupReport {
         kind,
