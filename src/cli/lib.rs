@@ -101,7 +101,7 @@ Examples:
   TIDINGS_ADMIN__LISTEN=off tidings                      override a setting from the environment
   tidings cluster init --region eu                       create a cluster on this host
   tidings status                                         show the cluster
-  tidings probe                                          test every node over every transport
+  tidings probe                                          test every node
   tidings probe --target udp://HOST:6969                 test a tracker
   tidings doctor                                         get advice on this host's settings
   tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes

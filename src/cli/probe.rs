@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
-use serde_json::Value;
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_probe::{Exporter, Limits, Nodes, Round, Spec, Survey, client_config};
+use tidings_probe::{Discovery, Exporter, Limits, Round, Spec, client_config};
 use tidings_protocol::Family;
 use tidings_protocol::client::TrackerUrl;
 use tidings_tools::failure::Failure;
@@ -33,8 +32,8 @@ const EXPORTER_INTERVAL: Duration = Duration::from_secs(30);
 const NODE_FLAGS: [&str; 3] = ["admin", "config", "token_file"];
 
 const HELP: &str = "\
-Without --target or --listen, asks a node's admin API for all nodes and their listeners, and probes each node over every
-transport that any of them offers.
+Without --target or --listen, asks a node's admin API for all nodes and their listeners, and probes each node over UDP
+and plain HTTP.
 
 Each target goes through five phases: connect, announce (a seeder), re-announce (a leecher, which must receive exactly
 that seeder), scrape and stopped. The info hash is random, so every response can be validated exactly. With several
@@ -42,7 +41,7 @@ targets of one address family, a peer announced to one must be returned by all t
 measure loss, and the probe fails if over four get no reply. A pass with any loss or retransmission is called lossy.
 
 Examples:
-  Check every node of a cluster over every transport:
+  Check every node of a cluster:
     tidings probe --admin 10.0.0.1:7070 --token-file admin-token
 
   Check a tracker:
@@ -136,28 +135,35 @@ fn local_url(Settings { announce, .. }: &Settings) -> Option<String> {
 
 impl Args {
     pub(crate) fn run(mut self) -> Result<(), Failure> {
-        if self.health && self.is_survey() && self.node.admin.is_none() {
+        if self.health && self.probes_cluster() && self.node.admin.is_none() {
             self.target.extend(local_url(&tidings_config::load_node(self.node.config.as_deref(), &[])?));
         }
         let spec = self.spec().map_err(Failure::Settings)?;
-        if self.is_survey() {
-            return block_on(async { self.survey(&spec, &shutdown_token()?).await })?;
+        if self.probes_cluster() {
+            return block_on(async { self.probe_cluster(&spec, &shutdown_token()?).await })?;
         }
         block_on(async { self.probe(&spec, &shutdown_token()?).await })?
     }
 
     /// Whether the targets are the nodes of a cluster.
-    fn is_survey(&self) -> bool {
+    fn probes_cluster(&self) -> bool {
         self.target.is_empty() && self.listen.is_none()
     }
 
-    async fn survey(&self, template: &Spec, shutdown: &CancellationToken) -> Result<(), Failure> {
+    async fn probe_cluster(&self, template: &Spec, shutdown: &CancellationToken) -> Result<(), Failure> {
         let mut node = self.node.node()?;
         node.hint += "; to probe any tracker, use --target URL";
-        let nodes = Nodes::discover(&node.client).await.map_err(|error| node.failure(error))?;
-        let survey = Survey::execute(&nodes, template, &SystemClock::start(), &mut random()?, shutdown).await;
-        let survey = survey.context("interrupted by a signal")?;
-        self.print_result(survey.verdict(), &survey.table(), &survey.json())
+        let Discovery { spec, notes } =
+            Discovery::run(&node.client, template).await.map_err(|error| node.failure(error))?;
+        if !self.json && !self.quiet {
+            for note in notes {
+                print(&format!("{note}\n"))?;
+            }
+        }
+        if spec.targets.is_empty() {
+            return Err(anyhow!("no listener can be probed from this host; pass the public URLs with --target").into());
+        }
+        self.probe(&spec, shutdown).await
     }
 
     async fn probe(&self, spec: &Spec, shutdown: &CancellationToken) -> Result<(), Failure> {
@@ -175,7 +181,7 @@ impl Args {
         let Some(period) = self.interval() else {
             let round = Round::execute(spec, &*clock, &mut random, shutdown).await;
             let round = round.context("interrupted by a signal")?;
-            return self.print_result(round.verdict(), &round.table(), &round.json());
+            return self.print_result(&round);
         };
 
         let mut ticks = interval(period);
@@ -204,13 +210,13 @@ impl Args {
         Err(anyhow!("{failed} of {rounds} rounds failed; last failure: {last_failure}").into())
     }
 
-    fn print_result(&self, verdict: (bool, String), table: &str, json: &Value) -> Result<(), Failure> {
-        let (passed, summary) = verdict;
+    fn print_result(&self, round: &Round<'_>) -> Result<(), Failure> {
+        let (passed, summary) = round.verdict();
         if self.json {
-            print(&format!("{json}\n"))?;
+            print(&format!("{}\n", round.json()))?;
         } else if !self.quiet {
             let footer = if passed { format!("{summary}.\n") } else { String::new() };
-            print(&format!("{table}{footer}"))?;
+            print(&format!("{}{footer}", round.table()))?;
         }
         if passed { Ok(()) } else { Err(anyhow!(summary).into()) }
     }
@@ -238,12 +244,8 @@ impl Args {
         if let Some(interval) = self.interval {
             check_range("--interval", interval, 1000, 86_400)?;
         }
-        ensure!(
-            !self.is_survey() || (self.interval.is_none() && !self.trace),
-            "--interval and --trace require --target or --listen"
-        );
         let any_https = targets.iter().any(|target| target.scheme.is_tls());
-        let may_use_tls = any_https || self.listen.is_some() || self.is_survey();
+        let may_use_tls = any_https || self.listen.is_some();
         ensure!(
             may_use_tls || (self.ca.is_none() && !self.insecure),
             "--ca and --insecure require an https:// or wss:// target"
@@ -306,7 +308,6 @@ mod tests {
     fn errors_name_the_flag() {
         let many = "--target udp://127.0.0.1:1 ".repeat(17);
         for (line, flag) in [
-            ("--interval 1s", "--target"),
             ("--target udp://127.0.0.1:1 --admin 127.0.0.1:7070", "--admin"),
             ("--target 127.0.0.1:1", "udp://HOST:PORT"),
             ("--target udp://127.0.0.1", "port is missing"),

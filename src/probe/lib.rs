@@ -2,11 +2,12 @@
 //!
 //! A [`Round`] announces random peers to a new swarm on each target of a [`Spec`]. The swarm's contents are therefore
 //! known, and every response is validated exactly. [`Exporter`] publishes results to Prometheus, [`Checker`] reduces
-//! them to a health check, and a [`Survey`] probes every node of a cluster over every transport.
+//! them to a health check, and [`Discovery`] finds the targets of all nodes of a cluster.
 
 #![warn(unreachable_pub)]
 
 mod check;
+mod discovery;
 mod error;
 mod expect;
 mod exporter;
@@ -19,17 +20,16 @@ mod report;
 mod round;
 mod session;
 mod spec;
-mod survey;
 mod target;
 mod trust;
 mod webtorrent;
 
 pub use check::{CheckError, Checker};
+pub use discovery::Discovery;
 pub use error::ProbeError;
 pub use exporter::Exporter;
 pub use identity::Trace;
 pub use round::Round;
 pub use session::{Reply, Session};
 pub use spec::{Limits, Spec};
-pub use survey::{Nodes, Survey};
 pub use trust::{TrustError, client_config};

@@ -163,7 +163,7 @@ fn retransmissions(count: u32) -> String {
 }
 
 /// Describes the requests to a target that got no reply.
-pub(crate) fn losses(probe: &TargetProbe<'_>) -> String {
+fn losses(probe: &TargetProbe<'_>) -> String {
     let retransmitted = retransmissions(probe.report.retransmissions());
     match probe.report.loss {
         Some(Loss { lost, sent }) => format!("{retransmitted}, {lost} of {sent} samples lost"),
@@ -171,7 +171,7 @@ pub(crate) fn losses(probe: &TargetProbe<'_>) -> String {
     }
 }
 
-pub(crate) fn target(probe: &TargetProbe<'_>) -> Value {
+fn target(probe: &TargetProbe<'_>) -> Value {
     let phases = probe.report.phases.iter().map(|phase| {
         json!({
             "phase": phase.name,

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use serde_json::Value;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
@@ -54,28 +53,15 @@ fn passes_on_all_transports_and_families() {
 
 #[test]
 fn discovers_the_listeners_of_a_node() {
-    let survey = |settings: &[&str]| {
-        let tracker = TrackerProcess::start(&Vec::from_iter(settings.iter().map(|setting| setting.to_string())));
-        let probed = probe(&format!("--json --admin {}", tracker.admin));
-        probed.assert_success();
-        let json = probed.json();
-        let describe =
-            |check: &Value| ["transport", "family", "result"].map(|key| check[key].as_str().unwrap()).join(" ");
-        (json["checks"].as_array().unwrap().iter().map(describe).collect::<Vec<_>>(), json["notes"].to_string())
-    };
-    let all = ["udp ipv4 ok", "http ipv4 ok", "ws ipv4 ok", "udp ipv6 ok", "http ipv6 ok", "ws ipv6 ok"];
-    let (checks, notes) = survey(&["announce.webtorrent=true"]);
-    assert_eq!(checks, all);
-    assert_eq!(notes, "[]");
-
-    let (checks, notes) = survey(&["announce.webtorrent=true", "acl.mode=allow"]);
-    assert_eq!(checks, all);
-    assert!(notes.contains("allow list"), "{notes}");
-
-    let proxies = ["announce.trusted_proxies=[\"127.0.0.0/8\"]", "announce.udp_proxy_listen=[\"127.0.0.1:0\"]"];
-    let (checks, notes) = survey(&proxies);
-    assert_eq!(checks, ["udp ipv4 ok", "http ipv4 skipped", "udp ipv6 ok", "http ipv6 ok"]);
-    assert!(notes.contains("announce.trusted_proxies") && notes.contains("announce.udp_proxy_listen"), "{notes}");
+    for (setting, summary, note) in [
+        ("announce.threads=1", "all 4 targets passed", "re-announce"),
+        ("acl.mode=allow", "all 4 targets passed", "allow list"),
+        ("announce.trusted_proxies=[\"127.0.0.0/8\"]", "all 3 targets passed", "announce.trusted_proxies"),
+    ] {
+        let tracker = TrackerProcess::start(&[setting.to_owned()]);
+        let ProbeOutput { code, out, err } = probe(&format!("--admin {}", tracker.admin));
+        assert!(code == Some(0) && out.contains(summary) && out.contains(note), "{out}{err}");
+    }
 }
 
 #[test]
