@@ -66,7 +66,7 @@ Exit codes: 0 all probes passed, 1 a probe failed in any round or a single round
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce`, `https://HOST/announce`, `ws://HOST:PORT` or `wss://HOST` (repeatable)
+    /// Tracker URL: `udp://HOST:PORT`, `http://HOST:PORT/announce` or `https://HOST/announce` (repeatable)
     #[arg(long, value_name = "URL", conflicts_with_all = NODE_FLAGS)]
     target: Vec<String>,
     #[command(flatten)]
@@ -246,10 +246,7 @@ impl Args {
         }
         let any_https = targets.iter().any(|target| target.scheme.is_tls());
         let may_use_tls = any_https || self.listen.is_some();
-        ensure!(
-            may_use_tls || (self.ca.is_none() && !self.insecure),
-            "--ca and --insecure require an https:// or wss:// target"
-        );
+        ensure!(may_use_tls || (self.ca.is_none() && !self.insecure), "--ca and --insecure require an https:// target");
         let tls = may_use_tls.then(|| client_config(self.ca.as_deref(), self.insecure));
         // Without an HTTPS target, the probe still runs on a host that has no root certificates.
         let tls = tls.filter(|config| any_https || self.ca.is_some() || config.is_ok()).transpose();

@@ -41,7 +41,7 @@ not found; available endpoints:
   /metrics                      results for the configured targets
   /probe?module=M&target=URL    probe a target now
   /healthz                      liveness
-M is udp_announce, http_announce, https_announce, webtorrent, scrape, replication (target=URL,URL), dns or certificate.
+M is udp_announce, http_announce, https_announce, scrape, replication (target=URL,URL), dns or certificate.
 ";
 
 /// Serves probe results to Prometheus.

@@ -22,7 +22,6 @@ mod session;
 mod spec;
 mod target;
 mod trust;
-mod webtorrent;
 
 pub use check::{CheckError, Checker};
 pub use discovery::Discovery;

@@ -30,7 +30,6 @@ pub(crate) enum Module {
     UdpAnnounce,
     HttpAnnounce,
     HttpsAnnounce,
-    WebTorrent,
     /// One announce followed by a scrape.
     Scrape,
     /// Replication between two targets, in both directions.
@@ -42,11 +41,10 @@ pub(crate) enum Module {
 }
 
 impl Module {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 7] = [
         Self::UdpAnnounce,
         Self::HttpAnnounce,
         Self::HttpsAnnounce,
-        Self::WebTorrent,
         Self::Scrape,
         Self::Replication,
         Self::Dns,
@@ -59,7 +57,6 @@ impl Module {
             Self::UdpAnnounce => "udp_announce",
             Self::HttpAnnounce => "http_announce",
             Self::HttpsAnnounce => "https_announce",
-            Self::WebTorrent => "webtorrent",
             Self::Scrape => "scrape",
             Self::Replication => "replication",
             Self::Dns => "dns",
@@ -73,7 +70,6 @@ impl Module {
             Scheme::Udp => Self::UdpAnnounce,
             Scheme::Http => Self::HttpAnnounce,
             Scheme::Https => Self::HttpsAnnounce,
-            Scheme::Ws | Scheme::Wss => Self::WebTorrent,
         }
     }
 
@@ -93,7 +89,6 @@ impl Module {
             Self::UdpAnnounce => (schemes == [Scheme::Udp], "one udp:// target"),
             Self::HttpAnnounce => (schemes == [Scheme::Http], "one http:// target"),
             Self::HttpsAnnounce | Self::Certificate => (schemes == [Scheme::Https], "one https:// target"),
-            Self::WebTorrent => (matches!(schemes[..], [Scheme::Ws | Scheme::Wss]), "one ws:// or wss:// target"),
             Self::Scrape | Self::Dns => (schemes.len() == 1, "one target"),
             Self::Replication => (schemes.len() == 2, "two comma-separated targets"),
         };

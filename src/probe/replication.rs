@@ -15,7 +15,6 @@ use crate::expect::Expected;
 use crate::identity::Identities;
 use crate::spec::Spec;
 use crate::target::TargetProbe;
-use crate::webtorrent;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -46,11 +45,6 @@ impl<'a> Member<'a> {
         let identities = probe.identities;
         Self { url, identities, family, source: Mutex::new(Source::Pending) }
     }
-
-    /// WebRTC peers meet only each other.
-    fn meets(&self, other: &Self) -> bool {
-        self.url.scheme.is_websocket() == other.url.scheme.is_websocket()
-    }
 }
 
 /// Progress of the announce that the other targets must replicate.
@@ -66,12 +60,10 @@ enum Source {
 pub(crate) async fn replicate(spec: &Spec, clock: &dyn Clock, probes: &mut [TargetProbe<'_>]) -> Vec<Pair> {
     let members: Vec<_> = probes.iter().map(Member::from_probe).collect();
     let visits = probes.iter_mut().enumerate().filter(|(at, _)| members[*at].family.is_some());
-    let visits = visits.filter(|(at, _)| !members[*at].url.scheme.is_websocket());
     let visits = visits.map(|(at, probe)| visit(spec, clock, &members, at, probe));
     let mut pairs: Vec<_> = join_all(visits).await.into_iter().flatten().collect();
-    pairs.extend(webtorrent::introduce(spec, clock, probes).await);
     for (from, source) in members.iter().enumerate() {
-        for (to, target) in members.iter().enumerate().filter(|(to, target)| *to != from && source.meets(target)) {
+        for (to, target) in members.iter().enumerate().filter(|(to, _)| *to != from) {
             let failed = [source, target].into_iter().find(|member| member.family.is_none());
             if let Some(failed) = failed {
                 pairs.push(Pair { from, to, outcome: Err(ProbeError::NotTried(failed.url.to_string())) });
@@ -92,9 +84,8 @@ async fn visit(
 ) -> Vec<Pair> {
     let me = &members[at];
     let max_leechers = members.len() as u32;
-    let mut pending: Vec<usize> = (0..members.len())
-        .filter(|other| *other != at && members[*other].family == me.family && me.meets(&members[*other]))
-        .collect();
+    let mut pending: Vec<usize> =
+        (0..members.len()).filter(|other| *other != at && members[*other].family == me.family).collect();
     let TargetProbe { session: Some(session), report, .. } = probe else { return Vec::new() };
     if pending.is_empty() {
         return Vec::new();

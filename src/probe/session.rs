@@ -18,7 +18,6 @@ use x509_parser::parse_x509_certificate;
 use crate::error::ProbeError;
 use crate::identity::Trace;
 use crate::spec::{Limits, Spec};
-use crate::webtorrent::Socket;
 
 /// BEP 15 allows a connection id to be used for a minute; renew it a little earlier.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(50);
@@ -160,16 +159,6 @@ impl<'a> Session<'a> {
         .await
     }
 
-    /// Opens a WebSocket over the connection that [`Self::connect`] has opened.
-    pub(crate) async fn upgrade(&mut self, trace: Option<&Trace>) -> Result<Socket<'a>, ProbeError> {
-        let Transport::Http(client) = &mut self.transport else { return Err(ProbeError::Kind("upgrade")) };
-        let stream = client.take_stream().ok_or(ProbeError::Kind("upgrade"))?;
-        let opening = Socket::open(stream, self.url, trace, self.clock, self.limits);
-        let (socket, node) = with_limits(self.clock, self.limits, opening).await?;
-        self.nodes.extend(node.filter(|node| !self.nodes.contains(node)));
-        Ok(socket)
-    }
-
     /// Sends an announce and decodes the response.
     ///
     /// # Errors
@@ -287,7 +276,7 @@ impl<'a> Session<'a> {
 }
 
 /// Applies the timeout and the latency limit to a request.
-pub(crate) async fn with_limits<T>(
+async fn with_limits<T>(
     clock: &dyn Clock,
     limits: Limits,
     work: impl Future<Output = Result<T, ProbeError>>,

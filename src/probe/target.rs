@@ -15,7 +15,6 @@ use crate::identity::{Identities, Trace};
 use crate::loss::Loss;
 use crate::session::Session;
 use crate::spec::Spec;
-use crate::webtorrent;
 
 /// A replica that answers for a slow owner lacks the latest announces until they are replicated. A request whose
 /// response looks like that is repeated this often.
@@ -104,9 +103,6 @@ impl<'a> TargetProbe<'a> {
         connected?;
         if spec.only_connect {
             return Some(());
-        }
-        if url.scheme.is_websocket() {
-            return webtorrent::check(session, report, &self.identities, spec, clock, trace).await;
         }
         session.identify_node().await;
         report.count_retransmissions(session);

@@ -469,19 +469,10 @@ fn planned_stop_brings_clients_back_early() {
 }
 
 #[test]
-fn probe_passes_and_explains_when_it_is_off() {
-    let probe = |tracker: &TrackerProcess| {
-        let [ipv4, ipv6] = [0, 1].map(|at| format!("--target=ws://{}", tracker.http[at]));
-        let output = command(None).args(["probe", &ipv4, &ipv6, "--slow=5s", "--timeout=5s"]).output().unwrap();
-        (output.status.success(), String::from_utf8(output.stdout).unwrap())
-    };
-    let (passed, text) = probe(&start(&[]));
-    assert!(passed && ["offer", "answer", "scrape", "replication"].iter().all(|it| text.contains(it)), "{text}");
-
+fn upgrade_is_refused_when_it_is_off() {
     let off = TrackerProcess::start(&[]);
-    let (passed, text) = probe(&off);
-    assert!(!passed && text.contains("announce.webtorrent"), "{text}");
-    assert!(requests(&off, "webtorrent_off") > 0.0);
+    assert_eq!(Client::connect_with(off.http[0], &[]).err(), Some(200));
+    wait_until("the refusal is counted", || requests(&off, "webtorrent_off") > 0.0);
     let is_about_sockets = |name: &str| name.contains("websocket") || name.contains("tidings_webtorrent");
     assert!(!off.metrics().samples().any(|(name, _)| is_about_sockets(name) && !name.contains("webtorrent_off")));
 }

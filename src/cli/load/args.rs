@@ -354,7 +354,7 @@ fn parse_target(text: &str) -> anyhow::Result<(Transport, Target)> {
     let transport = match url.scheme {
         Scheme::Udp => Transport::Udp,
         Scheme::Http => Transport::Http,
-        Scheme::Https | Scheme::Ws | Scheme::Wss => {
+        Scheme::Https => {
             bail!("--target {text}: expected udp://HOST:PORT or http://HOST:PORT/announce")
         }
     };

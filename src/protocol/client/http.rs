@@ -16,7 +16,7 @@ use super::tls::Tls;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// A TCP connection, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -150,11 +150,6 @@ impl HttpClient {
             }
         });
         Ok(())
-    }
-
-    /// Gives up the connection that [`Self::connect`] has opened, for use with another protocol.
-    pub fn take_stream(&mut self) -> Option<Box<dyn Stream>> {
-        self.stream.take()
     }
 
     /// Sends a GET request for `target`, connecting if necessary. Has no timeout of its own, and is cancel safe.

@@ -13,32 +13,12 @@ pub enum Scheme {
     Http,
     /// BEP 3 over TLS.
     Https,
-    /// WebTorrent over a plain WebSocket.
-    Ws,
-    /// WebTorrent over TLS.
-    Wss,
 }
 
 impl Scheme {
-    /// The scheme as it is written in a URL.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Udp => "udp",
-            Self::Http => "http",
-            Self::Https => "https",
-            Self::Ws => "ws",
-            Self::Wss => "wss",
-        }
-    }
-
-    /// Whether this is `https` or `wss`.
+    /// Whether this is `https`.
     pub const fn is_tls(self) -> bool {
-        matches!(self, Self::Https | Self::Wss)
-    }
-
-    /// Whether this is `ws` or `wss`.
-    pub const fn is_websocket(self) -> bool {
-        matches!(self, Self::Ws | Self::Wss)
+        matches!(self, Self::Https)
     }
 }
 
@@ -51,7 +31,7 @@ pub struct TrackerUrl {
     pub host: String,
     /// The explicit port, or the scheme's default.
     pub port: u16,
-    /// Path and query of the announce URL, `/announce` if the URL has none. For a WebSocket it is then `/`.
+    /// Path and query of the announce URL, `/announce` if the URL has none.
     pub path: String,
     text: String,
 }
@@ -59,8 +39,8 @@ pub struct TrackerUrl {
 /// An announce URL is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    /// The scheme is missing, or is not `udp`, `http`, `https`, `ws` or `wss`.
-    #[error("expected udp://HOST:PORT, http://HOST:PORT/announce, https://HOST/announce, ws://HOST:PORT or wss://HOST")]
+    /// The scheme is missing, or is not `udp`, `http` or `https`.
+    #[error("expected udp://HOST:PORT, http://HOST:PORT/announce or https://HOST/announce")]
     Scheme,
     /// The host or port in this authority is invalid.
     #[error("{0:?} is not HOST:PORT; put an IPv6 address in brackets")]
@@ -81,8 +61,6 @@ impl FromStr for TrackerUrl {
             Some(("udp", rest)) => (Scheme::Udp, rest),
             Some(("http", rest)) => (Scheme::Http, rest),
             Some(("https", rest)) => (Scheme::Https, rest),
-            Some(("ws", rest)) => (Scheme::Ws, rest),
-            Some(("wss", rest)) => (Scheme::Wss, rest),
             _ => return Err(UrlError::Scheme),
         };
         let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
@@ -103,16 +81,15 @@ impl FromStr for TrackerUrl {
         let port = match (port, scheme) {
             (Some(port), _) => port.parse().ok().filter(|port| *port != 0).ok_or_else(invalid)?,
             (None, Scheme::Udp) => return Err(UrlError::NoPort),
-            (None, Scheme::Http | Scheme::Ws) => 80,
-            (None, Scheme::Https | Scheme::Wss) => 443,
+            (None, Scheme::Http) => 80,
+            (None, Scheme::Https) => 443,
         };
         if path.contains(|c: char| !c.is_ascii_graphic() || c == '#') {
             return Err(UrlError::Path);
         }
-        let default_path = if scheme.is_websocket() { "/" } else { "/announce" };
         let path = match path {
-            "" | "/" => default_path.to_owned(),
-            path if path.starts_with('?') => format!("{default_path}{path}"),
+            "" | "/" => "/announce".to_owned(),
+            path if path.starts_with('?') => format!("/announce{path}"),
             path => path.to_owned(),
         };
         Ok(Self { scheme, host: host.to_owned(), port, path, text: text.to_owned() })
@@ -131,7 +108,7 @@ impl TrackerUrl {
     pub fn authority(&self) -> String {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         match (self.scheme, self.port) {
-            (Scheme::Http | Scheme::Ws, 80) | (Scheme::Https | Scheme::Wss, 443) => host,
+            (Scheme::Http, 80) | (Scheme::Https, 443) => host,
             (_, port) => format!("{host}:{port}"),
         }
     }
@@ -162,8 +139,6 @@ mod tests {
             ("http://127.0.0.1", Scheme::Http, "127.0.0.1", 80, "/announce", "127.0.0.1"),
             ("http://[2001:db8::1]/", Scheme::Http, "2001:db8::1", 80, "/announce", "[2001:db8::1]"),
             ("https://t.example/a/announce?k=1", Scheme::Https, "t.example", 443, "/a/announce?k=1", "t.example"),
-            ("wss://t.example", Scheme::Wss, "t.example", 443, "/", "t.example"),
-            ("ws://t.example:6969?k=1", Scheme::Ws, "t.example", 6969, "/?k=1", "t.example:6969"),
             ("https://t.example:8443?k=1", Scheme::Https, "t.example", 8443, "/announce?k=1", "t.example:8443"),
         ] {
             let url = parse(text).unwrap();

@@ -61,9 +61,6 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
         None => tracker_url(&addresses, node)?,
     };
     let url: TrackerUrl = url.parse().with_context(|| format!("--at {url}")).map_err(Failure::Settings)?;
-    if url.scheme.is_websocket() {
-        return Err(Failure::Settings(anyhow!("--at {url}: to trace WebTorrent, use `tidings probe --trace`")));
-    }
     let tls = (url.scheme == Scheme::Https)
         .then(|| client_config(None, false))
         .transpose()
