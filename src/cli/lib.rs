@@ -20,7 +20,6 @@ mod private;
 mod probe;
 mod serve;
 mod status;
-mod top;
 mod trace;
 mod unit3d;
 
@@ -76,8 +75,6 @@ enum Command {
     /// A peer is identified by its source address and announced port. For IPv4 loopback targets, each source has its
     /// own address (127.x.y.1). For other targets, all peers share one address and differ only by port.
     Load(load::Args),
-    /// Show a live view of the nodes and their load
-    Top(top::Args),
     /// Run a local cluster with simulated clients and inject failures
     Demo(demo::Args),
     /// Explain why a torrent, client or user gets no peers
@@ -139,7 +136,6 @@ pub fn main() -> ExitCode {
         Some(Command::Events(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),
-        Some(Command::Top(args)) => args.run(),
         Some(Command::Demo(args)) => args.run(),
         Some(Command::Lookup(args)) => args.run(),
         Some(Command::Trace(args)) => args.run(),

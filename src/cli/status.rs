@@ -1,14 +1,24 @@
 //! `tidings status`.
 
 use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
 
-use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, Transfer};
+use tidings_api::{
+    ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, NodeRow, NodesReport, Transfer,
+};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, print, print_json};
+use tidings_tools::output::{Reader, columns, print, print_json};
+use tidings_tools::runtime::block_on;
+use tidings_tools::target::AdminTarget;
 use tidings_tools::{changes, health};
 
 use super::admin::AdminArgs;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Moves the cursor to the top left, and erases the screen from there.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -28,10 +38,16 @@ pub(crate) struct Args {
     /// Print the status as JSON
     #[arg(long)]
     json: bool,
+    /// Show the load of each node and the conditions every second, until interrupted
+    #[arg(long, conflicts_with = "json")]
+    watch: bool,
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        if self.watch {
+            return block_on(watch(&self.node.node()?))?;
+        }
         let (mut status, nodes) = self.node.call(async |client| tokio::try_join!(client.cluster(), client.nodes()))?;
         status.conditions.clone_from(&nodes.conditions);
         if self.json {
@@ -41,6 +57,42 @@ impl Args {
         }
         health::verdict(&status.conditions)
     }
+}
+
+/// Only the first query must succeed, so that the view outlasts a restart of the node.
+async fn watch(node: &AdminTarget) -> Result<(), Failure> {
+    let separator = if io::stdout().is_terminal() { CLEAR_SCREEN } else { "\n" };
+    let mut text = load_view(&node.client.nodes().await.map_err(|error| node.failure(error))?);
+    while print(&format!("{separator}{text}"))? == Reader::Open {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        text = match node.client.nodes().await {
+            Ok(report) => load_view(&report),
+            Err(error) => format!("Cannot query {}: {error}.\n", node.address),
+        };
+    }
+    Ok(())
+}
+
+fn load_view(report: &NodesReport) -> String {
+    let head = ["NODE", "REGION", "STATE", "ANNOUNCES/S", "P99", "ERRORS/S", "SWARMS", "PEERS", "OWNED", "HELD"];
+    let row = |node: &NodeRow| {
+        let summary = node.report.as_ref();
+        let cells = [
+            Some(node.id.clone()),
+            Some(node.region.clone()),
+            Some(node.state.as_str().to_owned()),
+            summary.map(|it| format!("{:.0}", it.load.announces_per_second)),
+            summary.and_then(|it| it.load.p99_millis).map(|millis| format!("{millis:.1} ms")),
+            summary.map(|it| format!("{:.1}", it.load.errors_per_second)),
+            summary.map(|it| it.all_swarms().to_string()),
+            summary.map(|it| it.all_peers().to_string()),
+            summary.map(|it| it.owned.to_string()),
+            summary.map(|it| format!("{}/{}", it.held, it.assigned)),
+        ];
+        cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
+    };
+    let rows: Vec<_> = report.nodes.iter().map(row).collect();
+    format!("{}\n{}", columns(&head, &rows), health::summary(&report.conditions))
 }
 
 fn table(status: &ClusterStatus) -> String {

@@ -1,4 +1,4 @@
-//! Text for health conditions, shared by `status`, `lookup`, `top` and `doctor`.
+//! Text for health conditions, shared by `status`, `lookup` and `doctor`.
 
 use anyhow::anyhow;
 use tidings_api::{Condition, ConditionGroup, Severity, UnservedRequests};
@@ -44,19 +44,6 @@ pub(crate) fn list(conditions: &[Condition]) -> String {
         }
     }
     out
-}
-
-/// Returns a line for each cause, followed by one with the names and subjects of its effects, if it has any.
-pub(crate) fn brief(conditions: &[Condition]) -> Vec<String> {
-    let mut lines = Vec::new();
-    for ConditionGroup { cause, effects } in Condition::groups(conditions) {
-        lines.push(line(cause));
-        let names: Vec<_> = effects.iter().map(|it| format!("{} ({})", it.name, it.subject)).collect();
-        if !names.is_empty() {
-            lines.push(format!("  effects: {}", names.join(", ")));
-        }
-    }
-    lines
 }
 
 /// Returns a line for each effect. Similar ones share a line.
@@ -140,7 +127,6 @@ mod tests {
             "    error: loading (eu-1): eu-1 fails.",
         ];
         assert_eq!(list(&all).lines().collect::<Vec<_>>(), expected);
-        assert_eq!(brief(&all)[1], "  effects: node_down (eu-2), loading (eu-1), node_down (us-1)");
-        assert_eq!(brief(&all[..2]).len(), 2, "without their cause, effects stand alone");
+        assert_eq!(Condition::groups(&all[..2]).len(), 2, "without their cause, effects stand alone");
     }
 }

@@ -1,4 +1,4 @@
-//! Operator tools: the demo, `top`, `doctor`, trace views, and the Prometheus rules and Grafana dashboards.
+//! Operator tools: the demo, `doctor`, trace views, and the Prometheus rules and Grafana dashboards.
 //!
 //! Each tool takes validated options. The `tidings` crate parses them from the command line.
 
@@ -14,6 +14,4 @@ pub mod output;
 pub mod runtime;
 pub mod slo;
 pub mod target;
-mod terminal;
-pub mod top;
 pub mod trace;

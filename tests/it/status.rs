@@ -149,9 +149,20 @@ fn assert_fails(arguments: &[&str], variables: &[(&str, &str)], expected: i32, a
 }
 
 #[test]
+fn watch_repeats_until_its_reader_is_gone() {
+    let tracker = Tracker::start();
+    let mut watch = Command::new(binary());
+    watch.args(["status", "--watch", &format!("--admin={}", tracker.admin)]).stdout(Stdio::piped());
+    let mut child = watch.spawn().unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.take(20).filter(|line| line.starts_with("tidings  local   up")).take(2).count(), 2);
+    assert!(child.wait().unwrap().success());
+}
+
+#[test]
 fn unreachable_node_exits_with_1() {
     let closed = "127.0.0.1:1";
-    for command in ["status", "cluster leave", "top --once", "trace", "acl show", "cluster emergency show"] {
+    for command in ["status", "cluster leave", "status --watch", "trace", "acl show", "cluster emergency show"] {
         let arguments: Vec<_> = command.split(' ').chain(["--admin", closed]).collect();
         assert_fails(&arguments, &[], 1, "check that the node is running and that this is its admin.listen");
     }
@@ -165,7 +176,6 @@ fn invalid_node_selection_exits_with_2() {
     let (_dir, off) = file("[admin]\nlisten = \"off\"\n");
     assert_fails(&["status", "--config", &off], &[], 2, "admin.listen is off");
     assert_fails(&["status", "--admin", "localhost"], &[], 2, "invalid admin address");
-    assert_fails(&["top", "--once", "--admin", "localhost"], &[], 2, "invalid admin address");
     let (code, _, errors) = run(&["status", "--config", &off, "--admin", "127.0.0.1:1"], &[]);
     assert!(code == 2 && errors.contains("cannot be used with"), "{errors}");
 }

@@ -1,4 +1,4 @@
-//! End-to-end tests of `tidings demo` and `tidings top`.
+//! End-to-end tests of `tidings demo`.
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
@@ -155,7 +155,7 @@ fn survives_failures_and_cleans_up() {
 
     demo.act(&["cut", "us"]);
     assert_eq!(demo.control(&["status"])["cut"], serde_json::json!(["us"]));
-    check_top_and_trace_during_cut(&demo);
+    check_status_and_trace_during_cut(&demo);
     demo.act(&["heal"]);
 
     let console =
@@ -193,7 +193,7 @@ fn check_round_trips(demo: &Demo) {
 }
 
 /// Requires `us` to be cut off from `eu`.
-fn check_top_and_trace_during_cut(demo: &Demo) {
+fn check_status_and_trace_during_cut(demo: &Demo) {
     let status = demo.control(&["status"]);
     let urls = status["admin_urls"].as_array().unwrap();
     let admin: Vec<&str> = urls.iter().map(|url| url.as_str().unwrap().trim_start_matches("http://")).collect();
@@ -203,34 +203,17 @@ fn check_top_and_trace_during_cut(demo: &Demo) {
     };
     // The link to us-2 breaks before gossip marks the node down.
     let view = wait_for("both sides respond and us-2 is down", || {
-        let output = demo.run(&["top", "--json", "--admin", admin[0], "--admin", admin[3], "--admin", "127.0.0.1:1"]);
-        let view: Value = serde_json::from_slice(&output.stdout).ok()?;
+        let view = demo.control(&["status"])["cluster"].clone();
         let all = ["eu-1", "eu-2", "us-1", "us-2"];
         let loaded = all.iter().all(|id| node(&view, id)["announces_per_second"].as_f64() > Some(0.0));
         (loaded && node(&view, "us-2")["state"] == "down").then_some(view)
     });
-    assert!(node(&view, "us-2")["peers"].as_u64() > Some(0) && node(&view, "us-2")["p99_millis"].is_number(), "{view}");
-    let unreachable: Vec<_> = view["unreachable"].as_array().unwrap().iter().map(|it| it["admin"].clone()).collect();
-    assert_eq!(unreachable, ["127.0.0.1:1"]);
-
-    let text = wait_for("eu-1 sees us-1 down", || {
-        let output = demo.run(&["top", "--once", "--sort", "state", "--admin", admin[0]]);
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        text.contains("us-1  us      down").then_some(text)
-    });
-    let lines: Vec<&str> = text.lines().collect();
-    assert!(lines[0].starts_with("NODE  REGION  STATE"), "{text}");
-    assert!(lines[1].starts_with("us-1  us      down") && lines[3].starts_with("eu-1  eu      up"), "{text}");
-    assert!(text.contains("us: 0/2 up"), "{text}");
+    assert!(node(&view, "us-2")["peers"].as_u64() > Some(0), "{view}");
 
     let hash = "5eed".repeat(10);
     let output = demo.run(&["trace", "announce", &hash, "--admin", admin[0], "--wait", "30s"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("partition.announce"), "{text}{}", String::from_utf8_lossy(&output.stderr));
-
-    let output = demo.run(&["top", "--once", "--admin", "127.0.0.1:1"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot query 127.0.0.1:1"));
 }
 
 #[test]

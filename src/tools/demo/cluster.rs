@@ -20,7 +20,7 @@ use super::relay::Relay;
 use super::report::{ActionReport, Convergence, Status};
 use super::request::{Request, Response};
 use super::topology::{MAX_NODES, NodeSpec, Topology};
-use crate::top::{Source, View};
+use super::view::{Source, View};
 
 const STARTING: &str = "the demo is still starting";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -63,7 +63,7 @@ pub(super) struct Demo {
 
 impl Demo {
     pub(super) fn new(topology: Topology, nodes: Nodes, relay: Relay, cuts: Cuts) -> Self {
-        let source = Source::new(topology.nodes.iter().map(|node| (node.admin(), client(node))));
+        let source = Source(topology.nodes.iter().map(client).collect());
         Self {
             topology: RefCell::new(topology),
             nodes: RefCell::new(nodes),
@@ -217,7 +217,7 @@ impl Demo {
         self.relay.add(&node).await?;
         self.nodes.borrow_mut().add(std::slice::from_ref(&node), &all)?;
         self.start(&node.id)?;
-        self.source.lock().await.add(node.admin(), client(&node));
+        self.source.lock().await.0.push(client(&node));
         if let Some(clients) = &*self.clients.borrow() {
             clients.set_trackers(region, &self.topology.borrow().trackers(region));
         }

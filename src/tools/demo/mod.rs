@@ -16,7 +16,9 @@ mod request;
 mod run;
 mod screen;
 mod spawn;
+mod terminal;
 mod topology;
+mod view;
 mod workdir;
 
 pub use self::remote::send;

@@ -5,8 +5,8 @@ use std::fmt;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
+use super::view::{NodeView, View};
 use crate::output::columns;
-use crate::top::{NodeView, View};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActionReport {

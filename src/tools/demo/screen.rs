@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::report::{HEADER, Status, rows};
 use super::request::Request;
-use crate::terminal::RawTerminal;
+use super::terminal::RawTerminal;
 
 /// Client statistics, active faults and key help.
 const FOOTER_LINES: u16 = 3;
@@ -43,7 +43,7 @@ impl Screen {
     /// Reserves an inline viewport for `nodes` plus spare rows, and returns a channel of key presses.
     pub(super) fn open(nodes: usize) -> io::Result<(Self, mpsc::Receiver<KeyCode>)> {
         let height = nodes as u16 + 1 + SPARE_ROWS + FOOTER_LINES;
-        let (raw, keys) = RawTerminal::open(false)?;
+        let (raw, keys) = RawTerminal::open()?;
         let options = TerminalOptions { viewport: Viewport::Inline(height) };
         let terminal = Terminal::with_options(CrosstermBackend::new(io::stdout()), options)?;
         Ok((Self { terminal, _raw: raw }, keys))
@@ -174,7 +174,7 @@ mod tests {
 
     use super::*;
     use crate::demo::report::ClientStats;
-    use crate::top::{NodeView, View};
+    use crate::demo::view::{NodeView, View};
 
     fn status() -> Status {
         let node = |id: &str, state: &str, seen_by| NodeView {
@@ -197,7 +197,7 @@ mod tests {
             paused: vec!["ap-1".into()],
             slow: vec!["eu-1".into()],
             clients: ClientStats { seconds: 12.0, responses: 3600, errors: 0, retries: 2, max_latency_seconds: 0.0312 },
-            cluster: View { nodes, ..View::default() },
+            cluster: View { nodes },
         }
     }
 

@@ -44,7 +44,7 @@ async fn failed_worker_is_visible_to_operators() {
     let (_, nodes) = get_json(admin, "/api/v1/nodes").await;
     assert_eq!(nodes["conditions"][0]["cause"], message, "{nodes:#}");
     assert_eq!(metrics[r#"tidings_condition{condition="worker_failed",subject="test-1",severity="error"}"#], 1.0);
-    for tool in [&["status"][..], &["doctor"], &["top", "--once"]] {
+    for tool in [&["status"][..], &["doctor"]] {
         let output =
             block_in_place(|| command(None).args(tool).args(["--admin", &admin.to_string()]).output().unwrap());
         let text = String::from_utf8_lossy(&output.stdout);

@@ -9,7 +9,6 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidings_protocol::client::read_announce;
-use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
@@ -79,11 +78,6 @@ fn check_replies_and_views(wan: Wan) {
     let cluster = &start(Network::wan(&[("eu", "us", wan)]));
     let gateway = cluster.announce(GATEWAY);
     let get = |path: &str| call(cluster, GATEWAY, &format!("GET {path}"), "");
-    let top = || {
-        let mut command = cluster.network.command("eu", &binary());
-        let output = command.args(["top", "--json", "--admin", &admin(cluster, GATEWAY).to_string()]).output().unwrap();
-        serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()
-    };
     let checks: &[Check<'_>] = &[
         ("UDP announces", &|| {
             has_seeder(&Client::new(gateway).announce(&Announce { info_hash: seed(cluster), ..leecher(7000) }).peers)
@@ -103,7 +97,6 @@ fn check_replies_and_views(wan: Wan) {
             let page = cluster.get(GATEWAY, "/console/").unwrap();
             page.contains(HOLDER) && !page.contains("not responding")
         }),
-        ("top views", &|| has_both_nodes(&top(), "peers")),
     ];
     let mut figures = Figures::default();
     let rounds = choose(6, 40);

@@ -53,9 +53,7 @@ fn region_loss_starts_emergency_mode() {
         all_report(&cluster, value)
     };
     wait_until("emergency mode starts", || reports_under_load(1.0));
-    for (command, text) in
-        [(&["status"][..], "emergency mode"), (&["top", "--once"], "emergency mode"), (&["doctor"], "emergency mode")]
-    {
+    for (command, text) in [(&["status"][..], "emergency mode"), (&["doctor"], "emergency mode")] {
         let mut tidings = cluster.network.command("eu", &binary());
         let output =
             tidings.args(command).arg("--admin").arg(format!("{}:7070", cluster.network.ip("eu-1"))).output().unwrap();

@@ -62,7 +62,7 @@ impl Fixture {
                 if is_one && status.contains("    error: node_unreachable") { Ok(()) } else { Err(status) }
             });
         }
-        wait_for_line(site, "eu-1", "top --once", &["effects: ", "node_unreachable (eu-3)"]);
+        wait_for_line(site, "eu-1", "status", &["    error: node_unreachable", "eu-3"]);
         let (code, refusal) = run(site, "eu-1", "cluster remove eu-3");
         assert!(code != 0 && refusal.contains("was running"), "{refusal}");
         fault.figures.assert_passed();

@@ -1,6 +1,6 @@
 //! The health model: every rule that decides whether something is wrong.
 //!
-//! Each node raises [`Condition`]s about itself and about what it sees of the others. `status`, `doctor`, `top`, the
+//! Each node raises [`Condition`]s about itself and about what it sees of the others. `status`, `doctor`, the
 //! console, `/readyz` and `tidings_condition` only present them.
 
 mod causes;

@@ -1,4 +1,4 @@
-//! Raw-mode terminal for interactive subcommands.
+//! Raw-mode terminal for the interactive demo.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use ratatui::crossterm::cursor::Show;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::execute;
-use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode};
+use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use tokio::sync::mpsc;
 
 /// Interval at which the input thread checks the stop flag.
@@ -20,22 +20,18 @@ const MAX_PENDING_KEYS: usize = 16;
 
 /// A terminal in raw mode, restored on drop and on panic.
 pub(super) struct RawTerminal {
-    alternate: bool,
     stop: Arc<AtomicBool>,
 }
 
 impl RawTerminal {
-    /// Enables raw mode, optionally on the alternate screen, and returns a channel of key presses. Ctrl-C and Ctrl-D
+    /// Enables raw mode, and returns a channel of key presses. Ctrl-C and Ctrl-D
     /// are reported as `q`.
-    pub(super) fn open(alternate: bool) -> io::Result<(Self, mpsc::Receiver<KeyCode>)> {
+    pub(super) fn open() -> io::Result<(Self, mpsc::Receiver<KeyCode>)> {
         enable_raw_mode()?;
-        let this = Self { alternate, stop: Arc::default() };
-        if alternate {
-            execute!(io::stdout(), EnterAlternateScreen)?;
-        }
+        let this = Self { stop: Arc::default() };
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            restore(alternate);
+            restore();
             hook(panic);
         }));
         let (sender, keys) = mpsc::channel(MAX_PENDING_KEYS);
@@ -48,16 +44,13 @@ impl RawTerminal {
 impl Drop for RawTerminal {
     fn drop(&mut self) {
         self.stop.store(true, Relaxed);
-        restore(self.alternate);
+        restore();
     }
 }
 
-fn restore(alternate: bool) {
+fn restore() {
     // If the terminal is gone, there is nothing to restore.
     let _ = disable_raw_mode();
-    if alternate {
-        let _ = execute!(io::stdout(), LeaveAlternateScreen);
-    }
     let _ = execute!(io::stdout(), Show);
     let _ = io::stdout().flush();
 }
