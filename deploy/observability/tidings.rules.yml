@@ -235,15 +235,20 @@ groups:
       summary: "SLO at risk: 95% of announces served by another region take at most 250 ms"
       description: "At this rate the 30-day objective will be missed."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingscrossregionlatencybudgetburn"
+# The alerts below do not depend on settings. None fires during a restart or a graceful leave: they exclude the nodes in
+# tidings_cluster_node_leaving. Gossip forgets a node after 15 minutes, so its last sample is used for three hours.
+# Samples of targets that are down are ignored, because they may never be updated.
 - name: tidings-alerts
   interval: 30s
   rules:
+  # 1 for a target if every node that served it in the last three hours has left gracefully.
   - record: tidings:probe_target_drained
     expr: |-
       min by (target) (
         last_over_time(tidings_probe_node_info[3h])
         * on (node) group_left () max by (node) (last_over_time(tidings_cluster_node_leaving[3h]) and on (job, instance) up == 1)
       )
+  # Fewer than a hundred probes cannot show a loss of one percent.
   - alert: TidingsProbeLoss
     expr: |-
       sum(count_over_time(tidings_probe_success[15m]) - sum_over_time(tidings_probe_success[15m]) unless on (target) max_over_time(tidings:probe_target_drained[20m]) == 1)
@@ -286,6 +291,7 @@ groups:
       summary: "Prober {{ $labels.instance }} cannot be scraped"
       description: "This vantage point is not being monitored."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsproberdown"
+  # A short-lived certificate is renewed with a third of its lifetime left, which can be less than two days.
   - alert: TidingsHttpsCertificateExpiring
     expr: |-
       min by (target) (tidings_probe_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
@@ -317,9 +323,10 @@ groups:
     labels:
       severity: page
     annotations:
-      summary: "No site is advertising preferred routes"
-      description: "Every site is unhealthy or drained. Clients still reach the sites over fallback routes."
+      summary: "No PoP is advertising preferred routes"
+      description: "Every PoP is unhealthy or drained. Clients still reach the PoPs over fallback routes."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsallsitesdepreferenced"
+  # The agent reports this even if its node is dead.
   - alert: TidingsSiteDepreferenced
     expr: |-
       tidings_edge_preferred == 0 and tidings_edge_drained == 0
@@ -327,9 +334,9 @@ groups:
     labels:
       severity: ticket
     annotations:
-      summary: "Site {{ $labels.instance }} has been depreferenced for 5 minutes"
-      description: "Its tracker is failing health checks, and traffic has failed over to other sites."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingssitedepreferenced"
+      summary: "PoP {{ $labels.instance }} has been depreferenced for 5 minutes"
+      description: "Its tracker is failing health checks, and traffic has failed over to other PoPs."
+      runbook_url: "http://127.0.0.1:7070/runbook#site_depreferenced"
   - alert: TidingsBirdFailing
     expr: |-
       rate(tidings_edge_bird_errors_total[2m]) > 0
@@ -338,7 +345,7 @@ groups:
       severity: ticket
     annotations:
       summary: "BIRD commands are failing on {{ $labels.instance }}"
-      description: "The site's routes no longer follow the health of its tracker."
+      description: "The PoP's routes no longer follow the health of its tracker."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsbirdfailing"
   - alert: TidingsEdgeAgentDown
     expr: |-
@@ -348,7 +355,7 @@ groups:
       severity: ticket
     annotations:
       summary: "Edge agent {{ $labels.instance }} cannot be scraped"
-      description: "The site's routes no longer follow the health of its tracker."
+      description: "The PoP's routes no longer follow the health of its tracker."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsedgeagentdown"
   - alert: TidingsAllNodesDown
     expr: |-
@@ -360,6 +367,7 @@ groups:
       summary: "No node can be scraped"
       description: "The tracker is down, or Prometheus cannot reach any node."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsallnodesdown"
+  # A node stays down until it returns or is removed, which outlasts the memory of gossip. A partition is not an outage.
   - alert: TidingsNodeDown
     expr: |-
       max by (node) (label_replace(tidings_condition{condition="node_down"}, "node", "$1", "subject", "(.*)"))
@@ -370,7 +378,8 @@ groups:
     annotations:
       summary: "Node {{ $labels.node }} is down"
       description: "Clients that use only this node get no response, and its partitions have one replica fewer."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsnodedown"
+      runbook_url: "http://127.0.0.1:7070/runbook#node_down"
+  # Each side of a network partition forgets the other after 15 minutes, hence the long lookback.
   - alert: TidingsGossipSplit
     expr: |-
       min by (node) (last_over_time(tidings_cluster_node_alive[7d]) and on (job, instance) up == 1) == 0
@@ -382,29 +391,7 @@ groups:
     annotations:
       summary: "Nodes disagree on whether {{ $labels.node }} is alive"
       description: "The network is partitioned or drops gossip. Each side keeps serving but sees only its own new peers."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsgossipsplit"
-  - alert: TidingsLinkDown
-    expr: |-
-      tidings_rpc_link_up == 0
-      and on (instance, node) tidings_cluster_node_alive == 1
-      unless on (node) max by (node) (last_over_time(tidings_cluster_node_leaving[3h]) and on (job, instance) up == 1) == 1
-    for: 5m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "The RPC link from {{ $labels.instance }} to {{ $labels.node }} is down, although gossip works"
-      description: "Announces are rerouted and replication is delayed."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingslinkdown"
-  - alert: TidingsClockSkew
-    expr: |-
-      max by (node) (abs(tidings_cluster_clock_skew_seconds)) > 10
-    for: 5m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "Clock skew of {{ $labels.node }} exceeds 10s"
-      description: "Older announces may overwrite newer ones. Above 60s the node is excluded from the cluster."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsclockskew"
+      runbook_url: "http://127.0.0.1:7070/runbook#network_fault"
   - alert: TidingsGossipRejected
     expr: |-
       increase(tidings_gossip_datagrams_total{outcome="bad_key_or_cluster"}[15m]) > 10
@@ -414,16 +401,7 @@ groups:
       summary: "{{ $labels.instance }} is rejecting gossip with the wrong key or cluster name"
       description: "A node has the wrong keys, a key rotation is incomplete, or an unauthorised host is trying to join."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsgossiprejected"
-  - alert: TidingsNodeCertificateExpiring
-    expr: |-
-      tidings_cluster_certificate_expiry_timestamp_seconds - time() < 21 * 86400
-    for: 15m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "The cluster certificate of {{ $labels.instance }} expires within 21 days"
-      description: "After expiry, the other nodes close their links to this node."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsnodecertificateexpiring"
+  # With an offline CA, the condition is only a warning until the certificate has expired.
   - alert: TidingsNodeCertificateExpiring
     expr: |-
       tidings_cluster_certificate_expiry_timestamp_seconds - time() < 2 * 86400
@@ -433,30 +411,7 @@ groups:
     annotations:
       summary: "The cluster certificate of {{ $labels.instance }} expires within two days, or has expired"
       description: "After expiry, the other nodes close their links to this node."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsnodecertificateexpiring"
-  - alert: TidingsUnderReplicated
-    expr: |-
-      max(tidings_cluster_under_replicated_partitions) > 0
-      unless on () max(tidings_cluster_node_leaving) == 1
-    for: 15m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "Partitions have been under-replicated for 15 minutes"
-      description: "Another node failure would lose peers until they announce again."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsunderreplicated"
-  - alert: TidingsHandoffStuck
-    expr: |-
-      sum by (instance) (tidings_cluster_partitions{role="assigned"})
-        - sum by (instance) (tidings_cluster_partitions{role="held"}) > 0
-      unless on () max(tidings_cluster_node_leaving) == 1
-    for: 15m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "Partition handoff to {{ $labels.instance }} has not completed in 15 minutes"
-      description: "Requests are forwarded to other nodes, and the affected partitions have one replica fewer."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingshandoffstuck"
+      runbook_url: "http://127.0.0.1:7070/runbook#certificate_expiring"
   - alert: TidingsRepairNotConverging
     expr: |-
       increase(tidings_cluster_digest_mismatches_total[30m]) > 10
@@ -491,6 +446,7 @@ groups:
       summary: "The hint queue on {{ $labels.instance }} for {{ $labels.node }} is nearly full or has overflowed"
       description: "After an overflow the node catches up through anti-entropy, which is slower than replaying hints."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingshintqueueoverflow"
+  # In a small region, a node that left gracefully may have been the only replica.
   - alert: TidingsUnreplicatedReplies
     expr: |-
       sum by (instance) (rate(tidings_unreplicated_replies_total[5m])) > 1
@@ -502,16 +458,7 @@ groups:
       summary: "{{ $labels.instance }} is replying to announces without a replica acknowledgement"
       description: "If this node fails, those peers are lost until they announce again."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsunreplicatedreplies"
-  - alert: TidingsStaleReplies
-    expr: |-
-      sum by (instance) (rate(tidings_stale_replies_total[2m])) > 0
-    for: 5m
-    labels:
-      severity: page
-    annotations:
-      summary: "{{ $labels.instance }} is serving announces from the stale cache"
-      description: "Some partitions have no reachable holder. Clients get outdated peer lists."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsstalereplies"
+  # TidingsNodeDown covers nodes that the cluster sees as down, and a graceful leave needs no alert.
   - alert: TidingsScrapeFailing
     expr: |-
       up{job="tidings"} == 0
@@ -538,16 +485,6 @@ groups:
       summary: "{{ $labels.instance }} is shedding load"
       description: "Its partition owners are at the in-flight limit. Clients retry or use another tracker."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsloadshedding"
-  - alert: TidingsEmergencyMode
-    expr: |-
-      max(tidings_emergency_mode) == 1
-    for: 1m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "Emergency mode is active"
-      description: "Clients announce less often, and rate limits are stricter."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsemergencymode"
   - alert: TidingsUdpDrops
     expr: |-
       sum by (instance) (rate(tidings_requests_total{reason=~"receive_queue_full|send_.+"}[5m])) > 1
@@ -579,28 +516,8 @@ groups:
     annotations:
       summary: "A task on {{ $labels.instance }} panicked or exited unexpectedly"
       description: "Some announces may have failed. This is a bug; please report it with the log."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingstaskpanicked"
-  - alert: TidingsTracesDropped
-    expr: |-
-      sum by (instance) (increase(tidings_trace_spans_total{outcome=~"queue_full|failed"}[15m])) > 0
-    for: 15m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "{{ $labels.instance }} is dropping spans"
-      description: "Traces are incomplete. Clients are not affected."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingstracesdropped"
-  - alert: TidingsSnapshotTooOld
-    expr: |-
-      time() - tidings_snapshot_last_timestamp_seconds > 600
-      and time() - process_start_time_seconds > 600
-    for: 10m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "The last snapshot on {{ $labels.instance }} is too old"
-      description: "A restart would restore outdated peers, or none."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingssnapshottooold"
+      runbook_url: "http://127.0.0.1:7070/runbook#worker_failed"
+  # This warns earlier than the condition, which only asks for room for the next snapshot.
   - alert: TidingsDiskNearlyFull
     expr: |-
       tidings_data_disk_available_bytes / tidings_data_disk_size_bytes < 0.1
@@ -610,27 +527,7 @@ groups:
     annotations:
       summary: "The data disk on {{ $labels.instance }} has less than 10% free space"
       description: "Snapshots fail once the disk is full. Announces are not affected."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsdisknearlyfull"
-  - alert: TidingsDataDamaged
-    expr: |-
-      max by (instance) (tidings_condition{condition="damaged"}) == 1
-    for: 5m
-    labels:
-      severity: page
-    annotations:
-      summary: "A data file on {{ $labels.instance }} is damaged and has not been repaired"
-      description: "The node is not ready, and the data may have no intact copy."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsdatadamaged"
-  - alert: TidingsStoreFull
-    expr: |-
-      tidings_limit_reached == 1
-    for: 5m
-    labels:
-      severity: page
-    annotations:
-      summary: "{{ $labels.instance }} has reached its limit on {{ $labels.limit }}"
-      description: "New peers get replies but are not stored, so other clients cannot find them."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsstorefull"
+      runbook_url: "http://127.0.0.1:7070/runbook#disk_nearly_full"
   - alert: TidingsHttpConnectionsFull
     expr: |-
       tidings_http_connections / tidings_http_connections_limit > 0.9
@@ -651,16 +548,31 @@ groups:
       summary: "{{ $labels.instance }} is above 90% of its file descriptor limit"
       description: "At the limit, the node cannot accept connections."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsfiledescriptorsnearlimit"
+  # On a quiet node, stale_replies comes and goes with the announces.
+  - alert: TidingsConditionCritical
+    expr: |-
+      max by (condition, subject) (max_over_time(tidings_condition{condition=~"damaged|stale_replies|store_full"}[2m]))
+    for: 5m
+    labels:
+      severity: page
+    annotations:
+      summary: "{{ $labels.subject }} has had the condition {{ $labels.condition }} for 5 minutes"
+      description: "Clients may be affected. The output of tidings status has the cause."
+      runbook_url: "http://127.0.0.1:7070/runbook#{{ $labels.condition }}"
+  # Covers every condition that has no other alert. A node that leaves takes copies with it.
   - alert: TidingsConditionLasting
     expr: |-
-      max by (condition, subject) (tidings_condition{condition!~"node_down|node_unreachable|network_fault|isolated|clock_skew|under_replicated|single_copy|damaged|certificate_expiring|disk_nearly_full|accounting_backlog|worker_failed|store_full|stale_replies|trace_export|emergency_mode|site_depreferenced"}) == 1
+      max by (condition, subject) (
+        tidings_condition{condition!~"damaged|stale_replies|store_full|node_down|disk_nearly_full|worker_failed|site_depreferenced"}
+        unless (tidings_condition{condition=~"under_replicated|single_copy"} and on () max(tidings_cluster_node_leaving) == 1)
+      )
     for: 15m
     labels:
       severity: ticket
     annotations:
       summary: "{{ $labels.subject }} has had the condition {{ $labels.condition }} for 15 minutes"
       description: "Clients may be affected. The output of tidings status has the cause."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsconditionlasting"
+      runbook_url: "http://127.0.0.1:7070/runbook#{{ $labels.condition }}"
   - alert: TidingsAccountingFailing
     expr: |-
       increase(tidings_accounting_storage_errors_total[5m]) > 0
@@ -671,7 +583,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} cannot store announces"
       description: "Its disk is full or too slow. Announces fail unless another node stores them."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsaccountingfailing"
+      runbook_url: "http://127.0.0.1:7070/runbook#disk_failing"
   - alert: TidingsAccountingDegraded
     expr: |-
       sum by (instance) (increase(tidings_accounting_anomalies_total{kind=~"late|overflow"}[30m])) > 0
@@ -695,7 +607,7 @@ groups:
     annotations:
       summary: "Credit is not reaching the UNIT3D database"
       description: "Announces continue, and their credit waits on the nodes."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingssitewritesfailing"
+      runbook_url: "http://127.0.0.1:7070/runbook#credit_delayed"
   - alert: TidingsEventDeliveryStalled
     expr: |-
       tidings_announce_events_backlog > 0 and rate(tidings_announce_events_delivered_total[2m]) == 0

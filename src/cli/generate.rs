@@ -40,7 +40,7 @@ enum Action {
         /// Configuration file to read the objectives from
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
-        /// Runbook URL, such as that of any node; each alert appends its lower-case name as the fragment
+        /// Runbook URL, such as that of any node; each alert appends its section as the fragment
         #[arg(long, value_name = "URL", default_value = slo::RUNBOOK)]
         runbook: String,
     },

@@ -60,7 +60,7 @@ impl Subject {
     /// Related section, relative to `docs/guide/`.
     const fn section(self) -> &'static str {
         match self {
-            Self::Pop => "runbook.md#tidingssitedepreferenced",
+            Self::Pop => "runbook.md#site_depreferenced",
             Self::Address => "runbook.md#tidingsprobefailing",
             Self::Records => "edge.md#dns-failover",
             Self::Certificate => "runbook.md#tidingshttpscertificateexpiring",

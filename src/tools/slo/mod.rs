@@ -1,7 +1,5 @@
 //! `tidings generate`: generates Prometheus rules and Grafana dashboards.
 
-mod alert;
-mod alerts;
 mod dashboards;
 mod rules;
 

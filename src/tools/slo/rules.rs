@@ -3,10 +3,18 @@
 use std::fmt::Write as _;
 
 use tidings_config::Settings;
-use tidings_telemetry::slo::{MIN_BAD_EVENTS, Objective, decimal, objectives};
+use tidings_telemetry::slo::{MIN_BAD_EVENTS, Objective, RUNBOOK, decimal, objectives};
 
-use super::alert::{Alert, Severity};
-use super::alerts::{alerts, drained};
+/// The rule group that does not depend on the objectives. Its alerts link to the default runbook.
+const ALERTS: &str = include_str!("alerts.yml");
+
+/// The urgency of an alert.
+enum Severity {
+    /// Needs immediate attention.
+    Page,
+    /// Can wait until the next working day.
+    Ticket,
+}
 
 /// A multiwindow burn-rate condition, as in "Alerting on SLOs" in Google's SRE workbook.
 struct BurnRate {
@@ -53,16 +61,13 @@ pub fn rules(settings: &Settings, runbook: &str) -> String {
         record(&mut file, &format!("tidings:slo_bad:ratio_rate{window}"), None, &expr);
     }
     group(&mut file, "tidings-slo-alerts");
-    for (alert, window) in objectives.iter().flat_map(burns) {
-        alerting_rule(&mut file, &alert, Some(window), runbook);
+    for objective in &objectives {
+        for burn in &BURN_RATES {
+            alert(&mut file, objective, burn);
+        }
     }
-    group(&mut file, "tidings-alerts");
-    let (name, expr) = drained();
-    record(&mut file, name, None, &expr);
-    for alert in alerts(settings).iter() {
-        alerting_rule(&mut file, alert, None, runbook);
-    }
-    file
+    // The URL stands in double-quoted YAML strings.
+    (file + ALERTS).replace(RUNBOOK, &runbook.replace('\\', "%5C").replace('"', "%22"))
 }
 
 /// Appends the recording rules of an objective.
@@ -71,32 +76,6 @@ fn measure(file: &mut String, objective: &Objective) {
     record(file, "tidings:slo_objective:ratio", slo, &format!("vector({})", decimal(objective.target)));
     record(file, "tidings:slo_bad:rate5m", slo, &objective.bad);
     record(file, "tidings:slo_total:rate5m", slo, &objective.total);
-}
-
-/// Returns the burn-rate alerts of an objective, each with its long window.
-fn burns(objective: &Objective) -> Vec<(Alert, &'static str)> {
-    let budget = decimal(1.0 - objective.target);
-    let alert = BURN_RATES.map(|burn| {
-        let id = objective.id;
-        let above =
-            |window: &str| format!("tidings:slo_bad:ratio_rate{window}{{slo=\"{id}\"}} > {} * {budget}", burn.rate);
-        let count =
-            format!("sum_over_time(tidings:slo_bad:rate5m{{slo=\"{id}\"}}[{}]) * {INTERVAL_SECONDS}", burn.long);
-        let impact = match burn.severity {
-            Severity::Page => "Clients are affected. At this rate the 30-day error budget is exhausted within days.",
-            Severity::Ticket => "At this rate the 30-day objective will be missed.",
-        };
-        let alert = Alert {
-            name: objective.alert,
-            severity: burn.severity,
-            hold: "0s",
-            expr: format!("{}\nand {}\nand {count} >= {MIN_BAD_EVENTS}", above(burn.long), above(burn.short)),
-            summary: format!("SLO at risk: {}", objective.description),
-            description: impact,
-        };
-        (alert, burn.long)
-    });
-    alert.into()
 }
 
 // Writing to a string does not fail.
@@ -113,19 +92,23 @@ fn record(file: &mut String, name: &str, slo: Option<&str>, expr: &str) {
     }
 }
 
-fn alerting_rule(file: &mut String, alert: &Alert, window: Option<&str>, runbook: &str) {
-    let _ = writeln!(file, "  - alert: {}", alert.name);
-    expression(file, &alert.expr);
-    if alert.hold != "0s" {
-        let _ = writeln!(file, "    for: {}", alert.hold);
-    }
-    let _ = writeln!(file, "    labels:\n      severity: {}", alert.severity.label());
-    if let Some(window) = window {
-        let _ = writeln!(file, "      window: {window}");
-    }
-    let url = format!("{runbook}#{}", alert.name.to_lowercase());
-    let _ = writeln!(file, "    annotations:");
-    for (name, text) in [("summary", &*alert.summary), ("description", alert.description), ("runbook_url", &url)] {
+fn alert(file: &mut String, objective: &Objective, burn: &BurnRate) {
+    let id = objective.id;
+    let budget = decimal(1.0 - objective.target);
+    let above = |window: &str| format!("tidings:slo_bad:ratio_rate{window}{{slo=\"{id}\"}} > {} * {budget}", burn.rate);
+    let count = format!("sum_over_time(tidings:slo_bad:rate5m{{slo=\"{id}\"}}[{}]) * {INTERVAL_SECONDS}", burn.long);
+    let (severity, impact) = match burn.severity {
+        Severity::Page => {
+            ("page", "Clients are affected. At this rate the 30-day error budget is exhausted within days.")
+        }
+        Severity::Ticket => ("ticket", "At this rate the 30-day objective will be missed."),
+    };
+    let _ = writeln!(file, "  - alert: {}", objective.alert);
+    expression(file, &format!("{}\nand {}\nand {count} >= {MIN_BAD_EVENTS}", above(burn.long), above(burn.short)));
+    let _ = writeln!(file, "    labels:\n      severity: {severity}\n      window: {}\n    annotations:", burn.long);
+    let summary = format!("SLO at risk: {}", objective.description);
+    let url = format!("{RUNBOOK}#{}", objective.alert.to_lowercase());
+    for (name, text) in [("summary", &*summary), ("description", impact), ("runbook_url", &url)] {
         // Every JSON string is a valid YAML string.
         let _ = writeln!(file, "      {name}: {}", serde_json::Value::from(text));
     }

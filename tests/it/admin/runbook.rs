@@ -24,6 +24,7 @@ async fn links_of_alerts_and_of_the_page_itself_have_targets() {
     assert!(page.starts_with("HTTP/1.1 200"), "{page}");
 
     let rules = tidings_tools::slo::rules(&Settings::default(), tidings_telemetry::slo::RUNBOOK);
+    let rules = rules.replace("{{ $labels.condition }}", "store_full");
     let own = format!("http://{}/runbook", Settings::default().admin.listen.unwrap());
     let alerts = quoted(&rules, "runbook_url: \"");
     let links = quoted(&page, "href=\"");

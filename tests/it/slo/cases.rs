@@ -79,15 +79,8 @@ fn objectives() -> Vec<Case> {
     let count = |source: &str| format!("tidings_announce_duration_seconds_count{{source=\"{source}\"}}");
     let bucket =
         |source: &str, le: &str| format!("tidings_announce_duration_seconds_bucket{{source=\"{source}\",le=\"{le}\"}}");
-    let mut correctness =
+    let correctness =
         burn("stale replies", "correctness", "TidingsCorrectnessBudgetBurn", [(ok, [1000, 1000]), (stale, [0, 950])]);
-    for (minute, alerts) in &mut correctness.expected {
-        if (113..120).contains(minute) {
-            alerts.push("page TidingsStaleReplies{instance=\"us-1\"}".into());
-        }
-    }
-    // At 122 minutes the last stale replies are still within the five minutes of their rate.
-    correctness.expected.retain(|(minute, _)| *minute != 122);
     let latency = |name, slo, alert, source: &str, le| {
         burn(name, slo, alert, [(&count(source), [1000, 1000]), (&bucket(source, le), [1000, 50])])
     };
@@ -134,7 +127,6 @@ fn members() -> Vec<Case> {
     let down = "page TidingsNodeDown{node=\"eu-1\"}";
     let missed = |node: &str| format!("tidings_condition{{condition=\"node_down\",subject=\"{node}\"}}");
     let split = "page TidingsGossipSplit{node=\"eu-1\"}";
-    let link = "ticket TidingsLinkDown{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}";
     let not_scraped = "ticket TidingsScrapeFailing{instance=\"eu-1\",job=\"tidings\"}";
     let eu_1 = "tidings_node_info{instance=\"eu-1\",job=\"tidings\",node=\"eu-1\",region=\"eu\"}";
     vec![
@@ -197,42 +189,24 @@ fn members() -> Vec<Case> {
             .with(us_2, "1x100")
             .at(2, &[])
             .at(10, &[]),
-        Case::new("a link breaks")
-            .with(alive, "1x80")
-            .with("tidings_rpc_link_up{node=\"eu-1\"}", "1x20 0x30 1x20")
-            .fires(13, 18, 27, link),
-        Case::new("the link to a dead node that left")
-            .with(alive, "0x80")
-            .with(leaving, "1x80")
-            .with("tidings_rpc_link_up{node=\"eu-1\"}", "0x80")
-            .at(30, &[]),
     ]
 }
 
 fn node_setup() -> Vec<Case> {
     let expiry = "tidings_cluster_certificate_expiry_timestamp_seconds";
-    let own_expires = "ticket TidingsNodeCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
+    let own_expires = "page TidingsNodeCertificateExpiring{instance=\"us-1\",job=\"tidings\"}";
     let not_scraped = "ticket TidingsScrapeFailing{instance=\"eu-1\",job=\"tidings\"}";
     let rejected = "tidings_gossip_datagrams_total{outcome=\"bad_key_or_cluster\"}";
     vec![
-        Case::new("a clock is behind")
-            .with("tidings_cluster_clock_skew_seconds{node=\"eu-1\"}", "-1x20 -15x30 -1x20")
-            .fires(14, 18, 27, "ticket TidingsClockSkew{node=\"eu-1\"}"),
         Case::new("foreign gossip").with(rejected, &counter(&[(0, 20), (5, 10), (0, 60)])).fires(
             9,
             15,
             35,
             "ticket TidingsGossipRejected{instance=\"us-1\",job=\"tidings\",outcome=\"bad_key_or_cluster\"}",
         ),
-        Case::new("a node's certificate is renewed late")
-            .with(expiry, &format!("{}x80 {}x60", 21 * 86_400 + 600, 90 * 86_400))
-            .fires(20, 30, 45, own_expires),
         Case::new("a node's certificate is renewed very late")
             .with(expiry, &format!("{}x80 {}x60", 2 * 86_400 + 600, 90 * 86_400))
-            .at(10, &[])
-            .at(20, &[own_expires])
-            .at(30, &[&own_expires.replace("ticket", "page"), own_expires])
-            .at(45, &[]),
+            .fires(20, 30, 45, own_expires),
         Case::new("a live node cannot be scraped")
             .with("up{instance=\"eu-1\",job=\"tidings\"}", "1x20 0x60 1x20")
             .with("tidings_cluster_members{state=\"down\"}", "0x120")
@@ -241,10 +215,8 @@ fn node_setup() -> Vec<Case> {
 }
 
 fn replication() -> Vec<Case> {
-    let under = "tidings_cluster_under_replicated_partitions";
+    let under = "tidings_condition{condition=\"under_replicated\",subject=\"us\"}";
     let leaving = "tidings_cluster_node_leaving{node=\"eu-1\"}";
-    let held = "tidings_cluster_partitions{role=\"held\"}";
-    let assigned = "tidings_cluster_partitions{role=\"assigned\"}";
     let repair = "tidings_cluster_pulls_total{purpose=\"repair\"}";
     let lag = "tidings_replication_lag_seconds{node=\"eu-1\"}";
     let alive = "tidings_cluster_node_alive{node=\"eu-1\"}";
@@ -253,23 +225,17 @@ fn replication() -> Vec<Case> {
     let dropped = "tidings_replication_dropped_records_total{node=\"eu-1\"}";
     let of_eu_1 = |name: &str| format!("ticket {name}{{instance=\"us-1\",job=\"tidings\",node=\"eu-1\"}}");
     vec![
-        Case::new("partitions are under-replicated").with(under, "0x10 3x60 0x20").fires(
+        Case::new("partitions are under-replicated").with(under, "_x11 1x60 stale").fires(
             18,
             25,
             37,
-            "ticket TidingsUnderReplicated",
+            "ticket TidingsConditionLasting{condition=\"under_replicated\",subject=\"us\"}",
         ),
         Case::new("partitions are under-replicated while a node leaves")
-            .with(under, "0x10 3x60 0x20")
+            .with(under, "_x11 1x60 stale")
             .with(leaving, "0x9 1x60 0x20")
             .at(25, &[])
             .at(34, &[]),
-        Case::new("a handoff is stuck").with(assigned, "100x120").with(held, "100x10 90x60 100x20").fires(
-            18,
-            25,
-            37,
-            "ticket TidingsHandoffStuck{instance=\"us-1\"}",
-        ),
         Case::new("persistent digest mismatches")
             .with("tidings_cluster_digest_mismatches_total", &counter(&[(5, 120), (0, 120)]))
             .with(repair, &counter(&[(6, 240)]))
@@ -314,10 +280,6 @@ fn replication() -> Vec<Case> {
             .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (3000, 1), (0, 60)]))
             .at(14, &[])
             .at(22, &[]),
-        Case::new("a node reaches no holder")
-            .with("tidings_stale_replies_total", &counter(&[(0, 20), (1, 20), (0, 40)]))
-            .with("tidings_requests_total{action=\"announce\",outcome=\"ok\"}", &counter(&[(100_000, 100)]))
-            .fires(12, 18, 27, "page TidingsStaleReplies{instance=\"us-1\"}"),
     ]
 }
 
@@ -355,25 +317,12 @@ fn load() -> Vec<Case> {
             25,
             "ticket TidingsTaskPanicked{instance=\"us-1\",job=\"tidings\",worker=\"udp\"}",
         ),
-        Case::new("the trace collector is down")
-            .with("tidings_trace_spans_total{outcome=\"failed\"}", &counter(&[(0, 20), (9, 60), (0, 80)]))
-            .with("tidings_trace_spans_total{outcome=\"exported\"}", &counter(&[(9, 160)]))
-            .fires(20, 35, 60, "ticket TidingsTracesDropped{instance=\"us-1\"}"),
     ]
 }
 
 fn resources() -> Vec<Case> {
     let of_us_1 = |name: &str| format!("ticket {name}{{instance=\"us-1\",job=\"tidings\"}}");
     vec![
-        // Time begins at the epoch.
-        Case::new("snapshots are no longer written")
-            .with("tidings_snapshot_last_timestamp_seconds", "0+30x20 600x60 2430+30x60")
-            .with("process_start_time_seconds", "0x140")
-            .fires(25, 33, 45, &of_us_1("TidingsSnapshotTooOld")),
-        Case::new("a node has just started")
-            .with("tidings_snapshot_last_timestamp_seconds", "_x50 0x60")
-            .with("process_start_time_seconds", "_x50 1500x60")
-            .at(40, &[]),
         Case::new("a disk fills up")
             .with("tidings_data_disk_available_bytes", "50x10 5x30 50x20")
             .with("tidings_data_disk_size_bytes", "100x100")
@@ -384,11 +333,7 @@ fn resources() -> Vec<Case> {
             .at(30, &[]),
         Case::new("a damaged file is not repaired")
             .with("tidings_condition{condition=\"damaged\",subject=\"us-1\"}", "_x10 1x30 stale")
-            .fires(9, 14, 22, "page TidingsDataDamaged{instance=\"us-1\"}"),
-        Case::new("a node is full")
-            .with("tidings_limit_reached{limit=\"peers\"}", "0x10 1x30 0x20")
-            .with("tidings_limit_reached{limit=\"swarms\"}", "0x100")
-            .fires(9, 14, 22, "page TidingsStoreFull{instance=\"us-1\",job=\"tidings\",limit=\"peers\"}"),
+            .fires(9, 14, 24, "page TidingsConditionCritical{condition=\"damaged\",subject=\"us-1\"}"),
         Case::new("too many HTTP connections")
             .with("tidings_http_connections", "10x10 95x40 10x20")
             .with("tidings_http_connections_limit", "100x100")
@@ -461,12 +406,6 @@ fn probes() -> Vec<Case> {
             .with(&reason("counts"), "_x40 1 _x4 1 _x80")
             .with(&reason("late"), "1x120")
             .fires(22, 25, 45, &wrong),
-        Case::new("emergency mode starts and ends").with("tidings_emergency_mode", "0x20 1x20 0x20").fires(
-            9,
-            15,
-            25,
-            "ticket TidingsEmergencyMode",
-        ),
         Case::new("a prober is gone").with("up{instance=\"v1\",job=\"tidings-probe\"}", "1x20 0x40 1x20").fires(
             14,
             20,

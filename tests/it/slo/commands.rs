@@ -136,16 +136,16 @@ impl Fixture {
         (output.status.code(), text)
     }
 
-    /// Waits for a command from the alert's runbook section to produce the expected exit code and output.
-    fn expect(&self, runbook: &str, alert: &str, region: &str, command: &str, code: i32, text: &str) {
-        let section = sections(runbook).into_iter().find(|(name, _)| format!("Tidings{name}") == alert);
-        assert!(section.unwrap().1.contains(&format!("`{command}`")), "{alert} has no `{command}`");
+    /// Waits for a command from a section of the runbook to produce the expected exit code and output.
+    fn expect(&self, runbook: &str, heading: &str, region: &str, command: &str, code: i32, text: &str) {
+        let section = sections(runbook).into_iter().find(|(name, _)| *name == heading);
+        assert!(section.unwrap().1.contains(&format!("`{command}`")), "{heading} has no `{command}`");
         let mut last = String::new();
-        wait_until(&format!("{alert}: {command} ends with {code} and prints {text:?}"), || {
+        wait_until(&format!("{heading}: {command} ends with {code} and prints {text:?}"), || {
             let (ended, printed) = self.run(region, command);
             let is_expected = ended == Some(code) && printed.contains(text);
             if printed != last {
-                println!("{alert}: {command} ({ended:?})\n{printed}");
+                println!("{heading}: {command} ({ended:?})\n{printed}");
                 last = printed;
             }
             is_expected
@@ -160,15 +160,15 @@ impl Fixture {
 
         self.cluster.signal("eu-1", Signal::STOP);
         self.expect(runbook, "TidingsProbeFailing", "us", probe, 1, "timed out");
-        self.expect(runbook, "TidingsNodeDown", "us", neighbour, 1, "down");
+        self.expect(runbook, "node_down", "us", neighbour, 1, "down");
         self.cluster.signal("eu-1", Signal::CONT);
-        self.expect(runbook, "TidingsNodeDown", "us", neighbour, 0, "eu-1");
+        self.expect(runbook, "node_down", "us", neighbour, 0, "eu-1");
 
         let Network::Namespaces(network) = &self.cluster.network else { unreachable!("the fixture uses namespaces") };
         network.isolate("us");
-        self.expect(runbook, "TidingsGossipSplit", "eu", eu, 1, "down");
+        self.expect(runbook, "network_fault", "eu", eu, 1, "down");
         network.heal();
-        self.expect(runbook, "TidingsStaleReplies", "eu", eu, 0, "us-1");
+        self.expect(runbook, "stale_replies", "eu", eu, 0, "us-1");
 
         let https = "tidings probe --target https://eu.example.org/announce";
         write_certificate(self.home.path(), HOSTS[0].1, 2020);
@@ -178,7 +178,7 @@ impl Fixture {
 
         self.cluster.signal("eu-2", Signal::KILL);
         let remove = "tidings cluster remove eu-2 --admin 10.77.1.1:7070 --token-file admin-token";
-        self.expect(runbook, "TidingsNodeDown", "eu", remove, 0, "Removed eu-2");
-        self.expect(runbook, "TidingsGossipSplit", "eu", eu, 0, "left");
+        self.expect(runbook, "node_down", "eu", remove, 0, "Removed eu-2");
+        self.expect(runbook, "network_fault", "eu", eu, 0, "left");
     }
 }

@@ -33,9 +33,9 @@ fn page_inhibits_only_the_matching_ticket() {
 
     let burn = "TidingsAvailabilityBudgetBurn";
     let alerts = [
-        json!({"alertname": "TidingsNodeCertificateExpiring", "severity": "page", "instance": "eu-1"}),
-        json!({"alertname": "TidingsNodeCertificateExpiring", "severity": "ticket", "instance": "eu-1"}),
-        json!({"alertname": "TidingsNodeCertificateExpiring", "severity": "ticket", "instance": "eu-2"}),
+        json!({"alertname": "TidingsHttpsCertificateExpiring", "severity": "page", "instance": "eu-1"}),
+        json!({"alertname": "TidingsHttpsCertificateExpiring", "severity": "ticket", "instance": "eu-1"}),
+        json!({"alertname": "TidingsHttpsCertificateExpiring", "severity": "ticket", "instance": "eu-2"}),
         json!({"alertname": burn, "severity": "page", "slo": "availability", "window": "1h"}),
         json!({"alertname": burn, "severity": "ticket", "slo": "availability", "window": "3d"}),
     ];

@@ -7,32 +7,39 @@ use crate::slo::{alert_names, read, rules};
 /// Required parts of each alert's section, in order.
 const PARTS: [&str; 6] = ["**Impact**", "**Diagnose**", "**Mitigate**", "**Failover**", "**Verify**", "**Follow-up**"];
 
-/// Returns each alert section's name, without the `Tidings` prefix, and its text.
+/// Returns the heading and the text of each section about a condition or an alert.
 pub fn sections(runbook: &str) -> Vec<(&str, &str)> {
-    let sections = runbook.split("\n### Tidings").skip(1).map(|section| section.split_once('\n').unwrap());
+    let sections = runbook.split("\n### ").skip(1).map(|section| section.split_once('\n').unwrap());
     sections.map(|(name, text)| (name, text.split("\n## ").next().unwrap())).collect()
 }
 
 #[test]
-fn sections_match_alerts() {
+fn runbook_names_exactly_the_alerts() {
     let runbook = read("docs/guide/runbook.md");
     let rules = rules();
-    let described: Vec<String> = sections(&runbook).iter().map(|(name, _)| format!("Tidings{name}")).collect();
-    let unique: BTreeSet<&String> = described.iter().collect();
-    assert_eq!(unique.len(), described.len(), "duplicate section");
-    let alerts: BTreeSet<String> = alert_names(&rules).into_iter().map(str::to_owned).collect();
-    let described: BTreeSet<String> = described.into_iter().collect();
-    assert_eq!(alerts, described);
+    let words = runbook.split(|c: char| !c.is_ascii_alphabetic());
+    let named: BTreeSet<_> = words.filter(|word| word.starts_with("Tidings") && *word != "Tidings").collect();
+    assert_eq!(named, BTreeSet::from_iter(alert_names(&rules)));
+}
+
+#[test]
+fn rules_name_existing_conditions() {
+    let runbook = read("docs/guide/runbook.md");
+    let rules = rules();
+    let matchers = rules.split("{condition").skip(1).map(|rest| rest.split('"').nth(1).unwrap());
+    for condition in matchers.flat_map(|matcher| matcher.split('|')) {
+        assert!(sections(&runbook).iter().any(|(name, _)| *name == condition), "{condition}");
+    }
 }
 
 #[test]
 fn sections_have_all_parts() {
     let runbook = read("docs/guide/runbook.md");
-    for (name, text) in sections(&runbook) {
+    for (name, text) in sections(&runbook).into_iter().filter(|(name, _)| name.starts_with("Tidings")) {
         let mut rest = text;
         for part in PARTS {
             let found = rest.split_once(part);
-            rest = found.unwrap_or_else(|| panic!("Tidings{name} lacks {part}, or has it out of order")).1;
+            rest = found.unwrap_or_else(|| panic!("{name} lacks {part}, or has it out of order")).1;
         }
     }
 }

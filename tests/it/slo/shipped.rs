@@ -34,7 +34,7 @@ fn cli_generates_rules_and_dashboards() {
     let (code, own, _) = run(&["rules", "--config", &path("tidings.toml"), "--runbook", "https://wiki.example.org/r"]);
     assert_eq!(code, Some(0));
     assert!(own.contains("> 14.4 * 0.01\n") && own.contains("le=\"0.05\""), "{own}");
-    assert!(own.contains("runbook_url: \"https://wiki.example.org/r#tidingsnodedown\"\n"));
+    assert!(own.contains("runbook_url: \"https://wiki.example.org/r#node_down\"\n"));
 
     fs::write(path("tidings.toml"), "[slo]\nregion_latency_threshold = '70ms'\n").unwrap();
     let (code, _, error) = run(&["rules", "--config", &path("tidings.toml")]);
