@@ -17,6 +17,7 @@ mod listener;
 mod metered;
 mod metrics;
 mod pipeline;
+mod plain_head;
 mod request_line;
 mod scrape;
 mod service;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::announce::{self, HttpAnnounce, Reply};
 use super::connections::{BriefSlot, caller};
 use super::context::HttpContext;
+use super::plain_head::PlainHead;
 use super::request_line::is_clean_target;
 use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
 use crate::access::Refusal;
@@ -29,9 +30,8 @@ pub(super) const MAX_REQUEST_BYTES: usize = 2048;
 const MAX_HEADERS: usize = 16;
 /// Only a reply that exceeds the socket's buffer has to wait at all.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Headers that change how a request is framed or served, besides those of proxies.
-const UNUSUAL_HEADERS: [&str; 6] =
-    ["transfer-encoding", "expect", "upgrade", "sec-websocket-key", PROBE_HEADER, TRACEPARENT];
+/// Headers that change how a request is served, besides those of proxies.
+const UNUSUAL_HEADERS: [&str; 3] = ["sec-websocket-key", PROBE_HEADER, TRACEPARENT];
 
 /// The head of a plain announce, after whose reply the connection closes.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,34 +61,23 @@ impl<'a> Head<'a> {
             return None;
         }
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        let mut request = httparse::Request::new(&mut headers);
-        if request.parse(bytes).ok()? != httparse::Status::Complete(bytes.len()) {
+        let httparse::Status::Complete(plain) = PlainHead::parse(bytes, &mut headers)? else { return None };
+        if plain.length != bytes.len() || !plain.is_last || !is_clean_target(plain.target.as_bytes()) {
             return None;
         }
-        let target = request.path.filter(|target| is_clean_target(target.as_bytes()))?;
-        let (path, query) = target.split_once('?')?;
-        let mut head = Self { path, query, host: None, user_agent: None, is_http_11: request.version? == 1 };
-        let mut closes = !head.is_http_11;
-        for header in &*request.headers {
+        let (path, query) = plain.target.split_once('?')?;
+        let mut head = Self { path, query, host: None, user_agent: None, is_http_11: plain.is_http_11 };
+        for header in plain.headers {
             let is_named = |name: &str| header.name.eq_ignore_ascii_case(name);
             if is_named("host") {
                 head.host.get_or_insert(header.value);
             } else if is_named("user-agent") {
                 head.user_agent.get_or_insert(header.value);
-            } else if is_named("connection") {
-                if !header.value.eq_ignore_ascii_case(b"close") {
-                    return None;
-                }
-                closes = true;
-            } else if is_named("content-length") {
-                if header.value != b"0" {
-                    return None;
-                }
             } else if UNUSUAL_HEADERS.into_iter().chain(FORWARDING_HEADERS).any(is_named) {
                 return None;
             }
         }
-        if closes && action_of(path) == Action::Announce { Some(head) } else { None }
+        if action_of(path) == Action::Announce { Some(head) } else { None }
     }
 }
 

@@ -1,17 +1,15 @@
 //! The little of HTTP/1.1 (RFC 9112) that announces and scrapes need.
-//!
-//! Anything unusual goes to hyper, so this must accept only requests that hyper would read in the same way. The fuzz
-//! target `http_head` checks that.
 
 use std::collections::VecDeque;
 
 use hyper::Request;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::response;
 use tidings_protocol::query::ScrapeQuery;
 use tidings_telemetry::outcome::Action;
 
 use crate::frontend::http::connection::MAX_HEADER_BYTES;
+use crate::frontend::http::plain_head::PlainHead;
 use crate::frontend::http::service::action_of;
 
 /// Enough for a client behind a CDN and a proxy.
@@ -42,25 +40,21 @@ impl Parsed {
     /// Reads the first request of `input`.
     pub fn from_input(input: &[u8]) -> Self {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        let mut head = httparse::Request::new(&mut headers);
-        match head.parse(input) {
-            Ok(httparse::Status::Complete(length)) if length < MAX_HEADER_BYTES => {
-                TrackerRequest::from_head(&head, length).map_or(Self::Other, Self::Request)
+        match PlainHead::parse(input, &mut headers) {
+            Some(httparse::Status::Complete(head)) if head.is_http_11 && head.length < MAX_HEADER_BYTES => {
+                TrackerRequest::from_head(&head).map_or(Self::Other, Self::Request)
             }
-            Ok(httparse::Status::Partial) if input.len() < MAX_HEADER_BYTES => Self::Partial,
+            Some(httparse::Status::Partial) if input.len() < MAX_HEADER_BYTES => Self::Partial,
             _ => Self::Other,
         }
     }
 }
 
 impl TrackerRequest {
-    fn from_head(head: &httparse::Request<'_, '_>, length: usize) -> Option<Self> {
-        if !matches!(head.method, Some("GET" | "POST")) || head.version != Some(1) {
-            return None;
-        }
+    fn from_head(head: &PlainHead<'_, '_>) -> Option<Self> {
         let mut request = Request::new(String::new());
-        *request.method_mut() = head.method?.parse().ok()?;
-        *request.uri_mut() = head.path?.parse().ok()?;
+        *request.method_mut() = head.method.parse().ok()?;
+        *request.uri_mut() = head.target.parse().ok()?;
         let action = action_of(request.uri().path());
         let query = request.uri().query().unwrap_or_default().as_bytes();
         let names_torrents = || ScrapeQuery::parse(query, 1).is_ok_and(|query| !query.info_hashes.is_empty());
@@ -68,20 +62,12 @@ impl TrackerRequest {
         if !is_served_here {
             return None;
         }
-        let mut is_last = false;
         request.headers_mut().reserve(head.headers.len());
-        for header in &*head.headers {
+        for header in head.headers {
             let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
-            match name {
-                CONTENT_LENGTH if header.value == b"0" && !request.headers().contains_key(CONTENT_LENGTH) => {}
-                CONTENT_LENGTH | TRANSFER_ENCODING | EXPECT | UPGRADE => return None,
-                CONNECTION if header.value.eq_ignore_ascii_case(b"close") => is_last = true,
-                CONNECTION if is_last || !header.value.eq_ignore_ascii_case(b"keep-alive") => return None,
-                _ => {}
-            }
             request.headers_mut().append(name, HeaderValue::from_bytes(header.value).ok()?);
         }
-        Some(Self { request, action, length, is_last })
+        Some(Self { request, action, length: head.length, is_last: head.is_last })
     }
 }
 
