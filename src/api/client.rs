@@ -13,9 +13,9 @@ use tokio::time::timeout;
 
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
-    Condition, EmergencyReport, EmergencyRequest, EventsReport, LookupReport, MESSAGE_PACK, NodeReport, NodesReport,
-    PartitionsReport, PlanRequest, PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TraceReport,
-    TracesReport, WatchReport, WatchRequest,
+    Condition, EmergencyReport, EmergencyRequest, LookupReport, MESSAGE_PACK, NodeReport, NodesReport, PlanRequest,
+    PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TraceReport, TracesReport, WatchReport,
+    WatchRequest,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,27 +108,11 @@ impl ApiClient {
         Ok(status)
     }
 
-    /// Fetches the report of `/readyz`, whether or not the node is ready.
-    pub async fn readiness<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        let (_, body) = self.exchange(self.request(Method::GET, "/readyz").await?).await?;
-        serde_json::from_slice(&body).map_err(ClientError::Malformed)
-    }
-
     /// Fetches a summary of every node.
     pub async fn nodes(&self) -> Result<NodesReport, ClientError> {
         let mut report: NodesReport = self.get("/api/v1/nodes").await?;
         self.resolve_links(&mut report.conditions);
         Ok(report)
-    }
-
-    /// Fetches the recent events of all nodes.
-    pub async fn events(&self) -> Result<EventsReport, ClientError> {
-        self.get("/api/v1/events").await
-    }
-
-    /// Fetches the partitions of every node and the handoffs in progress.
-    pub async fn partitions(&self) -> Result<PartitionsReport, ClientError> {
-        self.get("/api/v1/partitions").await
     }
 
     /// Lists recent traces. `query` is a URL query with any of `slow`, `failed`, `refused`, `cluster`, `node=ID`,
@@ -273,17 +257,14 @@ impl ApiClient {
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
-        let (status, body) = self.exchange(request).await?;
+        let (status, body) =
+            timeout(self.timeout, exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))??;
         if status == StatusCode::OK {
             return Ok(body);
         }
         let problem = serde_json::from_slice::<Problem>(&body);
         let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
         Err(ClientError::Rejected { status, detail })
-    }
-
-    async fn exchange(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
-        timeout(self.timeout, exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))?
     }
 }
 

@@ -39,14 +39,6 @@ impl<'a> Value<'a> {
             _ => None,
         }
     }
-
-    /// Returns the list elements, or `None` for another type.
-    pub fn as_list(&self) -> Option<&[Value<'a>]> {
-        match self {
-            Self::List(values) => Some(values),
-            _ => None,
-        }
-    }
 }
 
 /// The input is not canonical bencode.

@@ -38,12 +38,8 @@ pub use response::{
     write_announce, write_connect, write_error, write_identity, write_scrape, write_scrape_entry,
 };
 
-/// Size of a connect request, the shortest valid request, in bytes.
-pub const CONNECT_REQUEST_LEN: usize = 16;
 /// Size of an announce request without options, in bytes.
 pub const ANNOUNCE_REQUEST_LEN: usize = 98;
-/// Size of a scrape request without its info hashes, in bytes.
-pub const SCRAPE_REQUEST_HEADER_LEN: usize = 16;
 
 /// The `protocol_id` that replaces the connection id in a connect request.
 const CONNECT_MAGIC: u64 = 0x0417_2710_1980;

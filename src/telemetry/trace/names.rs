@@ -159,8 +159,6 @@ pub mod key {
     pub const WATCH: &str = "tidings.watch";
     /// Reason for tail sampling: `slow`, `failed`, `refused` or `warning`. Absent from head-sampled traces.
     pub(crate) const SAMPLING_REASON: &str = "tidings.sampling.reason";
-    /// Number of announces in a batch.
-    pub const ANNOUNCES: &str = "tidings.announces";
     /// Number of records in a batch.
     pub const RECORDS: &str = "tidings.records";
     /// Whether a batch is sent to another region.
