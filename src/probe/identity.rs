@@ -32,22 +32,25 @@ impl Identities {
     }
 }
 
+/// Returns the first announce of a new peer that has `left` bytes to download.
+pub fn random_peer(info_hash: InfoHash, left: i64, random: &mut StdRng) -> AnnounceParams {
+    let mut peer_id = *b"-TI0000-            ";
+    peer_id[8..].copy_from_slice(hex::encode(random.random::<[u8; 6]>()).as_bytes());
+    let port = random.random_range(FIRST_PORT..=u16::MAX);
+    AnnounceParams { info_hash, peer_id, key: random.random(), event: Event::Started, left, num_want: NUM_WANT, port }
+}
+
 /// Generates identities for `targets` targets. All ports are distinct.
 pub(crate) fn identities(targets: usize, random: &mut StdRng) -> Vec<Identities> {
     let mut ports: Vec<u16> = Vec::with_capacity(targets * 4);
     let mut next = |info_hash, left, random: &mut StdRng| {
-        let port = loop {
-            let port = random.random_range(FIRST_PORT..=u16::MAX);
-            if !ports.contains(&port) {
-                break port;
+        loop {
+            let peer = random_peer(info_hash, left, random);
+            if !ports.contains(&peer.port) {
+                ports.push(peer.port);
+                break peer;
             }
-        };
-        ports.push(port);
-        let mut peer_id = *b"-TI0000-            ";
-        peer_id[8..].copy_from_slice(hex::encode(random.random::<[u8; 6]>()).as_bytes());
-        let event = Event::Started;
-        let num_want = NUM_WANT;
-        AnnounceParams { info_hash, peer_id, key: random.random(), event, left, num_want, port }
+        }
     };
     let mut all = Vec::with_capacity(targets);
     for _ in 0..targets {

@@ -95,7 +95,7 @@ impl<'a> Session<'a> {
             }
             Transport::Http(client)
         };
-        let family = if addr.ip().to_canonical().is_ipv4() { Family::V4 } else { Family::V6 };
+        let family = Family::of(addr.ip().to_canonical());
         Ok(Self { clock, limits, url, transport, family, nodes: Vec::new(), live: Vec::new() })
     }
 
@@ -145,12 +145,10 @@ impl<'a> Session<'a> {
     /// # Errors
     /// Fails if the tracker is unreachable or slow, rejects the request, or fails the handshake.
     pub async fn connect(&mut self) -> Result<(), ProbeError> {
-        let clock = self.clock;
-        let limits = self.limits;
-        with_limits(clock, limits, async {
+        with_limits(self.clock, self.limits, async {
             match &mut self.transport {
                 Transport::Udp { client, connection, .. } => {
-                    *connection = Some((connect(client).await?, clock.uptime()));
+                    *connection = Some((connect(client).await?, self.clock.uptime()));
                     Ok(())
                 }
                 Transport::Http(client) => Ok(client.connect().await?),
@@ -168,15 +166,10 @@ impl<'a> Session<'a> {
         if params.event != Event::Stopped && !self.live.iter().any(is_same_peer) {
             self.live.push(*params);
         }
-        let clock = self.clock;
-        let limits = self.limits;
-        let family = self.family;
-        let url = self.url;
-        let nodes = &mut self.nodes;
-        with_limits(clock, limits, async {
+        with_limits(self.clock, self.limits, async {
             match &mut self.transport {
                 Transport::Udp { client, options, connection } => {
-                    let id = connection_id(client, connection, clock).await?;
+                    let id = connection_id(client, connection, self.clock).await?;
                     let encode = |out: &mut Vec<u8>, transaction_id| {
                         params.encode_udp(out, id, transaction_id, Options::new(options));
                     };
@@ -184,10 +177,10 @@ impl<'a> Session<'a> {
                 }
                 Transport::Http(client) => {
                     let mut target = Vec::new();
-                    announce_target(&mut target, &url.path, params);
+                    announce_target(&mut target, &self.url.path, params);
                     let reply = client.get(&target).await?;
-                    record_node(nodes, &reply);
-                    read_http_announce(&reply, family)
+                    record_node(&mut self.nodes, &reply);
+                    read_http_announce(&reply, self.family)
                 }
             }
         })
@@ -195,14 +188,10 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) async fn scrape(&mut self, info_hash: InfoHash) -> Result<Counts, ProbeError> {
-        let clock = self.clock;
-        let limits = self.limits;
-        let url = self.url;
-        let nodes = &mut self.nodes;
-        with_limits(clock, limits, async {
+        with_limits(self.clock, self.limits, async {
             match &mut self.transport {
                 Transport::Udp { client, connection, .. } => {
-                    let id = connection_id(client, connection, clock).await?;
+                    let id = connection_id(client, connection, self.clock).await?;
                     let encode = |out: &mut Vec<u8>, transaction_id| {
                         udp::encode_scrape(out, id, transaction_id, &[info_hash.0]);
                     };
@@ -219,9 +208,9 @@ impl<'a> Session<'a> {
                 }
                 Transport::Http(client) => {
                     let mut target = Vec::new();
-                    scrape_target(&mut target, &url.path, [info_hash]);
+                    scrape_target(&mut target, &self.url.path, [info_hash]);
                     let reply = client.get(&target).await?;
-                    record_node(nodes, &reply);
+                    record_node(&mut self.nodes, &reply);
                     match read_scrape(reply.body())?[..] {
                         [(hash, counts)] if hash == info_hash.0 => Ok(counts),
                         // HTTP omits unknown swarms, whereas UDP reports zero counts.
@@ -236,11 +225,10 @@ impl<'a> Session<'a> {
 
     /// Identifies the serving node over UDP, using a scrape that only Tidings recognizes. HTTP uses response headers.
     pub(crate) async fn identify_node(&mut self) {
-        let clock = self.clock;
         let slow = self.limits.slow;
         let Transport::Udp { client, connection, .. } = &mut self.transport else { return };
         let request = async {
-            let id = connection_id(client, connection, clock).await?;
+            let id = connection_id(client, connection, self.clock).await?;
             let encode =
                 |out: &mut Vec<u8>, transaction_id| udp::encode_scrape(out, id, transaction_id, &[WHICH_NODE.0]);
             match client.exchange(encode).await? {

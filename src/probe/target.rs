@@ -240,7 +240,10 @@ impl LagRetries {
 }
 
 /// Resolves a target to a non-empty list of addresses of the requested family.
-pub(crate) async fn resolve(url: &TrackerUrl, spec: &Spec) -> Result<Vec<SocketAddr>, ProbeError> {
+///
+/// # Errors
+/// Fails if the lookup fails, times out or finds no such address.
+pub async fn resolve(url: &TrackerUrl, spec: &Spec) -> Result<Vec<SocketAddr>, ProbeError> {
     if let Some(address) = spec.address {
         return Ok(vec![address]);
     }

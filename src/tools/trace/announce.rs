@@ -7,8 +7,8 @@ use anyhow::{Context, anyhow};
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 use tidings_api::{Addresses, NodeSpan, TraceReport};
-use tidings_common::clock::{Clock, SystemClock};
-use tidings_probe::{Limits, Session, Spec, Trace, client_config};
+use tidings_common::clock::SystemClock;
+use tidings_probe::{Limits, Session, Spec, Trace, client_config, random_peer, resolve};
 use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl};
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Event, InfoHash};
@@ -25,8 +25,6 @@ const WAIT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_millis(100
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A trace is final after this long without new spans. It covers several cross-region batches, sent every 100 ms.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// Start of the dynamic port range, which has no assigned services (RFC 6335).
-const FIRST_PORT: u16 = 49_152;
 
 /// The announce to send.
 #[derive(Debug)]
@@ -65,26 +63,24 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
         .then(|| client_config(None, false))
         .transpose()
         .map_err(|error| Failure::Settings(error.into()))?;
-    let resolved = tokio::task::spawn_blocking({
-        let url = url.clone();
-        move || url.resolve()
-    });
-    let addresses = resolved.await.context("cannot resolve names")?.with_context(|| format!("--at {url}"))?;
-    let addr = *addresses.first().with_context(|| format!("--at {url} has no address"))?;
-
     let mut random = StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")?;
     let clock = SystemClock::start();
     let trace = Trace::new(&mut random);
     let limits = Limits { timeout: ANNOUNCE_TIMEOUT, slow: ANNOUNCE_TIMEOUT, replication: ANNOUNCE_TIMEOUT };
     let spec = Spec { tls, ..Spec::new(vec![url.clone()], limits) };
-    let params = params(info_hash, &mut random);
-    let first = TransactionId(random.random());
-    let (result, local) = send(&spec, &clock, &url, addr, Some(&trace), first, &params).await;
-    let peers = result.with_context(|| format!("announce to {url} failed"))?;
+    let addr = resolve(&url, &spec).await.with_context(|| format!("--at {url}"))?[0];
+    let params = random_peer(info_hash, 1, &mut random);
+    let mut send = async |params: &AnnounceParams, trace: Option<&Trace>| {
+        let mut session = Session::new(&spec, &clock, &url, addr, trace, TransactionId(random.random())).await?;
+        session.connect().await?;
+        let reply = session.announce(params).await?;
+        anyhow::Ok((reply.peers.len(), session.local_ip()))
+    };
+    let (peers, local) = send(&params, Some(&trace)).await.with_context(|| format!("announce to {url} failed"))?;
     let report = wait(node, &trace.id, options.wait).await;
     let stopped = AnnounceParams { event: Event::Stopped, num_want: 0, ..params };
     // If this fails, the peer expires after announce.peer_ttl.
-    let _ = send(&spec, &clock, &url, addr, None, TransactionId(first.0.wrapping_add(1000)), &stopped).await;
+    let _ = send(&stopped, None).await;
     let report = report.ok_or_else(|| {
         Failure::Run(anyhow!(
             "{url} served the announce, but trace {} was not found: check that telemetry.trusted_probes on that node \
@@ -94,42 +90,6 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
         ))
     })?;
     Ok(Announced { url, info_hash, peers, report })
-}
-
-/// Returns the parameters of a synthetic leecher.
-fn params(info_hash: InfoHash, random: &mut StdRng) -> AnnounceParams {
-    let mut peer_id = *b"-TI0000-            ";
-    peer_id[8..].copy_from_slice(hex::encode(random.random::<[u8; 6]>()).as_bytes());
-    AnnounceParams {
-        info_hash,
-        peer_id,
-        key: random.random(),
-        event: Event::Started,
-        left: 1,
-        num_want: 50,
-        port: random.random_range(FIRST_PORT..=u16::MAX),
-    }
-}
-
-/// Sends one announce. Returns the number of peers in the response, and the local address.
-async fn send(
-    spec: &Spec,
-    clock: &dyn Clock,
-    url: &TrackerUrl,
-    addr: std::net::SocketAddr,
-    trace: Option<&Trace>,
-    first: TransactionId,
-    params: &AnnounceParams,
-) -> (anyhow::Result<usize>, IpAddr) {
-    let mut session = match Session::new(spec, clock, url, addr, trace, first).await {
-        Ok(session) => session,
-        Err(error) => return (Err(error.into()), addr.ip()),
-    };
-    let mut result = session.connect().await.map(|()| 0);
-    if result.is_ok() {
-        result = session.announce(params).await.map(|reply| reply.peers.len());
-    }
-    (result.map_err(Into::into), session.local_ip())
 }
 
 /// Polls until the trace is complete or the timeout expires. Returns `None` if no span was found.
