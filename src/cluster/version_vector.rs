@@ -42,13 +42,4 @@ impl<S: Copy + Default + Ord> VersionVector<S> {
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (u64, S)> {
         self.0.iter().map(|(writer, stamp)| (*writer, *stamp))
     }
-
-    /// Returns a copy in which no writer is beyond its `limit`.
-    pub fn capped(&self, limit: impl Fn(u64) -> S) -> Self {
-        let mut capped = Self::default();
-        for (writer, stamp) in self.iter() {
-            capped.advance(writer, stamp.min(limit(writer)));
-        }
-        capped
-    }
 }
