@@ -4,18 +4,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "measures real processes in real time")]
 
-mod acl;
 mod collector;
-mod comparison;
-mod console;
-#[cfg(feature = "kafka")]
-mod events;
-mod latency;
-mod load_step;
 mod private;
 mod processes;
-mod refusals;
-mod site;
 mod traces;
 mod viewers;
 mod webtorrent;
@@ -46,62 +37,14 @@ struct Args {
     bench: bool,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 enum Name {
-    /// CPU time and memory of rate limits and a list of 5 million torrents.
-    Acl,
     /// CPU time of tracing, and latency when the collector fails.
     Traces,
-    /// CPU time of the console, `tidings top` and metric scrapes.
-    Console,
-    /// CPU time of a refusal, relative to a served announce.
-    Refusals,
-    /// CPU time of exporting and replaying announce events. Needs `--features kafka` and Tansu.
-    Events,
     /// CPU time and memory of private mode with 5 million peers, relative to public mode.
     Private,
-    /// CPU time of a UNIT3D site's node and database. Needs MariaDB, or MySQL in TEST_MYSQLD.
-    Site,
     /// CPU time and memory of WebTorrent, relative to aquatic_ws, which is installed if missing.
     Webtorrent,
-    /// Latency at half capacity during expiry and snapshots, beside a bare responder.
-    Latency,
-    /// A step from idle to saturation. Its second figure needs root and cgroup v1.
-    LoadStep,
-}
-
-impl Name {
-    /// Checks for the programs that the bench needs, or installs them.
-    fn prepare(self) -> Result<()> {
-        match self {
-            Self::Events => {
-                ensure!(cfg!(feature = "kafka"), "run `cargo bench --features kafka --bench costs -- events`");
-                require("tansu", "run `tests/setup tansu` and add target/tools/bin to PATH")
-            }
-            Self::Site => site::prepare(),
-            Self::Webtorrent => webtorrent::prepare(),
-            _ => Ok(()),
-        }
-    }
-
-    fn run(self, rounds: Option<usize>) -> Result<()> {
-        match self {
-            Self::Acl => acl::run(rounds.unwrap_or(9)),
-            Self::Traces => traces::run(rounds.unwrap_or(9)),
-            Self::Console => console::run(),
-            Self::Refusals => refusals::run(rounds.unwrap_or(7)),
-            Self::Events => {
-                #[cfg(feature = "kafka")]
-                events::run(rounds.unwrap_or(5));
-            }
-            Self::Private => private::run(),
-            Self::Site => site::run(),
-            Self::Webtorrent => webtorrent::run(rounds.unwrap_or(3)),
-            Self::Latency => latency::run(rounds.unwrap_or(3)),
-            Self::LoadStep => load_step::run(rounds.unwrap_or(5))?,
-        }
-        Ok(())
-    }
 }
 
 fn main() -> Result<()> {
@@ -110,16 +53,21 @@ fn main() -> Result<()> {
     for program in ["taskset", "setpriv"] {
         require(program, "install util-linux")?;
     }
-    for name in &args.names {
-        name.prepare()?;
+    if args.names.contains(&Name::Webtorrent) {
+        webtorrent::prepare()?;
     }
 
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     pin(std::process::id(), LOAD_CORE);
+    let rounds = args.rounds.map(NonZeroUsize::get);
     for name in args.names {
         println!("== {name:?}");
-        name.run(args.rounds.map(NonZeroUsize::get))?;
+        match name {
+            Name::Traces => traces::run(rounds.unwrap_or(9)),
+            Name::Private => private::run(),
+            Name::Webtorrent => webtorrent::run(rounds.unwrap_or(3)),
+        }
     }
     Ok(())
 }

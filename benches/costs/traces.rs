@@ -1,5 +1,6 @@
 //! CPU time of tracing, and client latency when the collector is killed.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use tidings_testkit::comparison::median;
@@ -7,8 +8,22 @@ use tidings_testkit::load_report::finish;
 use tidings_testkit::tracker::TrackerProcess;
 
 use crate::collector::Collector;
-use crate::comparison::{Comparison, POPULATION, Variant, Work};
 use crate::processes::{spawn_load, start_tracker};
+
+/// Flags of `tidings load`.
+const POPULATION: &str = "--swarms 100000 --peers 500000";
+/// Long enough for a node to store all peers.
+const WARM_UP_SECONDS: usize = 4;
+/// Measurements per node and round.
+const TURNS: usize = 4;
+const TURN_SECONDS: usize = 2;
+/// The first is the baseline.
+const VARIANTS: [(&str, Tracing); 4] = [
+    ("without tracing", Tracing::Off),
+    ("with the last traces kept in memory", Tracing::BufferOnly),
+    ("with one announce in 10,000 traced", Tracing::Exported(0.0001)),
+    ("with one announce in 100 traced", Tracing::Exported(0.01)),
+];
 
 /// Seconds of load before and after the collector is killed.
 const PHASE_SECONDS: u64 = 10;
@@ -30,34 +45,70 @@ fn start(collector: &Collector, tracing: Tracing) -> TrackerProcess {
     }
 }
 
+/// The replies that a node has sent, and the CPU time that they took.
+#[derive(Clone, Copy, Default)]
+struct Work {
+    replies: f64,
+    cpu_seconds: f64,
+}
+
+impl Work {
+    /// Saturates `tracker` for `seconds`, and adds what it has done.
+    fn measure(&mut self, tracker: &TrackerProcess, seconds: usize) {
+        let cpu_seconds = || tracker.metrics().sum("process_cpu_seconds_total", &[]);
+        let before = cpu_seconds();
+        let load = spawn_load(tracker.udp[0], &format!("{POPULATION} --duration {seconds}s"));
+        self.replies += finish(load).json()["load"]["responses"].as_f64().unwrap();
+        self.cpu_seconds += cpu_seconds() - before;
+    }
+
+    fn replies_per_cpu_second(self) -> f64 {
+        assert!(self.replies > 0.0 && self.cpu_seconds > 0.0, "empty CPU sample");
+        self.replies / self.cpu_seconds
+    }
+}
+
+/// The variants alternate under the same load, so that drift in the speed of the machine affects them equally. Each
+/// round has new processes, because memory layout affects speed.
 pub fn run(rounds: usize) {
     let collector = Collector::start();
-    let comparison = Comparison {
-        baseline: Tracing::Off,
-        variants: vec![
-            Variant { name: "with the last traces kept in memory", config: Tracing::BufferOnly },
-            Variant { name: "with one announce in 10,000 traced", config: Tracing::Exported(0.0001) },
-            Variant { name: "with one announce in 100 traced", config: Tracing::Exported(0.01) },
-        ],
-        population: POPULATION,
-        rounds,
-        turns: 4,
-    };
+    let order = |shift: usize| (0..VARIANTS.len()).cycle().skip(shift).take(VARIANTS.len());
+    let mut ratios = VARIANTS.map(|_| Vec::new());
     let mut capacity = 0.0f64;
-    let verify = |tracing: &Tracing, tracker: &TrackerProcess, work: Work| {
-        let metrics = tracker.metrics();
-        let spans = |outcome: &str| metrics.sum("tidings_trace_spans_total", &[outcome]);
-        let exported = spans("exported");
-        assert_eq!(spans("queue_full") + spans("failed"), 0.0, "dropped spans understate the cost");
-        match tracing {
-            // Each sampled announce has five spans.
-            Tracing::Exported(ratio) => assert!(exported >= 4.5 * ratio * work.replies, "{exported} spans"),
-            Tracing::Off | Tracing::BufferOnly => assert_eq!(exported, 0.0),
+    for round in 0..rounds {
+        let mut trackers = BTreeMap::new();
+        for at in order(round) {
+            trackers.insert(at, start(&collector, VARIANTS[at].1));
+            Work::default().measure(&trackers[&at], WARM_UP_SECONDS);
         }
-        capacity = capacity.max(work.replies / comparison.measured_seconds());
-    };
-    comparison.run(|tracing| start(&collector, *tracing), verify);
+        let mut work = VARIANTS.map(|_| Work::default());
+        for at in (0..TURNS).flat_map(order) {
+            work[at].measure(&trackers[&at], TURN_SECONDS);
+        }
+        let rates = work.map(Work::replies_per_cpu_second);
+        println!("round {round}: {rates:.0?} replies per CPU second");
+        for (at, tracker) in trackers {
+            assert_exported(&tracker, VARIANTS[at].1, work[at].replies);
+            ratios[at].push(rates[at] / rates[0]);
+            capacity = capacity.max(work[at].replies / (TURNS * TURN_SECONDS) as f64);
+        }
+    }
+    for ((name, _), ratios) in VARIANTS.iter().zip(ratios).skip(1) {
+        println!("replies per CPU second {name}: {:.3} of the baseline", median(ratios));
+    }
     measure_collector_failure(collector, (capacity / 2.0) as u64);
+}
+
+fn assert_exported(tracker: &TrackerProcess, tracing: Tracing, replies: f64) {
+    let metrics = tracker.metrics();
+    let spans = |outcome: &str| metrics.sum("tidings_trace_spans_total", &[outcome]);
+    let exported = spans("exported");
+    assert_eq!(spans("queue_full") + spans("failed"), 0.0, "dropped spans understate the cost");
+    match tracing {
+        // Each sampled announce has five spans.
+        Tracing::Exported(ratio) => assert!(exported >= 4.5 * ratio * replies, "{exported} spans"),
+        Tracing::Off | Tracing::BufferOnly => assert_eq!(exported, 0.0),
+    }
 }
 
 /// Prints the latency before and after the collector is killed, at `rate` requests per second.
