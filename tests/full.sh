@@ -48,7 +48,8 @@ gate() {
     while read -r name reason; do
         if [[ $reason != *fault-injection* ]] && grep -qxF "$name" <<<"$tests"; then filter+=" - test(=$name)"; fi
     done <<<"$ignored"
-    filter="($filter)"
+    # Each of these floods takes both cores, so they are left to the scenario abuse-charges.
+    filter="($filter - test(abuse::charges::))"
     while read -r binary part; do
         [[ $tests == *"$part"* ]] || fail "tests/gate.txt: no test matches $part"
         filter+=" | $(filterset "$binary" "$part")"
