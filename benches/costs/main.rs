@@ -6,7 +6,6 @@
 
 mod collector;
 mod private;
-mod processes;
 mod traces;
 mod viewers;
 mod webtorrent;
@@ -15,10 +14,9 @@ use std::num::NonZeroUsize;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tidings_testkit::pinned::LOAD_CORE;
-
-use crate::processes::{pin, require};
+use tidings_testkit::binary::directory_of;
+use tidings_testkit::pinned::{LOAD_CORE, pin};
+use tidings_testkit::process::raise_descriptor_limit;
 
 /// Measures what features cost. Nodes run on core 0 and the load on core 1, so both must be idle.
 ///
@@ -51,14 +49,13 @@ fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(std::thread::available_parallelism()?.get() >= 2, "two cores are required to separate nodes from the load");
     for program in ["taskset", "setpriv"] {
-        require(program, "install util-linux")?;
+        ensure!(directory_of(program).is_some(), "{program} is not in PATH: install util-linux");
     }
     if args.names.contains(&Name::Webtorrent) {
         webtorrent::prepare()?;
     }
 
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    raise_descriptor_limit();
     pin(std::process::id(), LOAD_CORE);
     let rounds = args.rounds.map(NonZeroUsize::get);
     for name in args.names {

@@ -3,17 +3,17 @@
 use std::cell::Cell;
 use std::fs;
 use std::sync::Arc;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_load::{LoadTest, Mix, Population, Progress, Spec, Target, Transport};
 use tidings_protocol::InfoHash;
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::private::{info_hash, passkey};
 use tidings_testkit::network::Network;
-use tidings_testkit::pinned::SERVER_CORE;
-use tidings_testkit::site::{Site, info_hash, passkey};
+use tidings_testkit::pinned::{SERVER_CORE, pin};
+use tidings_testkit::traffic;
 use tidings_testkit::wait::wait_until;
-
-use crate::processes::pin;
 
 const USERS: u32 = 100_000;
 const PEERS: u32 = 5_000_000;
@@ -23,7 +23,7 @@ const ROUNDS: u64 = 2;
 const ANNOUNCES_PER_ROUND: u64 = 260_000;
 
 struct Subject {
-    site: Site,
+    site: Cluster,
     spec: Spec,
     population: Population,
     nodes: Vec<&'static str>,
@@ -32,7 +32,7 @@ struct Subject {
 }
 
 /// Returns a closed-loop HTTP load. It is private if it has `users`.
-pub fn spec(site: &Site, users: Option<u32>, peers: u32) -> Spec {
+fn spec(site: &Cluster, users: Option<u32>, peers: u32) -> Spec {
     let swarms = peers / PEERS_PER_TORRENT;
     let members = |users: u32| tidings_load::Site {
         passkeys: (1..=users).map(passkey).collect(),
@@ -73,7 +73,7 @@ impl Subject {
             "rate_limit.exempt_networks=[]",
             "rate_limit.requests_per_second=10000",
         ];
-        let site = Site::start(Network::loopback(), &[], &settings);
+        let site = Cluster::private(Network::loopback(), &[], &settings);
         let spec = spec(&site, is_private.then_some(USERS), PEERS);
         let population = Population::new(&spec);
         let mut it = Self { site, spec, population, nodes: Vec::new(), shed: Cell::new(0) };
@@ -106,18 +106,13 @@ impl Subject {
     fn load(&self, announces: u64, keep_alive: bool) -> u64 {
         let spec = Spec { connect_each: !keep_alive, ..self.spec.clone() };
         let progress = Progress::default();
-        let report = scope(|threads| {
-            threads.spawn(|| {
-                while progress.responses() < announces && !progress.is_stopped() {
-                    sleep(Duration::from_millis(20));
-                }
+        let stop_when_done = || {
+            if progress.responses() >= announces {
                 progress.stop();
-            });
-            let report =
-                LoadTest::new(&spec, &self.population).and_then(|mut it| it.load(Duration::from_mins(10), &progress));
-            progress.stop();
-            report.unwrap()
-        });
+            }
+        };
+        let load = || LoadTest::new(&spec, &self.population).unwrap().load(Duration::from_mins(10), &progress).unwrap();
+        let report = traffic::beside(Duration::from_millis(20), [stop_when_done], load);
         let stats = report.stats;
         assert!(stats.malformed.count == 0 && stats.errors.count < announces / 20, "{:?}", stats.errors);
         self.shed.update(|shed| shed + stats.errors.count);

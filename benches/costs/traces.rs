@@ -1,14 +1,15 @@
 //! CPU time of tracing, and client latency when the collector is killed.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use tidings_testkit::comparison::median;
-use tidings_testkit::load_report::finish;
+use tidings_testkit::load::Load;
+use tidings_testkit::pinned::{LOAD_CORE, SERVER_CORE};
 use tidings_testkit::tracker::TrackerProcess;
 
 use crate::collector::Collector;
-use crate::processes::{spawn_load, start_tracker};
 
 /// Flags of `tidings load`.
 const POPULATION: &str = "--swarms 100000 --peers 500000";
@@ -58,7 +59,7 @@ impl Work {
         let cpu_seconds = || tracker.metrics().sum("process_cpu_seconds_total", &[]);
         let before = cpu_seconds();
         let load = spawn_load(tracker.udp[0], &format!("{POPULATION} --duration {seconds}s"));
-        self.replies += finish(load).json()["load"]["responses"].as_f64().unwrap();
+        self.replies += load.expect_success().json()["load"]["responses"].as_f64().unwrap();
         self.cpu_seconds += cpu_seconds() - before;
     }
 
@@ -119,7 +120,7 @@ fn measure_collector_failure(collector: Collector, rate: u64) {
     std::thread::sleep(Duration::from_secs(PHASE_SECONDS));
     let killed_unix_millis = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     drop(collector);
-    let report = finish(load);
+    let report = load.expect_success();
     report.print_errors();
     assert_eq!(report.errors(), 0, "failed requests have no latency");
 
@@ -131,4 +132,15 @@ fn measure_collector_failure(collector: Collector, rate: u64) {
     }
     let [p99, _] = report.latency(killed, killed + 2.0);
     println!("p99 in the second of the failure or the next: {p99:.2?}");
+}
+
+/// Starts a standalone tracker with one thread on the server's core.
+fn start_tracker(settings: &[&str]) -> TrackerProcess {
+    let settings: Vec<String> = ["announce.threads=1"].iter().chain(settings).map(ToString::to_string).collect();
+    TrackerProcess::start_with(Some(SERVER_CORE as u64), &settings, &[])
+}
+
+/// Starts `tidings load` against a UDP tracker, on the load generator's core.
+fn spawn_load(target: SocketAddr, args: &str) -> Load {
+    Load::udp(Some(LOAD_CORE as u64), target, args)
 }

@@ -10,16 +10,15 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
-use tidings_testkit::aquatic;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::median;
 use tidings_testkit::network::Network;
-use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE};
+use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE, pin};
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
+use tidings_testkit::{aquatic, tls};
 
-use crate::processes::pin;
 use crate::viewers;
 
 const ENABLED: &str = "announce.webtorrent=true";
@@ -53,18 +52,12 @@ fn free_address() -> SocketAddr {
 impl Workspace {
     fn new() -> Self {
         let it = Self(TempDir::new().unwrap());
-        let pair = rcgen::generate_simple_self_signed(["example.com".into()]).unwrap();
-        fs::write(it.path("cert.pem"), pair.cert.pem()).unwrap();
-        fs::write(it.path("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+        tls::self_signed(it.0.path(), "example.com");
         it
     }
 
     fn path(&self, name: &str) -> String {
         self.0.path().join(name).display().to_string()
-    }
-
-    fn tls_settings(&self) -> [String; 2] {
-        [format!("tls.cert_file={}", self.path("cert.pem")), format!("tls.key_file={}", self.path("key.pem"))]
     }
 
     fn serve(&self, program: &Path, arguments: &[String], addr: SocketAddr) -> Server {
@@ -82,7 +75,7 @@ impl Workspace {
         let fixed =
             [ENABLED, "announce.udp_listen=[]", "admin.listen=127.0.0.1:0", "limits.max_http_connections=100000"];
         let mut settings: Vec<String> = fixed.iter().chain(&ONE_HOST).map(ToString::to_string).collect();
-        settings.extend(self.tls_settings());
+        settings.extend(tls::settings(self.0.path()));
         settings.push(format!("announce.http_listen=[\"{addr}\"]"));
         let mut arguments = vec!["serve".to_owned()];
         arguments.extend(settings.iter().map(|setting| format!("--set={setting}")));
@@ -149,7 +142,7 @@ fn measure_responses(rounds: usize) {
         samples.push([measure(workspace.aquatic(true)), measure(workspace.tidings())]);
     }
     for node in nodes {
-        cluster.start_node_with(node, &workspace.tls_settings());
+        cluster.start_node_with(node, &tls::settings(workspace.0.path()));
     }
     cluster.wait_ready();
     for node in nodes {

@@ -4,8 +4,9 @@ use std::net::SocketAddrV4;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use tidings_testkit::http::compact_peers;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
 use crate::paced_client::info_hash;
@@ -115,14 +116,7 @@ fn percent_encode(byte: u8) -> String {
 
 /// Sends one announce, and returns the number of peers in the reply.
 fn announce(address: SocketAddrV4, target: &str) -> Result<usize> {
-    let reply = tidings_testkit::http::send(address.into(), &format!("GET {target}"), "").context("no reply")?;
-    peers_in(&reply.body).with_context(|| format!("unexpected reply {}", reply.body.escape_ascii()))
-}
-
-/// Returns the number of compact IPv4 peers in a bencoded reply, or `None` if it has no such list.
-fn peers_in(body: &[u8]) -> Option<usize> {
-    const KEY: &[u8] = b"5:peers";
-    let start = body.windows(KEY.len()).position(|window| window == KEY)? + KEY.len();
-    let digits = body[start..].split(|&byte| byte == b':').next()?;
-    Some(std::str::from_utf8(digits).ok()?.parse::<usize>().ok()? / 6)
+    let reply = tidings_testkit::http::try_get(address.into(), target).context("no reply")?;
+    ensure!(reply.contains(b"5:peers"), "unexpected reply {}", reply.body.escape_ascii());
+    Ok(compact_peers(&reply).len())
 }

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tidings_config::Settings;
+use tidings_testkit::cluster::readiness;
 use tidings_testkit::http;
-use tidings_testkit::metrics::Metrics;
 use tidings_testkit::pinned::{Pinned, SERVER_CORE};
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::Client;
 
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
@@ -106,10 +108,11 @@ impl Node {
     }
 
     fn answering(mut self, transport: Transport) -> Result<Self> {
+        let route = Route::to(self.address.into()).timeout(Duration::from_millis(100));
         wait_until("the server answers", || {
             self.process.check_alive()?;
             match transport {
-                Transport::Udp => answers_connect(self.address),
+                Transport::Udp => Ok(Client::over(route).is_some()),
                 Transport::Http => Ok(TcpStream::connect_timeout(&self.address.into(), START_TIMEOUT).is_ok()),
             }
         })?;
@@ -214,25 +217,10 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result
     Ok(())
 }
 
-/// Whether the server responds to a BEP 15 connect request.
-fn answers_connect(address: SocketAddrV4) -> Result<bool> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    socket.set_read_timeout(Some(Duration::from_millis(100)))?;
-    socket.connect(address)?;
-    let request = [&0x0417_2710_1980_u64.to_be_bytes()[..], &[0; 8]].concat();
-    Ok(socket.send(&request).and_then(|_| socket.recv(&mut [0; 64])).is_ok_and(|length| length == 16))
-}
-
 /// Whether a node sees all others, and holds exactly its share of the partitions.
 fn is_settled(admin: SocketAddrV4) -> bool {
-    let Ok(reply) = http::send(admin.into(), "GET /metrics", "") else { return false };
-    if reply.status != 200 {
-        return false;
-    }
-    let metrics = Metrics::parse(&reply.text());
-    let partitions = |role: &str| metrics.get(&format!("tidings_cluster_partitions{{role=\"{role}\"}}"));
-    metrics.get("tidings_cluster_members{state=\"up\"}") == Some(NODES.len() as f64)
-        && partitions("held") == partitions("assigned")
+    let reply = http::try_get(admin.into(), "/api/v1/cluster").ok();
+    readiness(reply.and_then(|reply| serde_json::from_slice(&reply.body).ok()), NODES.len()).is_ok()
 }
 
 /// Returns a port that is unused for both TCP and UDP. Another process may bind it before the server does.

@@ -1,19 +1,19 @@
 //! The broker of a test: librdkafka's mock cluster, or Tansu at full scale.
 
-use std::fs::File;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::binary::directory_of;
-use super::figures::is_full_scale;
-use super::network::Network;
-use super::wait::wait_until;
+use crate::binary::directory_of;
+use crate::figures::is_full_scale;
+use crate::network::Network;
+use crate::process::{Process, Run};
+use crate::wait::wait_until;
 
 pub const TOPIC: &str = "tidings-announces";
 const PARTITIONS: i32 = 4;
@@ -28,7 +28,7 @@ pub struct Broker {
 
 enum Kind {
     Mock(MockCluster<'static, DefaultProducerContext>),
-    Tansu { storage: &'static str, dir: TempDir, process: Option<Child> },
+    Tansu { storage: &'static str, process: Option<Process>, dir: TempDir },
 }
 
 impl Broker {
@@ -54,8 +54,7 @@ impl Broker {
         broker.resume();
         let mut create = Command::new("tansu");
         create.args(["topic", "create", TOPIC, "--partitions", &PARTITIONS.to_string(), "--broker"]);
-        let output = create.arg(format!("tcp://{}", broker.address)).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        create.arg(format!("tcp://{}", broker.address)).succeed();
         broker
     }
 
@@ -63,11 +62,7 @@ impl Broker {
     pub fn stop(&mut self) {
         match &mut self.kind {
             Kind::Mock(mock) => mock.broker_down(1).unwrap(),
-            Kind::Tansu { process, .. } => {
-                if let Some(mut child) = process.take() {
-                    let _ = (child.kill(), child.wait());
-                }
-            }
+            Kind::Tansu { process, .. } => *process = None,
         }
     }
 
@@ -76,11 +71,10 @@ impl Broker {
             Kind::Mock(mock) => mock.broker_up(1).unwrap(),
             Kind::Tansu { storage, dir, process } => {
                 let url = format!("tcp://{}", self.address);
-                let log = File::create(dir.path().join("log")).unwrap();
                 let mut command = Command::new("tansu");
                 command.args(["broker", "--listener-url", &url, "--advertised-listener-url", &url]);
                 command.args(["--storage-engine", storage]).current_dir(dir.path());
-                *process = Some(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+                *process = Some(Process::start("Tansu", command));
                 wait_until("Tansu listens", || std::net::TcpStream::connect(&self.address).is_ok());
             }
         }
@@ -98,9 +92,7 @@ impl Broker {
     /// Reads the whole topic with kcat, one record per line in its `format`.
     pub fn dump(&self, network: &Network, format: &str) -> String {
         let mut kcat = network.command("eu", &directory_of("kcat").unwrap().join("kcat"));
-        let output = kcat.args(["-C", "-e", "-q", "-b", &self.address, "-t", TOPIC, "-f", format]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
+        kcat.args(["-C", "-e", "-q", "-b", &self.address, "-t", TOPIC, "-f", format]).succeed()
     }
 
     pub fn events(&self, network: &Network) -> Vec<Value> {
@@ -114,13 +106,5 @@ impl Broker {
             kcat.args(["-P", "-p", "0", "-b", &self.address, "-t", TOPIC]).stdin(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
         assert!(child.wait().unwrap().success());
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        if matches!(self.kind, Kind::Tansu { .. }) {
-            self.stop();
-        }
     }
 }

@@ -1,16 +1,16 @@
 //! A database server with the tables of a UNIT3D site: MariaDB, or MySQL if `TEST_MYSQLD` names its `mysqld`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
-use super::network::Network;
-use super::wait::wait_for_ok;
+use crate::network::Network;
+use crate::process::{Process, Run};
+use crate::wait::wait_for_ok;
 
 pub const API_KEY: &str = "the0key0of0the0site0is0this0long";
 pub const PASSWORD: &str = "database0canary";
@@ -37,8 +37,8 @@ fn sequence(last: u32) -> String {
 /// Listens in region `eu`, at the address of the unused node `eu-3`.
 pub struct Database {
     pub addr: SocketAddr,
+    server: Option<Process>,
     dir: TempDir,
-    server: Option<Child>,
 }
 
 /// The output of `mariadb-dump`, split by table.
@@ -74,17 +74,14 @@ impl Dump {
 }
 
 impl Database {
-    /// Creates users and torrents like [`Site::populate`](crate::site::Site::populate).
+    /// Creates users and torrents like [`Cluster::populate`](crate::cluster::Cluster::populate).
     pub fn create(network: &Network, users: u32, torrents: u32) -> Self {
         let mut it = Self { addr: (network.ip("eu-3"), 3306).into(), dir: TempDir::new().unwrap(), server: None };
         let (installer, options) = match mysqld() {
             Some(mysqld) => (mysqld, ["--initialize-insecure", "--user=root"]),
             None => ("mariadb-install-db".into(), ["--skip-test-db", "--auth-root-authentication-method=normal"]),
         };
-        let mut install = Command::new(installer);
-        let output =
-            install.arg("--no-defaults").args(options).args([it.data_dir(), it.temporary_dir()]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        Command::new(installer).arg("--no-defaults").args(options).args([it.data_dir(), it.temporary_dir()]).succeed();
         it.start(network);
         it.query(&format!(
             "CREATE DATABASE site; USE site; {}
@@ -127,22 +124,13 @@ impl Database {
         ]);
         // For `sequence`; the default is 1,000.
         command.args(mysqld.is_some().then_some("--cte-max-recursion-depth=1000000"));
-        let log = File::create(self.dir.path().join("log")).unwrap();
-        self.server = Some(command.arg(format!("--bind-address={}", self.addr.ip())).stderr(log).spawn().unwrap());
-        wait_for_ok("the database starts", || {
-            self.query("SELECT 1").map_err(|_| fs::read_to_string(self.dir.path().join("log")).unwrap())
-        });
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.server.as_ref().unwrap().id()
+        command.arg(format!("--bind-address={}", self.addr.ip()));
+        self.server = Some(Process::spawn(command));
+        wait_for_ok("the database starts", || self.query("SELECT 1"));
     }
 
     pub fn kill(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            server.kill().unwrap();
-            server.wait().unwrap();
-        }
+        self.server = None;
     }
 
     fn query(&self, sql: &str) -> Result<String, String> {
@@ -219,11 +207,5 @@ impl Database {
             tidings_common::files::replace(&path, text.as_bytes()).unwrap();
             format!("unit3d.{key}={}", path.display())
         })
-    }
-}
-
-impl Drop for Database {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

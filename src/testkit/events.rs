@@ -8,17 +8,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::binary::binary;
-use super::cluster::Cluster;
-use super::wait::{WAIT_TIMEOUT, wait_until};
+use crate::cluster::Cluster;
+use crate::wait::{WAIT_TIMEOUT, wait_until};
 
 pub const ENABLED: &str = "events.enabled=true";
 pub const RECOVERY: &str = "events.form=recovery";
 
 /// Starts or restarts a node with a data directory.
 pub fn launch(cluster: &mut Cluster, node: &str, settings: &[&str]) {
-    let data_dir = format!("node.data_dir={}", cluster.dir.path().join(node).display());
-    cluster.start_node_with(node, &settings.iter().map(ToString::to_string).chain([data_dir]).collect::<Vec<_>>());
+    cluster.launch(node, &Vec::from_iter(settings.iter().map(ToString::to_string)));
 }
 
 pub fn events_dir(cluster: &Cluster, node: &str) -> PathBuf {
@@ -48,10 +46,7 @@ pub fn wait_for_export(cluster: &Cluster, nodes: &[&str], events: u64) {
 
 /// Returns `tidings events replay --json` for a node, with the cluster's directory as its working directory.
 pub fn replay(cluster: &Cluster, node: &str, arguments: &str) -> Command {
-    let mut command = cluster.network.command(&node[..2], &binary());
-    command.args(["events", "replay", "--json"]);
-    command.args(["--admin", &format!("{}:7070", cluster.network.ip(node)), "--token-file"]);
-    command.arg(cluster.dir.path().join(node).join("admin-token")).args(arguments.split_whitespace());
+    let mut command = cluster.command(node, &format!("events replay --json {arguments}"));
     command.current_dir(cluster.dir.path());
     command
 }

@@ -1,34 +1,18 @@
-//! Controls `tidings load` and checks its JSON report.
+//! Checks the JSON report of `tidings load`.
 
-use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::binary::command;
-use super::figures::{Figures, choose, is_full_scale};
-use super::wait::wait_until;
+use crate::figures::{Figures, choose};
+use crate::wait::wait_until;
 
 /// Duration of a load that the test interrupts when its scenario is complete.
 pub const MAX_LOAD_SECS: u64 = 600;
 /// Time that a load continues after its scenario, so that clients also exercise the final state.
 pub const COOLDOWN: Duration = Duration::from_secs(2);
-
-/// Starts `tidings load` against a UDP tracker, optionally pinned to a core.
-pub fn spawn(core: Option<u64>, target: SocketAddr, args: &str) -> Child {
-    let mut command = command(core);
-    command.args(["load", "--json", "--target", &format!("udp://{target}")]).args(args.split_whitespace());
-    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-}
-
-/// Waits for a load to succeed and returns its report.
-pub fn finish(load: Child) -> Report {
-    let output = load.wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Report::read(&output.stdout, &output.stderr)
-}
 
 /// Sends SIGINT to a load once its handler is installed. The load then verifies and reports.
 pub fn interrupt(load: &Child) {
@@ -38,15 +22,6 @@ pub fn interrupt(load: &Child) {
         u64::from_str_radix(caught.trim(), 16).unwrap() & (1 << (Signal::INT.as_raw() - 1)) != 0
     });
     kill_process(Pid::from_child(load), Signal::INT).unwrap();
-}
-
-/// Asserts that a load has outlasted its scenario, and interrupts it. At full scale, it runs to completion instead.
-pub fn end_after_scenario(load: &mut Child) {
-    assert!(load.try_wait().unwrap().is_none(), "the load ended too early");
-    if !is_full_scale() {
-        std::thread::sleep(COOLDOWN);
-        interrupt(load);
-    }
 }
 
 /// Returns the number of peers that a killed node may lose, given how many replies it sent unreplicated.

@@ -36,6 +36,11 @@ impl Metrics {
             .map(|total| total as u64)
     }
 
+    /// Like [`Self::store_totals`], without the tombstones.
+    pub fn swarm_totals(&self) -> [f64; 3] {
+        std::array::from_fn(|at| self.store_totals()[at] as f64)
+    }
+
     /// Sums the samples of a metric that have all of `labels`.
     ///
     /// # Panics

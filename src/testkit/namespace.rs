@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::process::Run;
+
 /// A network namespace, removed when dropped.
 pub struct Namespace {
     name: String,
@@ -21,6 +23,13 @@ impl Namespace {
         let name = format!("tidings-{}-{}", std::process::id(), NUMBER.fetch_add(1, Relaxed));
         ip(&["netns", "add", &name]);
         Self { name }
+    }
+
+    /// Creates a namespace whose loopback interface is up.
+    pub fn with_loopback() -> Self {
+        let namespace = Self::create();
+        namespace.ip(&["link", "set", "lo", "up"]);
+        namespace
     }
 
     pub fn name(&self) -> &str {
@@ -99,6 +108,5 @@ impl Drop for Namespace {
 }
 
 fn ip(arguments: &[&str]) {
-    let output = Command::new("ip").args(arguments).output().unwrap();
-    assert!(output.status.success(), "ip {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Command::new("ip").args(arguments).succeed();
 }

@@ -10,13 +10,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use crate::process::Run;
+
 /// Core reserved for the measured server.
 pub const SERVER_CORE: usize = 0;
 /// Core of the load generator.
 pub const LOAD_CORE: usize = 1;
 
-/// The kernel reports CPU times in ticks of 1/100 s to user space on every architecture (`USER_HZ`).
-const TICKS_PER_SECOND: f64 = 100.0;
+/// Pins all threads of a process to a core. Its future children inherit that.
+pub fn pin(pid: impl ToString, core: usize) {
+    Command::new("taskset").args(["-a", "-p", "-c", &core.to_string(), &pid.to_string()]).succeed();
+}
 
 /// A pinned child process. Dropping it kills and reaps the child.
 #[derive(Debug)]
@@ -90,22 +94,7 @@ impl Pinned {
         }
     }
 
-    pub fn signal(&self, signal: rustix::process::Signal) -> Result<()> {
-        let pid = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw);
-        Ok(rustix::process::kill_process(pid.context("invalid PID")?, signal)?)
-    }
-
-    /// Returns the user and system CPU time of all the child's threads, in seconds.
-    pub fn cpu_seconds(&self) -> Result<f64> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
-            .with_context(|| format!("{} has exited", self.name))?;
-        // The parenthesised program name may contain spaces. utime and stime are fields 14 and 15.
-        let (_, fields) = stat.rsplit_once(')').context("/proc/PID/stat has no name")?;
-        let ticks: Vec<u64> = fields.split_whitespace().skip(11).take(2).map(str::parse).collect::<Result<_, _>>()?;
-        Ok(ticks.iter().sum::<u64>() as f64 / TICKS_PER_SECOND)
-    }
-
-    /// Like [`Self::cpu_seconds`], but exact to the nanosecond instead of to 10 ms. Threads that have exited are left out.
+    /// Returns the CPU time of the child's threads, in seconds. Threads that have exited are left out.
     pub fn scheduled_seconds(&self) -> Result<f64> {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id()))
             .with_context(|| format!("{} has exited", self.name))?;
@@ -118,11 +107,8 @@ impl Pinned {
 
     /// Returns the child's resident memory in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
-            .with_context(|| format!("{} has exited", self.name))?;
-        let kib =
-            status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc/PID/status has no VmRSS")?;
-        Ok(kib.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
+        let status = procfs::process::Process::new(self.child.id().cast_signed())?.status()?;
+        Ok(status.vmrss.with_context(|| format!("{} has exited", self.name))? * 1024)
     }
 
     fn last_log_line(&self) -> String {

@@ -1,26 +1,22 @@
 //! A standalone tracker in a child process.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
-use tempfile::TempDir;
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
 
-use super::binary::command;
-use super::http;
-use super::metrics::Metrics;
-use super::wait::wait_for;
+use crate::binary::command;
+use crate::http;
+use crate::metrics::Metrics;
+use crate::process::{Process, Run};
 
 /// A running tracker; killed when dropped.
 pub struct TrackerProcess {
-    child: Child,
-    log: PathBuf,
-    _dir: TempDir,
+    process: Process,
     /// UDP frontend addresses: IPv4, then IPv6.
     pub udp: Vec<SocketAddr>,
     /// HTTP frontend addresses: IPv4, then IPv6.
@@ -37,21 +33,18 @@ impl TrackerProcess {
 
     /// Starts a tracker with `--set` overrides and environment variables, optionally pinned to a core.
     pub fn start_with(core: Option<u64>, settings: &[String], variables: &[(&str, &str)]) -> Self {
-        let dir = TempDir::new().unwrap();
-        let log = dir.path().join("log");
+        let log = tempfile::tempfile().unwrap();
         let mut command = command(core);
         command.arg("serve").envs(variables.iter().copied());
         for key in ["announce.udp_listen", "announce.http_listen"] {
             command.args(["--set", &format!("{key}=[\"127.0.0.1:0\", \"[::1]:0\"]")]);
         }
-        command.args(["--set", "admin.listen=127.0.0.1:0"]);
-        for setting in settings {
-            command.args(["--set", setting]);
-        }
-        let mut child = command.stdout(Stdio::piped()).stderr(File::create(&log).unwrap()).spawn().unwrap();
+        command.settings(["admin.listen=127.0.0.1:0"]).settings(settings);
+        let mut child = command.stdout(Stdio::piped()).stderr(log.try_clone().unwrap()).spawn().unwrap();
 
         // The startup banner lists the bound addresses.
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let process = Process::adopt("the tracker", child, log);
         let banner: String = lines.take_while(|line| !line.contains("Ctrl-C")).map(|line| line + "\n").collect();
         let after = |word: &str| banner.lines().find_map(|line| Some(line.split_once(word)?.1));
         let addrs = |word: &str| -> Vec<SocketAddr> {
@@ -60,70 +53,39 @@ impl TrackerProcess {
         let udp = addrs(" on UDP ");
         let http = addrs(" on TCP ");
         let admin = banner.lines().find_map(|line| line.strip_prefix("Admin API at http://")?.split_once('/'));
-        let admin = admin.unwrap_or_else(|| panic!("no banner: {banner} {}", fs::read_to_string(&log).unwrap()));
+        let admin = admin.unwrap_or_else(|| panic!("no banner: {banner}"));
         let admin = admin.0.parse().unwrap();
-        Self { child, log, _dir: dir, udp, http, admin }
-    }
-
-    pub fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
+        Self { process, udp, http, admin }
     }
 
     pub fn metrics(&self) -> Metrics {
         Metrics::parse(&http::get(self.admin, "/metrics").text())
     }
 
-    /// Returns the current and peak resident memory in bytes.
-    pub fn memory(&self) -> (u64, u64) {
-        let status = procfs::process::Process::new(self.child.id().cast_signed()).unwrap().status().unwrap();
-        (status.vmrss.unwrap() * 1024, status.vmhwm.unwrap() * 1024)
-    }
-
     /// Lowers `RLIMIT_NOFILE` so that the tracker cannot open another descriptor.
     pub fn exhaust_descriptors(&self) {
-        let pid = Pid::from_child(&self.child);
-        let process = procfs::process::Process::new(self.child.id().cast_signed()).unwrap();
-        let open: BTreeSet<i32> = process.fd().unwrap().map(|fd| fd.unwrap().fd).collect();
+        let open: BTreeSet<i32> = self.procfs().fd().unwrap().map(|fd| fd.unwrap().fd).collect();
         // The limit applies to descriptor numbers, which may have gaps.
         let free = (0..).find(|fd| !open.contains(fd)).unwrap();
         let limit = Some(u64::try_from(free).unwrap());
-        prlimit(Some(pid), Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
-    }
-
-    pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
-    pub fn is_alive(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-
-    /// Waits for the tracker to exit.
-    pub fn wait(&mut self) -> ExitStatus {
-        wait_for("the tracker exits", || self.child.try_wait().unwrap())
+        prlimit(Some(self.pid()), Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
     }
 
     /// Sends SIGTERM and waits for the exit.
-    pub fn terminate(mut self) -> ExitStatus {
-        self.signal(Signal::TERM);
-        self.wait()
+    pub fn terminate(self) -> ExitStatus {
+        self.stop(Signal::TERM)
     }
 
     /// Sends SIGKILL and waits for the exit.
-    pub fn kill(mut self) {
-        self.child.kill().unwrap();
-        assert_eq!(self.child.wait().unwrap().signal(), Some(9));
+    pub fn kill(self) {
+        assert_eq!(self.stop(Signal::KILL).signal(), Some(9));
     }
 }
 
-impl Drop for TrackerProcess {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for TrackerProcess {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
 }

@@ -1,10 +1,12 @@
 //! A UDP client (BEP 15) that shares no code with the tracker.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::wait::WAIT_TIMEOUT;
+use crate::http::escaped;
+use crate::route::Route;
 
 pub const CONNECT_MAGIC: u64 = 0x417_2710_1980;
 pub const HASH: [u8; 20] = *b"\x12\x34an info hash \xff\x00\x01 +";
@@ -51,6 +53,15 @@ pub struct Reply {
 }
 
 impl Announce {
+    /// Returns the request target of the same announce over HTTP.
+    pub fn target(&self) -> String {
+        let Self { port, left, num_want, .. } = self;
+        let [hash, peer_id] = [&self.info_hash, &self.peer_id].map(escaped);
+        let event = ["", "&event=completed", "&event=started", "&event=stopped"][self.event as usize];
+        let num_want = if *num_want < 0 { String::new() } else { format!("&numwant={num_want}") };
+        format!("/announce?info_hash={hash}&peer_id={peer_id}&port={port}&left={left}&compact=1{event}{num_want}")
+    }
+
     pub fn bytes(&self, id: u64, transaction: u32) -> Vec<u8> {
         let mut bytes = head(id, ANNOUNCE, transaction);
         bytes.extend(self.info_hash);
@@ -81,27 +92,59 @@ pub fn head(id: u64, action: u32, transaction: u32) -> Vec<u8> {
 impl Client {
     /// Connects to a tracker.
     pub fn new(tracker: SocketAddr) -> Self {
-        let mut client = Self { socket: socket(tracker), id: 0 };
-        client.connect();
-        client
+        Self::from_address(tracker, tracker.ip())
     }
 
     /// Connects from one of this host's addresses.
     pub fn from_address(tracker: SocketAddr, source: impl Into<IpAddr>) -> Self {
-        let mut client = Self { socket: socket_at(tracker, source.into()), id: 0 };
-        client.connect();
-        client
+        Self::over(Route::to(tracker).source(source)).expect("connect timed out")
+    }
+
+    /// Connects over `route`. Returns `None` if the tracker does not reply.
+    pub fn over(route: Route) -> Option<Self> {
+        let mut client = Self { socket: route.udp().ok()?, id: 0 };
+        client.id = client.request_id()?;
+        Some(client)
     }
 
     /// Gets a new connection id.
     pub fn connect(&mut self) {
-        let transaction = next_transaction();
-        let reply = self.request(&head(CONNECT_MAGIC, CONNECT, transaction)).expect("connect timed out");
-        assert_eq!((reply.len(), be32(&reply[0..]), be32(&reply[4..])), (16, CONNECT, transaction));
-        self.id = u64::from_be_bytes(reply[8..].try_into().unwrap());
+        self.id = self.request_id().expect("connect timed out");
     }
 
-    /// Sends a request once and returns the reply; `None` on timeout.
+    fn request_id(&self) -> Option<u64> {
+        let transaction = next_transaction();
+        let reply = self.request(&head(CONNECT_MAGIC, CONNECT, transaction))?;
+        assert_eq!((reply.len(), be32(&reply[0..]), be32(&reply[4..])), (16, CONNECT, transaction));
+        Some(u64::from_be_bytes(reply[8..].try_into().unwrap()))
+    }
+
+    /// Sends an announce once, and returns whether it is served.
+    pub fn is_served(&self, announce: &Announce) -> bool {
+        self.request(&announce.bytes(self.id, next_transaction())).is_some_and(|reply| be32(&reply) == ANNOUNCE)
+    }
+
+    /// Sends an announce without waiting for the reply, and returns its transaction id.
+    pub fn send(&self, announce: &Announce) -> u32 {
+        let transaction = next_transaction();
+        self.socket.send(&announce.bytes(self.id, transaction)).unwrap();
+        transaction
+    }
+
+    /// Sends announces in bursts of `burst`, and asserts that each gets exactly one reply.
+    pub fn announce_all(&self, burst: usize, announces: impl IntoIterator<Item = Announce>) {
+        for burst in Vec::from_iter(announces).chunks(burst) {
+            let mut pending: HashSet<u32> = burst.iter().map(|announce| self.send(announce)).collect();
+            while !pending.is_empty() {
+                let mut reply = [0; 8];
+                self.socket.recv(&mut reply).expect("an announce is not answered");
+                assert_eq!(be32(&reply), ANNOUNCE);
+                assert!(pending.remove(&be32(&reply[4..])), "a reply is repeated or unsolicited");
+            }
+        }
+    }
+
+    /// Sends a request once and returns the reply; `None` on timeout or if the tracker is unreachable.
     pub fn request(&self, request: &[u8]) -> Option<Vec<u8>> {
         let mut buffer = [0; 65_536];
         // Drops late replies to earlier requests.
@@ -109,7 +152,7 @@ impl Client {
         while self.socket.recv(&mut buffer).is_ok() {}
         self.socket.set_nonblocking(false).unwrap();
 
-        self.socket.send(request).unwrap();
+        self.socket.send(request).ok()?;
         let len = self.socket.recv(&mut buffer).ok()?;
         Some(buffer[..len].to_vec())
     }
@@ -153,14 +196,7 @@ pub fn scraped(reply: &[u8]) -> Vec<[u32; 3]> {
 
 /// A socket connected to `tracker`, which must be a local address.
 pub fn socket(tracker: SocketAddr) -> UdpSocket {
-    socket_at(tracker, tracker.ip())
-}
-
-fn socket_at(tracker: SocketAddr, source: IpAddr) -> UdpSocket {
-    let socket = UdpSocket::bind(SocketAddr::new(source, 0)).unwrap();
-    socket.connect(tracker).unwrap();
-    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    socket
+    Route::to(tracker).source(tracker.ip()).udp().unwrap()
 }
 
 pub fn be32(bytes: &[u8]) -> u32 {
@@ -168,7 +204,7 @@ pub fn be32(bytes: &[u8]) -> u32 {
 }
 
 /// Parses compact peers.
-pub(super) fn compact(bytes: &[u8], stride: usize) -> Vec<SocketAddr> {
+pub fn compact(bytes: &[u8], stride: usize) -> Vec<SocketAddr> {
     let chunks = bytes.chunks_exact(stride);
     assert!(chunks.remainder().is_empty(), "{} is not a multiple of {stride}", bytes.len());
     let peer = |bytes: &[u8]| {

@@ -2,14 +2,16 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
-use socket2::{Domain, Socket, Type};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, Error, HandshakeError, Message, WebSocket};
 
-use super::wait::WAIT_TIMEOUT;
+use crate::http::Stream;
+use crate::route::Route;
+use crate::wait::WAIT_TIMEOUT;
 
 /// The session description of every offer and answer. Tests look for its address where none may appear.
 pub const SDP: &str = "v=0\r\nc=IN IP4 203.0.113.77\r\n";
@@ -38,7 +40,61 @@ pub fn answer(offer: &Value, peer: &str) -> Value {
     })
 }
 
-pub struct Client(pub WebSocket<TcpStream>);
+pub struct Client<S = TcpStream>(pub WebSocket<S>);
+
+impl<S: Stream> Client<S> {
+    /// Upgrades a connection, with further request headers. The connection keeps its timeouts.
+    pub fn over(stream: S, url: &str, headers: &[(&str, &str)]) -> Result<Self, Error> {
+        let mut request = ClientRequestBuilder::new(url.parse().unwrap());
+        for (name, value) in headers {
+            request = request.with_header(*name, *value);
+        }
+        // The default buffer is too large for thousands of sockets.
+        let config = WebSocketConfig::default().read_buffer_size(4096);
+        match tungstenite::client::client_with_config(request, stream, Some(config)) {
+            Ok((socket, _)) => Ok(Self(socket)),
+            Err(HandshakeError::Failure(error)) => Err(error),
+            Err(HandshakeError::Interrupted(_)) => Err(Error::Io(ErrorKind::TimedOut.into())),
+        }
+    }
+
+    /// Sends an announce, and waits for its reply.
+    pub fn join(&mut self, announce: &Value) -> anyhow::Result<Value> {
+        self.0.send(Message::text(announce.to_string()))?;
+        self.skip_until(|message| message.get("complete").is_some()).context("the reply")
+    }
+
+    /// Sends an announce with offers, lets `other` answer one as the peer `name`, and waits for that answer.
+    pub fn meet(&mut self, announce: &Value, other: &mut Self, name: &str) -> anyhow::Result<Value> {
+        self.0.send(Message::text(announce.to_string()))?;
+        let offer = other.skip_until(|message| message["peer_id"] == announce["peer_id"]).context("the offer")?;
+        other.0.send(Message::text(answer(&offer, name).to_string()))?;
+        self.skip_until(|message| message.get("answer").is_some()).context("the answer")
+    }
+
+    /// Skips other messages, such as an attacker's offers, but fails at a refusal.
+    #[expect(clippy::disallowed_methods, reason = "waits for the tracker in real time")]
+    fn skip_until(&mut self, is_expected: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_secs(25) {
+            if let Message::Text(text) = self.0.read()? {
+                let message: Value = serde_json::from_str(&text)?;
+                ensure!(message.get("failure reason").is_none(), "{message}");
+                if is_expected(&message) {
+                    return Ok(message);
+                }
+            }
+        }
+        bail!("only other messages arrived")
+    }
+
+    /// Performs the closing handshake, unless the node has gone.
+    pub fn close(mut self) {
+        if self.0.close(None).is_ok() {
+            while self.0.read().is_ok() {}
+        }
+    }
+}
 
 impl Client {
     pub fn connect(addr: SocketAddr) -> Self {
@@ -47,10 +103,7 @@ impl Client {
 
     /// Connects from another address of this machine, and so as another host.
     pub fn connect_from(source: IpAddr, addr: SocketAddr) -> Self {
-        let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
-        socket.connect(&addr.into()).unwrap();
-        Self::upgrade(socket.into(), "/announce", &[]).unwrap()
+        Self::upgrade(Route::to(addr).source(source).tcp().unwrap(), "/announce", &[]).unwrap()
     }
 
     /// Connects with further request headers.
@@ -69,16 +122,10 @@ impl Client {
         let addr = stream.peer_addr().unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        let mut request = ClientRequestBuilder::new(format!("ws://{addr}{path}").parse().unwrap());
-        for (name, value) in headers {
-            request = request.with_header(*name, *value);
-        }
-        let config = WebSocketConfig::default().read_buffer_size(4096);
-        match tungstenite::client::client_with_config(request, stream, Some(config)) {
-            Ok((socket, _)) => Ok(Self(socket)),
-            Err(HandshakeError::Failure(Error::Http(response))) => Err(response.status().as_u16()),
-            Err(error) => panic!("{error}"),
-        }
+        Self::over(stream, &format!("ws://{addr}{path}"), headers).map_err(|error| match error {
+            Error::Http(response) => response.status().as_u16(),
+            error => panic!("{error}"),
+        })
     }
 
     pub fn send(&mut self, message: &Value) {

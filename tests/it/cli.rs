@@ -15,14 +15,14 @@ use tidings_testkit::wait::wait_until;
 const FAIL_FAST: [&str; 4] = ["--set", "node.startup_timeout=0s", "--set", "limits.max_http_connections=256"];
 
 /// Runs the binary with only the given environment. Returns the exit code, standard output and standard error.
-fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
+pub fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
     let output = command(None).args(arguments).envs(variables.iter().copied()).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
 /// Writes a temporary settings file and returns its path.
-fn file(text: &str) -> (TempDir, String) {
+pub fn file(text: &str) -> (TempDir, String) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("tidings.toml");
     fs::write(&path, text).unwrap();
@@ -141,7 +141,7 @@ fn detects_port_conflict_despite_reuseport() {
 #[test]
 fn interrupt_stops_gracefully() {
     let settings = ["announce.interval=60s".into(), "announce.min_interval=30s".into()];
-    let mut tracker = TrackerProcess::start(&settings);
+    let tracker = TrackerProcess::start(&settings);
     tracker.signal(Signal::INT);
     let code = tracker.wait().code();
     let errors = tracker.log();
@@ -152,7 +152,7 @@ fn interrupt_stops_gracefully() {
 #[test]
 fn second_interrupt_forces_exit() {
     // A partial request delays graceful shutdown by up to 5 seconds.
-    let mut tracker = TrackerProcess::start(&[]);
+    let tracker = TrackerProcess::start(&[]);
     let before = tracker.metrics().sum("tidings_http_connections_accepted_total", &[]);
     let mut stream = TcpStream::connect(tracker.http[0]).unwrap();
     stream.write_all(b"GET /announce?info_hash=").unwrap();

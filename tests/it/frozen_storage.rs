@@ -10,13 +10,13 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_cluster::KeyDir;
-use tidings_common::clock::{Clock, Now, SystemClock};
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{Format, Tree};
 use tidings_config::Settings;
 use tidings_node::server::Node;
 use tidings_pki as pki;
 use tidings_testkit::binary::command;
+use tidings_testkit::clock::{TestClock, now_millis};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
@@ -27,19 +27,6 @@ const DENIED: &str = "dddddddddddddddddddddddddddddddddddddddd";
 const TEN_YEARS: Duration = Duration::from_hours(10 * 365 * 24);
 const NEWER: u16 = VERSION + 1;
 const PRIVATE_SETTINGS: &str = "[node]\ndata_dir = \"data\"\n\n[private]\nenabled = true\n";
-
-/// A clock that starts at a given time, so that samples do not expire.
-struct ClockFrom {
-    system: SystemClock,
-    start_millis: u64,
-}
-
-impl Clock for ClockFrom {
-    fn now(&self) -> Now {
-        let uptime = self.system.now().uptime;
-        Now { uptime, wall_millis: self.start_millis + uptime.as_millis() as u64 }
-    }
-}
 
 /// A directory with a node's `data`. That of a sample also has the `time` at which it was written.
 struct Host(TempDir);
@@ -62,7 +49,7 @@ impl Host {
     }
 
     fn into_sample(self) -> Tree {
-        fs::write(self.path("time"), SystemClock::start().now().wall_millis.to_string()).unwrap();
+        fs::write(self.path("time"), now_millis().to_string()).unwrap();
         let mut sample = Tree::read(self.0.path());
         // The first is large, and the second describes the machine.
         sample.0.retain(|file, _| !file.ends_with("reserve") && !file.ends_with("facts.json"));
@@ -74,9 +61,10 @@ impl Host {
     }
 
     /// Returns a clock that starts `later` than the sample was written.
-    fn clock(&self, later: Duration) -> ClockFrom {
+    fn clock(&self, later: Duration) -> Arc<TestClock> {
         let written: u64 = fs::read_to_string(self.path("time")).unwrap().parse().unwrap();
-        ClockFrom { system: SystemClock::start(), start_millis: written + later.as_millis() as u64 }
+        // Rounded up, so that the clock is never behind the sample.
+        TestClock::skewed((written as i64 - now_millis() as i64) / 1000 + 1 + later.as_secs() as i64)
     }
 
     fn spawn(&self, is_private: bool) -> TrackerProcess {
@@ -94,7 +82,7 @@ impl Host {
         settings.node.data_dir = Some(self.path("data"));
         settings.private.enabled = is_private;
         let runtime = Runtime::new().unwrap();
-        let node = runtime.block_on(Node::start(settings, Arc::new(self.clock(later)), None)).unwrap();
+        let node = runtime.block_on(Node::start(settings, self.clock(later), None)).unwrap();
         Running { runtime, node }
     }
 
@@ -263,7 +251,7 @@ fn released_authority_is_read() {
     for sample in Format::new("node", VERSION).trees("issuer", write) {
         let host = Host::with_sample(&sample);
         let dir = host.path("authority");
-        KeyDir::load(&dir.join("eu-1"), &"eu-1".into(), &host.clock(Duration::ZERO)).unwrap();
+        KeyDir::load(&dir.join("eu-1"), &"eu-1".into(), &*host.clock(Duration::ZERO)).unwrap();
         assert!(pki::has_issued(&dir, "eu-1").unwrap());
         assert_eq!(pki::read_tokens(&dir).unwrap().len(), 1);
     }

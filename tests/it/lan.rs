@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use rustix::process::Signal;
 use tidings_protocol::client::read_scrape;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::private::{info_hash, passkey};
 use tidings_testkit::http::{self, Reply, compact_peers, escaped};
 use tidings_testkit::network::Network;
-use tidings_testkit::site::{Site, info_hash, passkey};
 use tidings_testkit::udp_client::{self, Announce, CONNECT, CONNECT_MAGIC, STOPPED, head, leecher};
 use tidings_testkit::udp_proxy;
 use tidings_testkit::wait::wait_until;
@@ -81,9 +81,7 @@ fn over_udp(cluster: &Cluster, client: &str, announce: &Announce) -> Vec<SocketA
     };
     let id = u64::from_be_bytes(exchange(&head(CONNECT_MAGIC, CONNECT, 1))[8..].try_into().unwrap());
     let reply = exchange(&announce.bytes(id, 2));
-    let (peers, _) = reply[20..].as_chunks::<6>();
-    let addr = |&[a, b, c, d, high, low]: &[u8; 6]| SocketAddr::from(([a, b, c, d], u16::from_be_bytes([high, low])));
-    sorted(peers.iter().map(addr).collect())
+    sorted(udp_client::compact(&reply[20..], 6))
 }
 
 fn leecher_in(swarm: u32) -> Announce {
@@ -163,7 +161,7 @@ fn stale_replies_have_reachable_addresses() {
 
 #[test]
 fn members_get_reachable_addresses() {
-    let site = Site::start(Network::loopback(), &["eu-1"], &[TRUST_LOOPBACK, WITH_CAMPUS, WITH_EXTERNAL]);
+    let site = Cluster::private(Network::loopback(), &["eu-1"], &[TRUST_LOOPBACK, WITH_CAMPUS, WITH_EXTERNAL]);
     site.populate("eu-1", 4, 1);
     site.wait_for_access("eu-1", &passkey(4), 1);
     let announce = |user, client, left| {

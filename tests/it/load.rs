@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::process::{Child, Output, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,7 +42,7 @@ enum Fault {
 struct Tracker {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<(Swarms, usize)>>,
+    thread: JoinHandle<(Swarms, usize)>,
 }
 
 impl Tracker {
@@ -57,13 +57,13 @@ impl Tracker {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || serve(&socket, fault, &stopped));
-        Self { addr, stop, thread: Some(thread) }
+        Self { addr, stop, thread }
     }
 
     /// Returns the swarms and the number of connect requests.
-    fn stop(mut self) -> (Swarms, usize) {
+    fn stop(self) -> (Swarms, usize) {
         self.stop.store(true, Relaxed);
-        self.thread.take().unwrap().join().unwrap()
+        self.thread.join().unwrap()
     }
 }
 
@@ -131,16 +131,18 @@ fn counts(swarm: &HashMap<SocketAddr, bool>) -> Counts {
     Counts { seeders, leechers: swarm.len() as u32 - seeders, ..Counts::default() }
 }
 
-fn load(tracker: &Tracker, args: &str) -> (Output, Value) {
-    load_at(&format!("udp://{}", tracker.addr), args)
+/// Runs a load of the [`SMALL`] population, asserts its exit code, and returns its report.
+#[track_caller]
+fn load(tracker: &Tracker, args: &str, code: i32) -> Value {
+    load_at(&format!("udp://{}", tracker.addr), &format!("{SMALL} {args}"), code)
 }
 
-fn load_at(target: &str, args: &str) -> (Output, Value) {
+#[track_caller]
+fn load_at(target: &str, args: &str, code: i32) -> Value {
     let output =
         command(None).args(["load", "--json", "--target", target]).args(args.split_whitespace()).output().unwrap();
-    let json = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&output.stderr)));
-    (output, json)
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 const SMALL: &str = "--sources 8 --swarms 100 --peers 1000";
@@ -148,8 +150,7 @@ const SMALL: &str = "--sources 8 --swarms 100 --peers 1000";
 #[test]
 fn verify_finds_all_filled_peers() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{SMALL} --workers 2 --fill --duration 0s --verify --max-loss 0"));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load(&tracker, "--workers 2 --fill --duration 0s --verify --max-loss 0", 0);
     assert_eq!(json["fill"]["announce"]["responses"], 1000);
     assert_eq!(json["verify"]["recall"]["known"], 1000);
     assert_eq!(json["verify"]["recall"]["extra"], 0, "the observer does not count itself");
@@ -157,10 +158,10 @@ fn verify_finds_all_filled_peers() {
     assert_eq!(json["verify"]["recall"]["sample"]["unexpected"], 0);
 
     // A later run finds the same peers only with the same seed.
-    let (_, again) = load(&tracker, &format!("{SMALL} --verify"));
+    let again = load(&tracker, "--verify", 0);
     assert_eq!(again["verify"]["recall"]["percent"], 100.0);
-    let (output, other) = load(&tracker, &format!("{SMALL} --verify --seed 2"));
-    assert_eq!((output.status.code(), &other["verify"]["recall"]["known"]), (Some(1), &0.into()));
+    let other = load(&tracker, "--verify --seed 2", 1);
+    assert_eq!(other["verify"]["recall"]["known"], 0);
 
     let (mut swarms, _) = tracker.stop();
     swarms.retain(|_, peers| !peers.is_empty());
@@ -172,8 +173,7 @@ fn verify_finds_all_filled_peers() {
 #[test]
 fn verify_matches_after_mixed_load() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 2s --verify"));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load(&tracker, "--fill --duration 2s --verify", 0);
     let load = &json["load"];
     assert!(load["announce"]["responses"].as_u64().unwrap() > 0 && load["scrape"]["responses"].as_u64().unwrap() > 0);
     assert!(load["announce"]["p50_us"].as_f64().unwrap() > 0.0);
@@ -225,25 +225,23 @@ fn second_interrupt_exits_without_report() {
 fn verify_within_waits_until_its_timeout() {
     let tracker = Tracker::start(Fault::None);
     let waiting = start_load(&tracker, &format!("--verify-at udp://{} --verify-within 5m", tracker.addr));
-    let (output, json) = load(&tracker, &format!("{SMALL} --verify --verify-within 1s"));
-    assert_eq!((output.status.code(), &json["verify"]["recall"]["known"]), (Some(1), &0.into()));
-    load(&tracker, &format!("{SMALL} --fill --duration 0s"));
+    let json = load(&tracker, "--verify --verify-within 1s", 1);
+    assert_eq!(json["verify"]["recall"]["known"], 0);
+    load(&tracker, "--fill --duration 0s", 0);
     assert_eq!(report(waiting)["verify"]["recall_at"][format!("udp://{}", tracker.addr)]["known"], 1000);
 }
 
 #[test]
 fn connect_each_connects_before_every_announce() {
     let tracker = Tracker::start(Fault::None);
-    let (output, json) = load(&tracker, &format!("{SMALL} --connect-each --fill --duration 0s"));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load(&tracker, "--connect-each --fill --duration 0s", 0);
     assert_eq!(json["fill"]["connect"]["responses"], 1000);
 }
 
 #[test]
 fn ipv6_peers_differ_by_port() {
     let tracker = Tracker::start_at("[::1]:0", Fault::None);
-    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --verify"));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load(&tracker, "--fill --duration 0s --verify", 0);
     assert_eq!(json["verify"]["recall"]["sample"]["percent"], 100.0);
 }
 
@@ -251,21 +249,19 @@ fn ipv6_peers_differ_by_port() {
 #[ignore = "slow"]
 fn loss_is_counted_and_fill_retries() {
     let tracker = Tracker::start(Fault::DropsTenth);
-    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --timeout 2s"));
-    assert!(output.status.success());
+    let json = load(&tracker, "--fill --duration 0s --timeout 2s", 0);
     // Every tenth of 1,111 announces is dropped, retries included.
     let fill = &json["fill"];
     assert!(fill["announce"]["responses"] == 1000 && fill["lost"] == 111, "{fill}");
-    let (output, _) = load(&tracker, &format!("{SMALL} --duration 1s --timeout 2s --max-loss 1"));
-    assert_eq!(output.status.code(), Some(1));
+    load(&tracker, "--duration 1s --timeout 2s --max-loss 1", 1);
 }
 
 #[test]
 fn verify_detects_lost_peers() {
     let tracker = Tracker::start(Fault::ForgetsFourth);
-    let (output, json) = load(&tracker, &format!("{SMALL} --fill --duration 0s --verify"));
-    assert_eq!((output.status.code(), &json["verify"]["recall"]["known"]), (Some(1), &750.into()));
-    assert_eq!(load(&tracker, &format!("{SMALL} --verify --min-known 70")).0.status.code(), Some(0));
+    let json = load(&tracker, "--fill --duration 0s --verify", 1);
+    assert_eq!(json["verify"]["recall"]["known"], 750);
+    load(&tracker, "--verify --min-known 70", 0);
 }
 
 #[test]
@@ -274,9 +270,8 @@ fn errors_and_malformed_replies_fail_the_run() {
         [(Fault::Rejects, "errors", "overloaded"), (Fault::Truncates, "malformed", "announce")]
     {
         let tracker = Tracker::start(fault);
-        let (output, json) = load(&tracker, &format!("{SMALL} --duration 1s --scrapes 0 --timeout 1s"));
+        let json = load(&tracker, "--duration 1s --scrapes 0 --timeout 1s", 1);
         assert!(json["load"][counter]["count"].as_u64().unwrap() > 0, "{json}");
-        assert_eq!(output.status.code(), Some(1));
         assert!(json["load"][counter]["messages"][0].as_str().unwrap().contains(text));
         assert_eq!(json["load"]["announce"]["responses"], 0);
     }
@@ -285,9 +280,8 @@ fn errors_and_malformed_replies_fail_the_run() {
 #[test]
 fn open_loop_keeps_rate_through_stall() {
     let tracker = Tracker::start(Fault::Stalls);
-    let args = format!("{SMALL} --mode open --rate 500 --arrivals constant --duration 2s --scrapes 0");
-    let (output, json) = load(&tracker, &args);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let args = "--mode open --rate 500 --arrivals constant --duration 2s --scrapes 0";
+    let json = load(&tracker, args, 0);
     let load = &json["load"];
     let responses = load["announce"]["responses"].as_u64().unwrap();
     assert!((999..=1000).contains(&responses), "{responses}");
@@ -299,9 +293,8 @@ fn open_loop_keeps_rate_through_stall() {
 #[test]
 fn retries_recover_dropped_requests() {
     let tracker = Tracker::start(Fault::DropsTenth);
-    let args = format!("{SMALL} --attempts 5 --timeout 2s --mode open --rate 200 --duration 2s");
-    let (output, json) = load(&tracker, &args);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let args = "--attempts 5 --timeout 2s --mode open --rate 200 --duration 2s";
+    let json = load(&tracker, args, 0);
     let load = &json["load"];
     assert_eq!(load["lost"], 0);
     assert!(load["retries"].as_u64().unwrap() > 0);
@@ -312,11 +305,10 @@ fn failover_from_silent_target_loses_nothing() {
     let tracker = Tracker::start(Fault::None);
     let mute = Tracker::start(Fault::Mute);
     let args = format!(
-        "{SMALL} --target udp://{} --failover --timeout 2s --mode open --rate 500 --duration 2s --verify-at udp://{}",
+        "--target udp://{} --failover --timeout 2s --mode open --rate 500 --duration 2s --verify-at udp://{}",
         mute.addr, tracker.addr
     );
-    let (output, json) = load(&tracker, &args);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load(&tracker, &args, 0);
     let load = &json["load"];
     assert_eq!((&load["lost"], &load["unsent"]), (&0.into(), &0.into()));
     assert!(load["retries"].as_u64().unwrap() > 0);
@@ -335,10 +327,8 @@ fn failover_from_silent_target_loses_nothing() {
 #[test]
 fn verify_at_checks_every_swarm() {
     let tracker = Tracker::start(Fault::ForgetsFourth);
-    let args =
-        format!("{SMALL} --fill --duration 0s --verify-at udp://{} --numwant 60 --distribution uniform", tracker.addr);
-    let (output, json) = load(&tracker, &args);
-    assert_eq!(output.status.code(), Some(1));
+    let args = format!("--fill --duration 0s --verify-at udp://{} --numwant 60 --distribution uniform", tracker.addr);
+    let json = load(&tracker, &args, 1);
     let recall = &json["verify"]["recall_at"][format!("udp://{}", tracker.addr)];
     assert_eq!((&recall["known"], &recall["sample"]["swarms"]), (&750.into(), &100.into()));
     assert!(recall["sample"]["missing"].as_u64().unwrap() > 200, "{recall}");
@@ -356,18 +346,14 @@ fn accepts_http_responses_delimited_by_eof() {
             }
         }
     });
-    let (output, json) = load_at(&target, "--sources 8 --duration 300ms --scrapes 0 --timeout 10s --max-loss 0");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let json = load_at(&target, "--sources 8 --duration 300ms --scrapes 0 --timeout 10s --max-loss 0", 0);
     assert_eq!(json["load"]["lost"], 0);
 }
 
 #[test]
 fn reports_unreachable_tracker() {
     let addr = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let output = command(None)
-        .args(["load", "--target", &format!("udp://{addr}"), "--duration", "100ms", "--timeout", "100ms", "--fill"])
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("is the tracker running"));
+    let args = format!("load --target udp://{addr} --duration 100ms --timeout 100ms --fill");
+    let (code, _, errors) = crate::cli::run(&Vec::from_iter(args.split(' ')), &[]);
+    assert!(code == 1 && errors.contains("is the tracker running"), "{errors}");
 }

@@ -16,13 +16,13 @@ use tidings_cluster::gossip::seal::Seal;
 use tidings_common::clock::SystemClock;
 use tidings_config::{AccessMode, Settings};
 use tidings_node::server::Node;
-use tidings_protocol::client::{
-    AnnounceParams, AnyCertificate, HttpClient, ReplyError, RetryPolicy, UdpClient, announce_target, read_announce,
-};
-use tidings_protocol::udp::{self, ConnectionId, Options, Response, TransactionId};
-use tidings_protocol::{Event, InfoHash};
+use tidings_protocol::InfoHash;
+use tidings_protocol::client::AnyCertificate;
 use tidings_testkit::binary::binary;
+use tidings_testkit::process::Run;
+use tidings_testkit::udp_client::{ANNOUNCE, Client, be32, leecher, next_transaction};
 use tidings_testkit::wait::{WAIT_TIMEOUT, eventually};
+use tidings_testkit::{http, tls};
 use tokio::net::UdpSocket;
 
 const HASH: InfoHash = InfoHash([0xab; 20]);
@@ -52,9 +52,7 @@ impl File {
 fn write_files(dir: &Path, first: bool) {
     fs::write(File::AccessList.path(dir), if first { String::new() } else { format!("{HASH}\n") }).unwrap();
 
-    let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    fs::write(File::Certificate.path(dir), pair.cert.pem()).unwrap();
-    fs::write(dir.join("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+    tls::self_signed(dir, "localhost");
 
     // The same key for placement, a new one for connection ids.
     let key: [u8; 16] = rand::random();
@@ -63,8 +61,7 @@ fn write_files(dir: &Path, first: bool) {
     let made = tempfile::tempdir().unwrap();
     let keys = made.path().join("made");
     let mut init = Command::new(binary());
-    let output = init.args(["cluster", "keys", "init"]).arg(&keys).args(["--node", NODE]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    init.args(["cluster", "keys", "init"]).arg(&keys).args(["--node", NODE]).succeed();
     fs::create_dir_all(dir.join("keys")).unwrap();
     for file in fs::read_dir(keys.join(NODE)).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), dir.join("keys").join(file.file_name())).unwrap();
@@ -96,7 +93,7 @@ struct Tracker {
     dir: TempDir,
     node: Node,
     settings: Settings,
-    connection_id: ConnectionId,
+    client: Client,
     certificates: [CertificateDer<'static>; 2],
     gossip: Seal,
 }
@@ -109,10 +106,10 @@ impl Tracker {
         write_files(dir.path(), true);
         let settings = settings(dir.path());
         let node = Node::start(settings.clone(), Arc::new(SystemClock::start()), None).await.unwrap();
-        let connection_id = connect(node.addrs().udp[0]).await;
+        let client = Client::new(node.addrs().udp[0]);
         let certificates = certificates(&node, &settings);
         let gossip = seal(dir.path());
-        Self { dir, node, settings, connection_id, certificates, gossip }
+        Self { dir, node, settings, client, certificates, gossip }
     }
 
     /// Returns whether each first-generation item is still in use: ACL, connection ID key, HTTPS certificate, RPC
@@ -120,37 +117,24 @@ impl Tracker {
     async fn unchanged(&self) -> [bool; 5] {
         let [https, link] = certificates(&self.node, &self.settings);
         [
-            self.is_permitted().await,
-            self.is_connected().await,
+            self.is_permitted(),
+            self.is_connected(),
             https == self.certificates[0],
             link == self.certificates[1],
             self.is_gossip_accepted(&self.gossip).await,
         ]
     }
 
-    async fn is_permitted(&self) -> bool {
-        let addr = self.node.addrs().http[0];
-        let mut target = Vec::new();
-        announce_target(&mut target, "/announce", &announce());
-        let reply = HttpClient::new(addr, "tracker", None).get(&target).await.unwrap();
-        match read_announce(reply.body()) {
-            Ok(_) => true,
-            Err(ReplyError::Rejected(_)) => false,
-            Err(error) => panic!("{error}"),
-        }
+    fn is_permitted(&self) -> bool {
+        let reply = http::announce(self.node.addrs().http[0], &HASH.0, 6881, "");
+        assert!(reply.is_served() || !reply.failure().is_empty());
+        reply.is_served()
     }
 
     /// Returns whether the original connection ID is still valid. Uses an info hash that the ACL never denies.
-    async fn is_connected(&self) -> bool {
-        let resend = RetryPolicy { after: Duration::from_millis(300), times: u32::MAX };
-        let mut client = UdpClient::new(self.node.addrs().udp[0], TransactionId(9), resend).await.unwrap();
-        let announce = AnnounceParams { info_hash: InfoHash([1; 20]), ..announce() };
-        let encode = |out: &mut Vec<u8>, id| announce.encode_udp(out, self.connection_id, id, Options::default());
-        match tokio::time::timeout(WAIT_TIMEOUT, client.exchange(encode)).await.expect("an answer").unwrap() {
-            Response::Announce { .. } => true,
-            Response::Error { .. } => false,
-            other => panic!("{other:?}"),
-        }
+    fn is_connected(&self) -> bool {
+        be32(&self.client.request(&leecher(6881).bytes(self.client.id, next_transaction())).expect("an answer"))
+            == ANNOUNCE
     }
 
     async fn is_gossip_accepted(&self, seal: &Seal) -> bool {
@@ -166,20 +150,6 @@ impl Tracker {
         };
         eventually("the datagram is accepted or rejected", async || outcome().is_some()).await;
         outcome().unwrap()
-    }
-}
-
-fn announce() -> AnnounceParams {
-    let event = Event::Started;
-    AnnounceParams { info_hash: HASH, peer_id: [7; 20], key: 0, event, left: 1, num_want: 1, port: 6881 }
-}
-
-async fn connect(addr: SocketAddr) -> ConnectionId {
-    let resend = RetryPolicy { after: Duration::from_millis(300), times: 10 };
-    let mut client = UdpClient::new(addr, TransactionId(1), resend).await.unwrap();
-    match client.exchange(udp::encode_connect).await.unwrap() {
-        Response::Connect { connection_id, .. } => connection_id,
-        other => panic!("{other:?}"),
     }
 }
 
@@ -255,7 +225,7 @@ async fn four_good_files_all_take_effect() {
     let installed = tracker.node.reload().unwrap().to_string();
     assert_eq!(installed, "access lists, TLS certificate, connection id keys, cluster keys");
     assert_eq!(tracker.unchanged().await, [false; 5]);
-    connect(tracker.node.addrs().udp[0]).await;
+    Client::new(tracker.node.addrs().udp[0]);
     assert!(tracker.is_gossip_accepted(&seal(tracker.dir.path())).await);
     tracker.node.stop().await;
 }

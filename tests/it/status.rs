@@ -1,76 +1,27 @@
 //! Admin commands: node selection, transport, output and exit codes.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use tempfile::TempDir;
-use tidings_testkit::binary::binary;
+use tidings_testkit::tracker::TrackerProcess;
 
-/// Runs the binary with only the given environment. Returns the exit code, stdout and stderr.
-fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
-    let mut command = Command::new(binary());
-    let output = command.args(arguments).env_clear().envs(variables.iter().copied()).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
-}
+use crate::cli::{file, run};
 
-/// Writes a temporary file and returns its path.
-fn file(text: &str) -> (TempDir, String) {
-    let dir = TempDir::new().unwrap();
-    let path = dir.path().join("tidings.toml");
-    fs::write(&path, text).unwrap();
-    let path = path.display().to_string();
-    (dir, path)
-}
-
-/// A standalone node on ephemeral ports, killed on drop.
-struct Tracker {
-    child: Child,
-    admin: String,
-    /// Directory of the node's token file.
-    token: TempDir,
-}
-
-impl Tracker {
-    fn start() -> Self {
-        let token = TempDir::new().unwrap();
-        let token_file = format!("admin.token_file={:?}", token.path().join("token"));
-        let mut child = Command::new(binary())
-            .args(["--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[\"127.0.0.1:0\"]"])
-            .args(["--set", "admin.listen=127.0.0.1:0", "--set", "announce.threads=1", "--set", &token_file])
-            // Fits under `ulimit -n 1024`, where the default would raise a warning.
-            .args(["--set", "limits.max_http_connections=256"])
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let admin = lines.map_while(Result::ok).find_map(|line| {
-            let (_, url) = line.split_once("Admin API at http://")?;
-            Some(url.split_once('/')?.0.to_owned())
-        });
-        Self { child, admin: admin.unwrap(), token }
-    }
-}
-
-impl Drop for Tracker {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts a standalone node whose admin token is in `dir`.
+fn start(dir: &TempDir) -> TrackerProcess {
+    let token_file = format!("admin.token_file={:?}", dir.path().join("token"));
+    // Fits under `ulimit -n 1024`, where the default would raise a warning.
+    TrackerProcess::start(&[token_file, "announce.threads=1".into(), "limits.max_http_connections=256".into()])
 }
 
 #[test]
 fn selects_node_by_flag_config_or_environment() {
-    let mut tracker = Tracker::start();
-    let admin = tracker.admin.clone();
-    let token = tracker.token.path().join("token");
+    let dir = TempDir::new().unwrap();
+    let tracker = start(&dir);
+    let admin = tracker.admin.to_string();
+    let token = dir.path().join("token");
     let (_dir, path) = file(&format!("[admin]\nlisten = \"{admin}\"\ntoken_file = {token:?}\n"));
     let standalone = "tidings is a standalone node.\n\nNo health condition is raised.\n";
     for (arguments, variables) in [
@@ -97,19 +48,20 @@ fn selects_node_by_flag_config_or_environment() {
 
     let (code, output, errors) = run(&["cluster", "leave", "--config", &path], &[]);
     assert_eq!((code, &*output), (0, "The node will hand off its partitions and then stop.\n"), "{errors}");
-    assert_eq!(tracker.child.wait().unwrap().code(), Some(0));
+    assert_eq!(tracker.wait().code(), Some(0));
 }
 
 #[test]
 fn plain_http_ignores_proxies_and_missing_cas() {
-    let tracker = Tracker::start();
+    let dir = TempDir::new().unwrap();
+    let tracker = start(&dir);
     let variables = [
         ("http_proxy", "http://127.0.0.1:1"),
         ("ALL_PROXY", "http://127.0.0.1:1"),
         ("SSL_CERT_FILE", "/nonexistent"),
         ("SSL_CERT_DIR", "/nonexistent"),
     ];
-    let (code, _, errors) = run(&["status", "--admin", &tracker.admin], &variables);
+    let (code, _, errors) = run(&["status", "--admin", &tracker.admin.to_string()], &variables);
     assert_eq!(code, 0, "{errors}");
 }
 

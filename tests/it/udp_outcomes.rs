@@ -1,53 +1,15 @@
 //! Every datagram is counted by its outcome.
 
-use std::net::UdpSocket;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_node::server::Node;
-use tidings_protocol::udp::{
-    Announce, ConnectionId, Options, Response, TransactionId, encode_announce, encode_connect, encode_scrape,
-    parse_response,
-};
-use tidings_protocol::{Event, Family, InfoHash};
+use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
+use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, STARTED, STOPPED, head};
 use tidings_testkit::wait::wait_until;
-
-const TRANSACTION: TransactionId = TransactionId(7);
-
-fn announce(connection_id: ConnectionId, event: Event, port: u16) -> Vec<u8> {
-    let announce = Announce {
-        connection_id,
-        transaction_id: TRANSACTION,
-        info_hash: InfoHash([0xab; 20]),
-        event,
-        left: 1,
-        key: 0,
-        num_want: -1,
-        port,
-        options: Options::new(&[]),
-    };
-    let mut out = Vec::new();
-    encode_announce(&mut out, &announce, b"-TR4060-0123456789ab");
-    out
-}
-
-fn scrape(connection_id: ConnectionId) -> Vec<u8> {
-    let mut out = Vec::new();
-    encode_scrape(&mut out, connection_id, TRANSACTION, &[[0xab; 20]]);
-    out
-}
-
-/// Sends a datagram and returns the reply.
-fn exchange(socket: &UdpSocket, datagram: &[u8]) -> Vec<u8> {
-    socket.send(datagram).unwrap();
-    let mut reply = [0; 2048];
-    let length = socket.recv(&mut reply).expect("request timed out");
-    reply[..length].to_vec()
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counts_each_datagram_once() {
@@ -57,27 +19,25 @@ async fn counts_each_datagram_once() {
     settings.announce.threads = 1;
     settings.admin.listen = None;
     let node = Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap();
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.connect(node.addrs().udp[0]).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-
-    let mut connect = Vec::new();
-    encode_connect(&mut connect, TRANSACTION);
-    let reply = exchange(&socket, &connect);
-    let Ok(Response::Connect { connection_id, .. }) = parse_response(&reply, Family::V4) else { panic!("{reply:?}") };
-    let reply = |datagram: &[u8]| exchange(&socket, datagram);
+    let client = Client::new(node.addrs().udp[0]);
+    let announce = |event, port| Announce { event, ..leecher(port) }.bytes(client.id, 7);
+    let scrape = |id| [&head(id, SCRAPE, 7)[..], &HASH].concat();
+    let reply = |datagram: &[u8]| client.request(datagram).expect("request timed out");
     let action = |reply: &[u8]| reply[3];
-    assert_eq!(action(&reply(&announce(connection_id, Event::Started, 6881))), 1);
-    let stopped = reply(&announce(connection_id, Event::Stopped, 0));
+    assert_eq!(action(&reply(&announce(STARTED, 6881))), 1);
+    let stopped = reply(&announce(STOPPED, 0));
     assert_eq!((action(&stopped), stopped.len()), (1, 20), "stopped with port 0 returns no peers");
     assert_eq!(stopped[12..20], [0, 0, 0, 1, 0, 0, 0, 0], "other peers are unaffected");
-    assert_eq!(action(&reply(&scrape(connection_id))), 2);
-    assert_eq!(action(&reply(&announce(connection_id, Event::None, 1)[..90])), 3, "truncated");
-    assert_eq!(action(&reply(&scrape(ConnectionId(1)))), 3, "invalid connection id");
+    assert_eq!(action(&reply(&scrape(client.id))), 2);
+    assert_eq!(action(&reply(&announce(0, 1)[..90])), 3, "truncated");
+    assert_eq!(action(&reply(&scrape(1))), 3, "invalid connection id");
     // Both are dropped, so the next reply is the connect reply.
-    socket.send(b"not BitTorrent").unwrap();
-    socket.send(&[0; 4000]).unwrap();
-    assert_eq!(action(&reply(&connect)), 0);
+    client.socket.send(b"not BitTorrent").unwrap();
+    client.socket.send(&[0; 4000]).unwrap();
+    client.socket.send(&head(CONNECT_MAGIC, CONNECT, 7)).unwrap();
+    let mut next = [0xff; 16];
+    client.socket.recv(&mut next).unwrap();
+    assert_eq!(action(&next), 0);
 
     let counted = |family| {
         let all = Action::ALL.into_iter().flat_map(|action| Reason::ALL.map(|reason| (action, reason)));

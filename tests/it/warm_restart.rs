@@ -5,16 +5,16 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings_common::clock::{Clock, Now, SystemClock};
+use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_node::server::Node;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::binary::command;
+use tidings_testkit::clock::TestClock;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, leecher};
 use tidings_testkit::wait::{eventually, wait_until};
@@ -130,30 +130,6 @@ async fn restart_with_different_layout_keeps_peers() {
     .await;
 }
 
-/// The system clock, with offsets in seconds.
-struct ShiftedClock {
-    system: SystemClock,
-    uptime: AtomicI64,
-    wall: AtomicI64,
-}
-
-impl ShiftedClock {
-    fn new(wall: i64) -> Arc<Self> {
-        Arc::new(Self { system: SystemClock::start(), uptime: 0.into(), wall: wall.into() })
-    }
-}
-
-impl Clock for ShiftedClock {
-    fn now(&self) -> Now {
-        let Now { uptime, wall_millis } = self.system.now();
-        let passed = self.uptime.load(Relaxed);
-        Now {
-            uptime: uptime + Duration::from_secs(passed.unsigned_abs()),
-            wall_millis: wall_millis.saturating_add_signed((passed + self.wall.load(Relaxed)) * 1_000),
-        }
-    }
-}
-
 /// Whether any snapshot file has the IPv4 peer with this port.
 fn is_on_disk(data_dir: &Path, port: u8) -> bool {
     let read = |name| fs::read(data_dir.join("snapshot").join(name)).unwrap_or_default();
@@ -164,7 +140,7 @@ fn is_on_disk(data_dir: &Path, port: u8) -> bool {
 async fn expired_addresses_leave_the_disk() {
     for (restarts, compaction_fails) in [(false, false), (true, false), (false, true)] {
         let dir = TempDir::new().unwrap();
-        let clock = ShiftedClock::new(0);
+        let clock = TestClock::skewed(0);
         let mut node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
         announce(&node, 2).await;
         snapshot(&node).await;
@@ -176,11 +152,11 @@ async fn expired_addresses_leave_the_disk() {
         }
         if restarts {
             node.stop().await;
-            node = Node::start(settings(dir.path()), ShiftedClock::new(4_000), None).await.unwrap();
+            node = Node::start(settings(dir.path()), TestClock::skewed(4_000), None).await.unwrap();
         }
-        clock.uptime.store(4_000, Relaxed);
+        clock.skip(4_000);
         eventually("the addresses are gone", async || {
-            clock.uptime.fetch_add(if compaction_fails { 100 } else { 0 }, Relaxed);
+            clock.skip(if compaction_fails { 100 } else { 0 });
             !is_on_disk(dir.path(), 2)
         })
         .await;
@@ -191,7 +167,7 @@ async fn expired_addresses_leave_the_disk() {
 #[tokio::test]
 async fn failed_compaction_keeps_the_log() {
     let dir = TempDir::new().unwrap();
-    let clock = ShiftedClock::new(0);
+    let clock = TestClock::skewed(0);
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
     announce(&node, 2).await;
     snapshot(&node).await;
@@ -200,7 +176,7 @@ async fn failed_compaction_keeps_the_log() {
         fs::create_dir(path).unwrap();
     }
     // The peers expire, which makes every file due for compaction.
-    clock.uptime.store(10_000, Relaxed);
+    clock.skip(10_000);
     let errors = &node.context().snapshots.as_ref().unwrap().errors;
     eventually("all compactions fail twice", async || errors.load(Relaxed) >= 8).await;
     announce(&node, 3).await;
@@ -216,11 +192,11 @@ async fn failed_compaction_keeps_the_log() {
 #[tokio::test]
 async fn clock_step_while_running_does_not_age_peers() {
     let dir = TempDir::new().unwrap();
-    let clock = ShiftedClock::new(0);
+    let clock = TestClock::skewed(0);
     let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
     announce(&node, 2).await;
     snapshot(&node).await;
-    clock.wall.store(3_700, Relaxed);
+    clock.advance(Duration::from_secs(3_700));
     node.stop().await;
     let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
     assert_eq!(totals(&node).await, (100, 100, 100));
@@ -266,7 +242,7 @@ async fn emergency_peer_ttl_survives_restart() {
         let all = totals(&node).await;
         node.stop().await;
 
-        let clock = ShiftedClock::new(4_500);
+        let clock = TestClock::skewed(4_500);
         let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
         assert_eq!(totals(&node).await, all, "{ended_early}");
         node.stop().await;
@@ -410,9 +386,7 @@ fn sigkill_keeps_peers_of_last_snapshot() {
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
     for swarm in 0..SWARMS {
-        for port in 1..=100 {
-            client.announce(&peer(swarm, port));
-        }
+        client.announce_all(20, (1..=100).map(|port| peer(swarm, port)));
     }
     assert_eq!(count(&client), 5_000);
 
@@ -452,9 +426,7 @@ fn writes_follow_changes_across_a_restart() {
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
     for swarm in 0..SWARMS {
-        for port in 1..=20 {
-            client.announce(&peer(swarm, port));
-        }
+        client.announce_all(20, (1..=20).map(|port| peer(swarm, port)));
     }
     let files = synced(&first);
     let before = size(&files);

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidings_testkit::binary::command;
 use tidings_testkit::http;
+use tidings_testkit::process::Run;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
@@ -275,8 +276,7 @@ fn blocked_host_loses_its_sockets_and_peers() {
     assert_eq!(other.scrape("t"), [1, 0]);
     let mut ban = command(None);
     ban.args(["acl", "add", "blocked-networks", "192.0.2.9", "--reason=a test", "--token-file", &token_file]);
-    let output = ban.arg(format!("--admin={}", tracker.admin)).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    ban.arg(format!("--admin={}", tracker.admin)).succeed();
 
     wait_until("the peer has left", || other.scrape("t") == [0, 0]);
     assert!(banned.0.read().is_err(), "the socket is open");
@@ -453,7 +453,7 @@ fn large_scrapes_do_not_crowd_out_announces() {
 
 #[test]
 fn planned_stop_brings_clients_back_early() {
-    let mut tracker = start(&[]);
+    let tracker = start(&[]);
     let mut client = join(&tracker, "p", 0);
     client.request(&announce("u", "p", 1, 0));
     tracker.signal(Signal::TERM);

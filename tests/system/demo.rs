@@ -1,23 +1,24 @@
 //! End-to-end tests of `tidings demo`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::UdpSocket;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Output};
+use std::process::{Command, Output};
 
-use procfs::process::{Process, all_processes};
-use rustix::process::{Pid, Signal, kill_process};
+use procfs::process::all_processes;
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_testkit::binary::{binary, command};
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::Process;
 use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
 use tidings_testkit::{http, readme};
 
 /// A demo process with a private runtime directory.
 struct Demo {
-    child: Child,
+    process: Process,
     runtime: TempDir,
 }
 
@@ -29,24 +30,13 @@ impl Demo {
     }
 
     fn spawn(runtime: TempDir, mut command: Command) -> Self {
-        let log = |name: &str| File::create(runtime.path().join(name)).unwrap();
         command.env("XDG_RUNTIME_DIR", runtime.path());
-        let child = command.stdout(log("stdout")).stderr(log("stderr")).spawn().unwrap();
-        Self { child, runtime }
+        Self { process: Process::start("the demo", command), runtime }
     }
 
-    fn ready(mut self) -> Self {
-        wait_until("the demo is ready", || {
-            let ended = self.child.try_wait().unwrap();
-            assert!(ended.is_none(), "the demo ended with {ended:?}: {}", self.output());
-            self.output().contains("are ready after")
-        });
+    fn ready(self) -> Self {
+        self.process.wait_until("the demo is ready", || self.process.log().contains("are ready after"));
         self
-    }
-
-    /// Standard output followed by standard error.
-    fn output(&self) -> String {
-        ["stdout", "stderr"].map(|name| fs::read_to_string(self.runtime.path().join(name)).unwrap()).concat()
     }
 
     fn dir(&self) -> PathBuf {
@@ -96,31 +86,12 @@ impl Demo {
     }
 
     fn children(&self) -> Vec<ProcessId> {
-        let parent = self.child.id().cast_signed();
+        let parent = self.process.pid().as_raw_pid();
         let children = all_processes().unwrap().flatten().filter_map(|process| process.stat().ok());
         children
             .filter(|stat| stat.ppid == parent)
             .map(|stat| ProcessId { pid: stat.pid, start: stat.starttime })
             .collect()
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-
-    fn wait_for_exit(&mut self) -> ExitStatus {
-        wait_for("the demo ends", || self.child.try_wait().unwrap())
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            println!("--- the demo\n{}", self.output());
-        }
     }
 }
 
@@ -132,7 +103,7 @@ struct ProcessId {
 
 impl ProcessId {
     fn is_alive(&self) -> bool {
-        let stat = Process::new(self.pid).and_then(|process| process.stat());
+        let stat = procfs::process::Process::new(self.pid).and_then(|process| process.stat());
         stat.is_ok_and(|stat| stat.starttime == self.start && stat.state != 'Z')
     }
 }
@@ -140,9 +111,9 @@ impl ProcessId {
 #[test]
 #[ignore = "slow"]
 fn survives_failures_and_cleans_up() {
-    let mut demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "4", "--regions", "2", "--rate", "100"]);
+    let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "4", "--regions", "2", "--rate", "100"]);
     let children = demo.children();
-    assert_eq!(children.len(), 4, "{}", demo.output());
+    assert_eq!(children.len(), 4, "{}", demo.process.log());
 
     demo.wait_replicated(500);
     check_round_trips(&demo);
@@ -159,7 +130,7 @@ fn survives_failures_and_cleans_up() {
     demo.act(&["heal"]);
 
     let console =
-        demo.output().lines().find_map(|line| line.strip_prefix("Console: http://").map(str::to_owned)).unwrap();
+        demo.process.log().lines().find_map(|line| line.strip_prefix("Console: http://").map(str::to_owned)).unwrap();
     let (admin, path) = console.split_once('/').unwrap();
     assert_eq!(http::get(admin.parse().unwrap(), &format!("/{path}")).status, 200, "{console}");
 
@@ -173,19 +144,19 @@ fn survives_failures_and_cleans_up() {
         assert!(output.status.code() == Some(2) && text.contains(message), "{args:?}: {text}");
     }
 
-    demo.signal(Signal::TERM);
-    assert!(demo.wait_for_exit().success(), "{}", demo.output());
+    demo.process.signal(Signal::TERM);
+    assert!(demo.process.wait().success(), "{}", demo.process.log());
     assert!(!children.iter().any(ProcessId::is_alive), "a node is left");
     assert!(!demo.dir().exists(), "files are left");
-    assert!(demo.output().contains("Demo stopped after"), "{}", demo.output());
+    assert!(demo.process.log().contains("Demo stopped after"), "{}", demo.process.log());
 }
 
 fn check_round_trips(demo: &Demo) {
-    assert!(demo.output().contains("Simulated round trips: eu-us 90 ms"), "{}", demo.output());
+    assert!(demo.process.log().contains("Simulated round trips: eu-us 90 ms"), "{}", demo.process.log());
     let status = demo.control(&["status"]);
     let admin = status["admin_urls"][0].as_str().unwrap().trim_start_matches("http://").parse().unwrap();
     assert_converges("whether eu-2, us-1 and us-2 are far from eu-1", [Some(false), Some(true), Some(true)], || {
-        let report: Value = serde_json::from_slice(&http::get(admin, "/api/v1/nodes").body).unwrap();
+        let report = http::get(admin, "/api/v1/nodes").json();
         let links = report["nodes"][0]["report"]["links"].as_array().unwrap();
         ["eu-2", "us-1", "us-2"]
             .map(|id| Some(links.iter().find(|it| it["node"] == id)?["p50_millis"].as_f64()? >= 90.0))
@@ -248,7 +219,7 @@ fn status_fails_until_the_demo_accepts_actions() {
 #[test]
 fn suggested_commands_work() {
     let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "20"]);
-    let output = demo.output();
+    let output = demo.process.log();
     let after = |prefix: &str| output.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
     let (admin, path) = after("Console: http://").split_once('/').unwrap();
     let doctor = demo.run(&["doctor", "--admin", admin, "--json"]);
@@ -264,8 +235,7 @@ fn suggested_commands_work() {
 #[test]
 #[ignore = "needs root, ip, curl"]
 fn readme_transcript_runs_literally() {
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
+    let host = Namespace::with_loopback();
     let start = &readme::steps("Quick start")[0].command;
     let args = start.strip_prefix("cargo run --").unwrap().split('#').next().unwrap().split_whitespace();
     let mut command = host.command(&binary());
@@ -305,8 +275,7 @@ fn readme_transcript_runs_literally() {
 #[test]
 #[ignore = "needs root, ip"]
 fn port_in_use_is_named_before_any_node_starts() {
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
+    let host = Namespace::with_loopback();
     let _other_tracker = host.enter(|| UdpSocket::bind("0.0.0.0:6969").unwrap());
     let runtime = TempDir::new().unwrap();
     let output = host.command(&binary()).arg("demo").env("XDG_RUNTIME_DIR", runtime.path()).output().unwrap();
@@ -317,24 +286,24 @@ fn port_in_use_is_named_before_any_node_starts() {
 #[test]
 #[ignore = "slow"]
 fn sigkill_leaves_no_orphans() {
-    let mut demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
+    let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
     let children = demo.children();
     assert_eq!(children.len(), 2);
     demo.wait_replicated(100);
     // Paused nodes must die with the demo too.
     demo.act(&["pause", "eu-2"]);
-    demo.signal(Signal::KILL);
-    demo.wait_for_exit();
+    demo.process.signal(Signal::KILL);
+    demo.process.wait();
     wait_until("the nodes have ended", || !children.iter().any(ProcessId::is_alive));
     assert!(demo.dir().join("eu-1.log").exists());
     let refused = demo.run(&["demo", "status"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("no demo is running"), "{refused:?}");
 
     let runtime = std::mem::replace(&mut demo.runtime, TempDir::new().unwrap());
-    let mut next = Demo::start(runtime, &["--nodes", "1", "--regions", "1"]);
+    let next = Demo::start(runtime, &["--nodes", "1", "--regions", "1"]);
     assert!(!next.dir().join("eu-2.log").exists(), "the previous demo's files remain");
     next.control(&["quit"]);
-    assert!(next.wait_for_exit().success());
+    assert!(next.process.wait().success());
     assert!(!next.dir().exists());
 }
 
@@ -342,7 +311,7 @@ fn sigkill_leaves_no_orphans() {
 #[ignore = "slow"]
 fn private_demo_keeps_counting_after_a_kill() {
     let demo = Demo::start(TempDir::new().unwrap(), &["--private", "--nodes", "2", "--regions", "1", "--rate", "40"]);
-    let output = demo.output();
+    let output = demo.process.log();
     let command: Vec<_> =
         output.lines().find_map(|line| line.strip_prefix("Totals: tidings ")).unwrap().split(' ').collect();
     let uploaded = || {
@@ -354,7 +323,7 @@ fn private_demo_keeps_counting_after_a_kill() {
     assert_eq!(report["clients"]["errors"], 0);
     assert!(report["credit"]["acknowledged_bytes"].as_u64() > Some(0), "{report}");
     assert_eq!(report["credit"]["missing_bytes"], 0, "{report}");
-    wait_until("the credit is printed", || demo.output().contains("; 0 B of "));
+    wait_until("the credit is printed", || demo.process.log().contains("; 0 B of "));
     let before = uploaded();
     wait_until("the totals grow", || uploaded() > before);
 }

@@ -1,13 +1,15 @@
 //! Hosts that are set up and operated with the commands of the guides.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use tempfile::TempDir;
 use tidings_testkit::binary::binary;
+use tidings_testkit::clock::clock_offset;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
 
 /// A host with its own address, settings file and data directory.
@@ -15,8 +17,9 @@ pub struct Host<'a> {
     pub network: &'a Network,
     pub id: &'static str,
     pub ip: String,
+    /// Declared before `dir`, so that the node is killed before its files are removed.
+    pub node: Option<Process>,
     pub dir: TempDir,
-    pub node: Option<Child>,
     /// The error of the wall clock in libfaketime's syntax, such as `+8h`. It applies from the next start.
     pub clock: Option<&'static str>,
 }
@@ -38,8 +41,7 @@ impl<'a> Host<'a> {
 
     /// Returns the exit code and the combined output.
     pub fn run(&self, arguments: &str) -> (i32, String) {
-        let output = self.command(arguments).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        self.command(arguments).outcome()
     }
 
     #[track_caller]
@@ -68,7 +70,7 @@ impl<'a> Host<'a> {
     pub fn init(&mut self, flags: &str) -> String {
         let text = self.succeed(&self.setup(&format!("init {flags}")));
         self.start();
-        text.split_whitespace().find(|word| word.starts_with("tidings1-")).unwrap().to_owned()
+        token_in(&text).to_owned()
     }
 
     pub fn join(&mut self, token: &str) {
@@ -77,27 +79,15 @@ impl<'a> Host<'a> {
     }
 
     pub fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
         let mut command = self.command("serve");
-        if let Some(offset) = self.clock {
-            // The dynamic linker expands `$LIB`.
-            command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
-            command.env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        }
-        self.node = Some(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        command.envs(self.clock.into_iter().flat_map(clock_offset));
+        self.node = Some(Process::logging_to(command, &self.path("log")));
         let admin = self.addr(7070);
         wait_until("the node is running", || self.network.enter(&self.id[..2], || TcpStream::connect(admin).is_ok()));
     }
 
     pub fn kill(&mut self) {
-        if let Some(mut node) = self.node.take() {
-            node.kill().unwrap();
-            node.wait().unwrap();
-            for name in ["faketime_shm", "sem.faketime_sem"] {
-                // Not every version of libfaketime leaves them behind.
-                let _ = fs::remove_file(format!("/dev/shm/{name}_{}", node.id()));
-            }
-        }
+        self.node = None;
     }
 
     pub fn addr(&self, port: u16) -> SocketAddr {
@@ -117,15 +107,6 @@ impl<'a> Host<'a> {
     }
 }
 
-impl Drop for Host<'_> {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            println!("--- {}\n{}", self.id, fs::read_to_string(self.path("log")).unwrap_or_default());
-        }
-    }
-}
-
 pub fn wait_for_cluster(hosts: &[&Host<'_>]) {
     // These begin as warnings.
     let transient =
@@ -135,4 +116,9 @@ pub fn wait_for_cluster(hosts: &[&Host<'_>]) {
         code == 0 && !transient.iter().any(|text| status.contains(text)) && host.members_up() == hosts.len()
     };
     wait_until("all nodes are up", || hosts.iter().all(is_healthy));
+}
+
+/// Returns the join token in the output of a command.
+pub fn token_in(text: &str) -> &str {
+    text.split_whitespace().find(|word| word.starts_with("tidings1-")).unwrap()
 }

@@ -12,13 +12,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
+use tidings_testkit::cluster::private::info_hash;
 use tidings_testkit::http::{self, compact_peers, escaped};
 use tidings_testkit::network::Network;
-use tidings_testkit::site::info_hash;
+use tidings_testkit::process::Process;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, Client, STOPPED, be32, leecher, next_transaction};
-
-use crate::real_clients::process::{Process, wait_until};
+use tidings_testkit::wait::wait_until;
 
 /// Per transport.
 const CASES: u32 = 600;
@@ -224,14 +224,7 @@ impl Tracker {
         let seeders = (0..seeders).map(|number| peer(FIRST_SEEDER + number, 0));
         let leechers = (0..leechers).map(|number| peer(FIRST_LEECHER + number, 1));
         // One at a time would be slow, and all at once would overflow a receive buffer.
-        for batch in Vec::from_iter(seeders.chain(leechers)).chunks(32) {
-            for announce in batch {
-                self.udp.socket.send(&announce.bytes(self.udp.id, next_transaction())).unwrap();
-            }
-            for _ in batch {
-                self.udp.socket.recv(&mut [0; 64]).unwrap();
-            }
-        }
+        self.udp.announce_all(32, seeders.chain(leechers));
     }
 
     /// Returns `None` if the announce is refused.
@@ -275,11 +268,11 @@ fn start_opentracker(network: &Network, directory: &Path, torrents: &[[u8; 20]])
     let mut command = network.command("eu", Path::new("opentracker"));
     command.args(["-i", &addr.ip().to_string(), "-p", "6969", "-P", "6969", "-u", "nobody", "-w", "whitelist", "-d"]);
     command.arg(root);
-    let process = Process::start("opentracker", command, directory);
+    let process = Process::start("opentracker", command);
     // It loads the list after it has begun to listen.
     let stop = format!("GET {}", http::announce_target(&torrents[0], 1, "&event=stopped"));
     let is_serving = || TcpStream::connect(addr).is_ok() && http::send(addr, &stop, "").unwrap().contains(b"interval");
-    wait_until("opentracker serves", is_serving, &[&process]);
+    wait_until("opentracker serves", is_serving);
     (process, Tracker { udp: Client::new(addr), http: addr })
 }
 

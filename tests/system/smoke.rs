@@ -11,7 +11,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
 
-use crate::private::{Site, info_hash, passkey, target};
+use crate::private::{info_hash, passkey, target};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 /// Enough for each node of a region to own some.
@@ -111,7 +111,7 @@ fn replica_answers_for_a_paused_owner_which_then_catches_up() {
 
 #[test]
 fn private_credit_survives_a_kill() {
-    let mut site = Site::start(Network::loopback(), &NODES[..2], &[LONG_TIMEOUT]);
+    let mut site = Cluster::private(Network::loopback(), &NODES[..2], &[LONG_TIMEOUT]);
     site.populate("eu-1", 1, 1);
     site.wait_for_access("eu-2", &passkey(1), 1);
     assert!(site.failure("eu-1", &target(&passkey(2), 1, "")).is_some(), "an unknown passkey is served");

@@ -3,18 +3,18 @@
 //! At full scale, the tracker is pinned to core 0 and the load generator to core 1.
 
 use std::net::SocketAddr;
-use std::process::Child;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tidings_testkit::figures::{Figures, choose, cores};
-use tidings_testkit::load_report::{Report, finish, spawn};
+use tidings_testkit::load::Load;
+use tidings_testkit::load_report::Report;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
 fn fill(core: Option<u64>, target: SocketAddr, population: &str, peers: u64) {
-    let report = finish(spawn(core, target, &format!("{population} --fill --duration 0s")));
+    let report = Load::udp(core, target, &format!("{population} --fill --duration 0s")).expect_success();
     assert_eq!(report.json()["fill"]["announce"]["responses"], peers);
 }
 
@@ -32,10 +32,10 @@ fn last_snapshot_time(tracker: &TrackerProcess) -> f64 {
 }
 
 /// Counts the snapshots written until `load` exits, sampling twice per second.
-fn count_snapshots(tracker: &TrackerProcess, load: &mut Child) -> u64 {
+fn count_snapshots(tracker: &TrackerProcess, load: &mut Load) -> u64 {
     let mut count = 0;
     let mut previous = last_snapshot_time(tracker);
-    while load.try_wait().unwrap().is_none() {
+    while load.is_running() {
         let current = last_snapshot_time(tracker);
         count += u64::from(current > previous);
         previous = current;
@@ -60,12 +60,12 @@ fn expiry_and_snapshots_lose_no_request() {
     let timers =
         ["announce.interval=1s", "announce.min_interval=1s", "announce.peer_ttl=3s", "node.snapshot_interval=1s"];
     let tracker = TrackerProcess::start(&settings(timers, &dir));
-    let mut load = spawn(None, tracker.udp[0], "--swarms 100 --peers 2000 --mode open --rate 200 --duration 8s");
+    let mut load = Load::udp(None, tracker.udp[0], "--swarms 100 --peers 2000 --mode open --rate 200 --duration 8s");
     let snapshots = count_snapshots(&tracker, &mut load);
     let expired = expired_records(&tracker);
 
     let mut figures = Figures::default();
-    check_errors(&mut figures, &[finish(load)]);
+    check_errors(&mut figures, &[load.expect_success()]);
     figures.check("records expired under load", expired, "> 0", expired > 0.0);
     figures.check("snapshots written under load", snapshots, "> 0", snapshots > 0);
     assert_eq!(tracker.metrics().sum("tidings_snapshot_errors_total", &[]), 0.0, "{}", tracker.log());
@@ -92,8 +92,8 @@ fn mass_expiry_does_not_delay_other_swarms() {
     // The large swarm keeps too few live peers to fill a reply, so an unbounded selection would scan all expired peers.
     let open_loop = format!("--mode open --rate {rate} --duration {}s", choose(2, 20));
     let populations = ["--swarms 1 --peers 10 --sources 1", "--seed 2 --swarms 1000 --peers 10000"];
-    let loads = populations.map(|population| spawn(cores[1], target, &format!("{population} {open_loop}")));
-    let reports = loads.map(finish);
+    let loads = populations.map(|population| Load::udp(cores[1], target, &format!("{population} {open_loop}")));
+    let reports = loads.map(Load::expect_success);
 
     let mut figures = Figures::default();
     let p99 = reports[1].median_p99(0.0, f64::INFINITY);
@@ -116,17 +116,16 @@ fn sigkill_loses_no_snapshotted_peers() {
     fill(cores[1], tracker.udp[0], &population, peers);
 
     // No peer stops, so all must survive the restart.
-    let mut running = spawn(cores[1], tracker.udp[0], &format!("{population} --stops 0 --duration 1h"));
+    let mut running = Load::udp(cores[1], tracker.udp[0], &format!("{population} --stops 0 --duration 1h"));
     // The first snapshot to complete may have started before the load.
     for _ in 0..2 {
         let previous = last_snapshot_time(&tracker);
         wait_until("a snapshot completes", || last_snapshot_time(&tracker) > previous);
     }
     let announces = tracker.metrics().sum("tidings_requests_total", &["action=\"announce\"", "outcome=\"ok\""]);
-    let under_load = running.try_wait().unwrap().is_none();
+    let under_load = running.is_running();
     tracker.kill();
-    running.kill().unwrap();
-    running.wait().unwrap();
+    running.kill();
 
     let start = Instant::now();
     let tracker = TrackerProcess::start_with(cores[0], &settings, &[]);
@@ -134,7 +133,7 @@ fn sigkill_loses_no_snapshotted_peers() {
     assert!(under_load && announces > peers as f64, "the tracker was not under load");
     let target = tracker.udp[0];
     let verify = format!("{population} --verify-at udp://{target} --min-known 0");
-    let recall = finish(spawn(cores[1], target, &verify)).recall();
+    let recall = Load::udp(cores[1], target, &verify).expect_success().recall();
     assert_eq!(recall.expected, peers);
     let mut figures = Figures::default();
     figures.zero("peers missing after SIGKILL", recall.missing.max(recall.uncounted));

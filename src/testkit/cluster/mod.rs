@@ -1,20 +1,28 @@
 //! A cluster of tracker processes configured from `cluster-configs/`.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+pub mod private;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::binary::binary;
-use super::http;
-use super::metrics::Metrics;
-use super::network::Network;
-use super::wait::{wait_for, wait_for_ok, wait_until};
+use crate::binary::binary;
+use crate::http;
+use crate::metrics::Metrics;
+use crate::network::Network;
+use crate::process::{Process, Run};
+use crate::traffic::Background;
+use crate::udp_client::Client;
+use crate::wait::{wait_for, wait_for_ok, wait_until};
 
 /// The nodes that have a file in `cluster-configs/`.
 pub const SIX_NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
@@ -23,9 +31,19 @@ pub const SIX_NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"
 /// and a replica's reply may lack the latest announces.
 pub const NO_HEDGING: &str = "cluster.hedge_delay=10s";
 
+/// A stalled node is stopped for `stopped` of every `period`.
+#[derive(Clone, Copy)]
+pub struct Cycle {
+    pub stopped: Duration,
+    pub period: Duration,
+}
+
 /// A running cluster. Dropping it kills all nodes.
 pub struct Cluster {
-    nodes: BTreeMap<String, Node>,
+    nodes: BTreeMap<String, Process>,
+    /// In private mode, the nodes that were or will be launched. A new private cluster waits for all seeds, so no others
+    /// may be among them. `None` keeps the seeds of `cluster-configs/`.
+    seeds: Option<BTreeSet<String>>,
     /// `--set` overrides for all nodes.
     settings: Vec<String>,
     /// Environment variables for nodes started from now on.
@@ -37,18 +55,16 @@ pub struct Cluster {
     pub network: Network,
 }
 
-struct Node {
-    child: Child,
-}
-
 impl Cluster {
     /// Starts nodes on a loopback network and waits until they are ready.
     pub fn start(nodes: &[&str], settings: &[&str]) -> Self {
-        let mut cluster = Self::new(Network::loopback(), settings);
-        for node in nodes.iter() {
-            cluster.start_node(node);
-        }
-        cluster.wait_ready();
+        Self::start_on(Network::loopback(), nodes, settings)
+    }
+
+    /// Starts nodes on `network` and waits until they are ready.
+    pub fn start_on(network: Network, nodes: &[&str], settings: &[&str]) -> Self {
+        let mut cluster = Self::new(network, settings);
+        cluster.start_nodes(nodes);
         cluster
     }
 
@@ -58,8 +74,8 @@ impl Cluster {
         // Tests in a namespace reach the admin API from non-loopback addresses.
         let readers = matches!(network, Network::Namespaces(_)).then_some("admin.trusted_readers=[\"10.77.0.0/16\"]");
         let settings = settings.iter().copied().chain(readers).map(str::to_owned).collect();
-        let cluster =
-            Self { nodes: BTreeMap::new(), settings, environment: Vec::new(), binary: binary(), dir, network };
+        let nodes = BTreeMap::new();
+        let cluster = Self { nodes, seeds: None, settings, environment: Vec::new(), binary: binary(), dir, network };
         cluster.init_keys(&cluster.dir.path().join("keys"));
         cluster
     }
@@ -67,14 +83,8 @@ impl Cluster {
     /// Runs `tidings cluster keys init` for all nodes that tests start.
     pub fn init_keys(&self, dir: &Path) {
         let mut command = self.network.command("eu", &self.binary);
-        command
-            .args(["cluster", "keys", "init"])
-            .arg(dir)
-            .arg("--node")
-            .args(SIX_NODES)
-            .args(["eu-3", "us-3", "ap-3", "eu-9"]);
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        command.args(["cluster", "keys", "init"]).arg(dir).arg("--node");
+        command.args(SIX_NODES).args(["eu-3", "us-3", "ap-3", "eu-9"]).succeed();
     }
 
     /// Writes a node's configuration for this network and returns its path.
@@ -113,26 +123,127 @@ impl Cluster {
         let log = self.dir.path().join(format!("{node}.log"));
         let mut command = self.network.command(region, &self.binary);
         command.arg("serve").arg("--config").arg(self.config(node)).envs(self.environment.iter().copied());
-        for setting in self.settings.iter().chain(settings) {
-            command.args(["--set", setting]);
+        command.settings(&self.settings).settings(settings);
+        self.nodes.insert(node.to_owned(), Process::logging_to(command, &log));
+    }
+
+    /// Starts nodes, and waits until the whole cluster is ready.
+    pub fn start_nodes(&mut self, nodes: &[&str]) {
+        for node in nodes {
+            self.start_node(node);
         }
-        let output = File::options().create(true).append(true).open(&log).unwrap();
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).spawn().unwrap();
-        self.nodes.insert(node.to_owned(), Node { child });
+        self.wait_ready();
+    }
+
+    /// Like [`Self::start_node_with`], but the node keeps its data in [`Self::data_dir`].
+    pub fn launch(&mut self, node: &str, settings: &[String]) {
+        let mut own = vec![format!("node.data_dir={}", self.data_dir(node).display())];
+        if let Some(seeds) = &mut self.seeds {
+            seeds.insert(node.to_owned());
+            let addrs: Vec<_> = self.seeds.iter().flatten().map(|seed| self.gossip(seed).to_string()).collect();
+            own.push(format!("cluster.seeds={addrs:?}"));
+        }
+        self.start_node_with(node, &[&own, settings].concat());
+    }
+
+    /// Launches nodes, and waits until the whole cluster is ready.
+    pub fn launch_nodes(&mut self, nodes: &[&str]) {
+        for node in nodes {
+            self.launch(node, &[]);
+        }
+        self.wait_ready();
+    }
+
+    /// Sends SIGTERM to a node, and asserts that it exits successfully.
+    #[track_caller]
+    pub fn stop(&mut self, node: &str) {
+        self.nodes.remove(node).unwrap().shut_down();
+    }
+
+    /// Stops a node and launches it again, without waiting for it.
+    #[track_caller]
+    pub fn relaunch(&mut self, node: &str, settings: &[String]) {
+        self.stop(node);
+        self.launch(node, settings);
+    }
+
+    pub fn data_dir(&self, node: &str) -> PathBuf {
+        self.dir.path().join(node)
+    }
+
+    /// Returns `tidings ARGUMENTS` with the admin address and token of a launched node.
+    pub fn command(&self, node: &str, arguments: &str) -> Command {
+        let mut command = self.network.command(&node[..2], &binary());
+        command.args(arguments.split_whitespace()).args(["--admin", &self.admin(node).to_string()]);
+        command.arg("--token-file").arg(self.data_dir(node).join("admin-token"));
+        command
+    }
+
+    /// Runs a command against a node. Returns its standard output, or its standard error if it fails.
+    pub fn try_run(&self, node: &str, arguments: &str, input: &str) -> Result<String, String> {
+        let mut command = self.command(node, arguments);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        let output = child.wait_with_output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    #[track_caller]
+    pub fn json(&self, node: &str, arguments: &str) -> Value {
+        serde_json::from_str(&self.try_run(node, &format!("{arguments} --json"), "").unwrap()).unwrap()
+    }
+
+    /// Runs `call` in a node's network, with the address of its frontends.
+    pub fn at<T: Send>(&self, node: &str, call: impl FnOnce(SocketAddr) -> T + Send) -> T {
+        self.network.enter(&node[..2], || call(self.announce(node)))
+    }
+
+    /// Connects to a node over UDP, from its own address.
+    pub fn client(&self, node: &str) -> Client {
+        self.at(node, Client::new)
     }
 
     /// Runs a node that is expected to exit, and returns its exit status and log.
     pub fn run_until_exit(&mut self, node: &str, settings: &[String]) -> (ExitStatus, String) {
         self.start_node_with(node, settings);
-        let status = self.wait_for_exit(node);
-        let log = self.dir.path().join(format!("{node}.log"));
-        (status, fs::read_to_string(log).unwrap())
+        (self.wait_for_exit(node), self.log(node))
     }
 
-    /// Waits until every node sees all others up and holds its assigned partitions.
+    /// Waits until every node sees all others up and holds its assigned partitions, and in private mode until it has
+    /// the users and totals.
     pub fn wait_ready(&self) {
         let names: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
         self.wait_ready_at(&names);
+        for node in self.seeds.iter().flatten() {
+            wait_until(&format!("{node} has the users and totals"), || !self.has_condition(node, "loading"));
+        }
+    }
+
+    /// Returns whether a node is reachable and reports the health condition `name`.
+    pub fn has_condition(&self, node: &str, name: &str) -> bool {
+        elements(&self.report(node, "/api/v1/cluster")["conditions"]).any(|condition| condition["name"] == name)
+    }
+
+    /// Waits until a node passes `/readyz`.
+    #[track_caller]
+    pub fn wait_for_readyz(&self, node: &str) {
+        wait_until(&format!("{node} passes /readyz"), || self.at(node, |_| http::is_ok(self.admin(node), "/readyz")));
+    }
+
+    /// Returns the entry for `node` in the member list of `observer`, or null if there is none.
+    pub fn member(&self, observer: &str, node: &str) -> Value {
+        elements(&self.status(observer)["members"]).find(|member| member["id"] == node).cloned().unwrap_or_default()
+    }
+
+    /// Returns the number of members that a node sees up, which is zero if it is unreachable.
+    pub fn members_up(&self, node: &str) -> usize {
+        elements(&self.report(node, "/api/v1/cluster")["members"]).filter(|member| member["state"] == "up").count()
+    }
+
+    /// Returns a JSON response of the admin API, or null if the node is unreachable.
+    pub fn report(&self, node: &str, path: &str) -> Value {
+        self.get(node, path).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
     }
 
     /// Waits until each of `nodes` sees all running nodes up and holds its assigned partitions.
@@ -158,10 +269,7 @@ impl Cluster {
 
     /// Returns the body of an admin API response, or `None` if the node is unreachable.
     pub fn get(&self, node: &str, path: &str) -> Option<String> {
-        let addr = SocketAddr::new(self.network.ip(node).into(), 7070);
-        let region = node.split_once('-').unwrap().0;
-        let reply = self.network.enter(region, || http::send(addr, &format!("GET {path}"), ""));
-        Some(reply.ok()?.text())
+        Some(self.at(node, |_| http::try_get(self.admin(node), path)).ok()?.text())
     }
 
     pub fn metrics(&self, node: &str) -> Metrics {
@@ -201,6 +309,10 @@ impl Cluster {
         SocketAddr::new(self.network.ip(node).into(), 6969)
     }
 
+    pub fn admin(&self, node: &str) -> SocketAddr {
+        SocketAddr::new(self.network.ip(node).into(), 7070)
+    }
+
     pub fn gossip(&self, node: &str) -> SocketAddr {
         SocketAddr::new(self.network.ip(node).into(), 7071)
     }
@@ -219,23 +331,23 @@ impl Cluster {
         fs::read_to_string(self.dir.path().join(format!("{node}.log"))).unwrap_or_default()
     }
 
-    pub fn pid(&self, node: &str) -> u32 {
-        self.nodes[node].child.id()
+    pub fn pid(&self, node: &str) -> Pid {
+        self.nodes[node].pid()
     }
 
     /// Returns a node's entry in `/proc`.
     pub fn process(&self, node: &str) -> procfs::process::Process {
-        procfs::process::Process::new(self.pid(node).cast_signed()).unwrap()
+        self.nodes[node].procfs()
     }
 
     /// Returns a node's peak resident memory in bytes.
     pub fn peak_memory(&self, node: &str) -> u64 {
-        self.process(node).status().unwrap().vmhwm.unwrap() * 1024
+        self.nodes[node].memory().1
     }
 
     /// Sends a signal to a node. SIGKILL also waits for the exit and removes the node from the running set.
     pub fn signal(&mut self, node: &str, signal: Signal) {
-        kill_process(Pid::from_child(&self.nodes[node].child), signal).unwrap();
+        self.nodes[node].signal(signal);
         if signal == Signal::KILL {
             self.wait_for_exit(node);
         }
@@ -243,14 +355,11 @@ impl Cluster {
 
     /// Waits for a node to exit and removes it from the running set.
     pub fn wait_for_exit(&mut self, node: &str) -> ExitStatus {
-        // Removed only afterwards, so that a timeout prints its log.
-        let status = wait_for(&format!("{node} exits"), || self.nodes.get_mut(node).unwrap().child.try_wait().unwrap());
-        self.nodes.remove(node);
-        status
+        self.nodes.remove(node).unwrap().wait()
     }
 
-    pub fn is_alive(&mut self, node: &str) -> bool {
-        self.nodes.get_mut(node).is_some_and(|node| node.child.try_wait().unwrap().is_none())
+    pub fn is_alive(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(Process::is_alive)
     }
 
     /// Pauses a node, and waits until the signal has taken effect.
@@ -260,6 +369,16 @@ impl Cluster {
             let mut threads = self.process(node).tasks().unwrap().flatten();
             threads.all(|thread| thread.stat().is_ok_and(|stat| stat.state == 'T'))
         });
+    }
+
+    /// Stalls a node as a CPU quota does, until the result is dropped, which leaves the node running.
+    pub fn stall(&self, node: &str, cycle: Cycle) -> Background {
+        let pid = self.pid(node);
+        Background::repeat(cycle.period.saturating_sub(cycle.stopped), move || {
+            kill_process(pid, Signal::STOP).unwrap();
+            sleep(cycle.stopped);
+            kill_process(pid, Signal::CONT).unwrap();
+        })
     }
 
     /// Resumes a paused node and waits until it responds.
@@ -272,11 +391,15 @@ impl Cluster {
     pub fn leave(&mut self, node: &str) {
         let region = node.split_once('-').unwrap().0;
         let mut command = self.network.command(region, &binary());
-        let output = command.args(["cluster", "leave", "--config"]).arg(self.config(node)).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        command.args(["cluster", "leave", "--config"]).arg(self.config(node)).succeed();
         let status = self.wait_for_exit(node);
         assert!(status.success(), "{node} exited with {status}: {}", self.log(node));
     }
+}
+
+/// Returns the elements of a JSON array. Any other value has none.
+pub fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
 }
 
 /// Checks that an `/api/v1/cluster` report shows `running` members up and all assigned partitions held and replicated.
@@ -302,19 +425,8 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for name in self.nodes.keys() {
-                let log = self.log(name);
-                let lines: Vec<_> = log.lines().collect();
-                println!("--- {name}\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
-                println!("{}", self.get(name, "/api/v1/cluster").unwrap_or_else(|| "unreachable".into()));
+                println!("{name}: {}", self.get(name, "/api/v1/cluster").unwrap_or_else(|| "unreachable".into()));
             }
         }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -1,14 +1,16 @@
 //! Generator of malformed and extreme datagrams.
 
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tidings_protocol::udp::{
-    Announce, ConnectionId, Options, TransactionId, encode_announce, encode_connect, encode_scrape,
-};
-use tidings_protocol::{Event, InfoHash};
+
+use crate::route::Route;
+use crate::udp_client::{Announce, CONNECT, CONNECT_MAGIC, SCRAPE, head};
 
 /// Size of an oversized datagram, close to the UDP maximum.
-pub const OVERSIZED_BYTES: usize = 65_000;
+const OVERSIZED_BYTES: usize = 65_000;
 
 /// A deterministic, seeded generator.
 pub struct Forge {
@@ -28,108 +30,91 @@ impl Forge {
         &self.noise[start..start + len]
     }
 
-    fn add_noise(&mut self, out: &mut Vec<u8>, len: usize) {
-        let start = self.rng.random_range(0..self.noise.len() - len);
-        out.extend_from_slice(&self.noise[start..start + len]);
+    /// Returns at most `max` random bytes.
+    pub fn some_noise(&mut self, max: usize) -> Vec<u8> {
+        let len = self.rng.random_range(0..=max);
+        self.noise(len).to_vec()
     }
 
-    fn up_to(&mut self, max: usize) -> usize {
-        self.rng.random_range(0..=max)
+    /// Returns a route from a random address in 127.`network`.0.0/10, because a single one would run out of ports.
+    pub(super) fn route(&mut self, target: SocketAddr, network: u8) -> Route {
+        let [a, b, c]: [u8; 3] = self.rng.random();
+        let route = Route::to(target);
+        if target.is_ipv4() { route.source([127, network | a & 63, b, c.clamp(1, 254)]) } else { route }
     }
 
-    /// Writes a random datagram to `out`. Datagrams derived from requests carry `id`.
-    pub fn datagram(&mut self, id: ConnectionId, out: &mut Vec<u8>) {
-        out.clear();
+    fn pick<T: Copy>(&mut self, values: &[T]) -> T {
+        values[self.rng.random_range(0..values.len())]
+    }
+
+    /// Returns a random datagram. Those that are derived from requests carry the connection id `id`.
+    pub fn datagram(&mut self, id: u64) -> Vec<u8> {
+        let request = self.request(id);
         match self.rng.random_range(0..200) {
-            0..30 => {
-                let len = self.up_to(1500);
-                self.add_noise(out, len);
-            }
-            30..34 => {}
-            34..36 => self.add_noise(out, OVERSIZED_BYTES),
-            36..40 => {
-                let len = self.rng.random_range(2000..2100);
-                self.request(id, out);
-                let len = len - out.len().min(2000);
-                self.add_noise(out, len);
-            }
-            40..75 => {
-                self.request(id, out);
-                let len = self.up_to(out.len());
-                out.truncate(len);
-            }
-            75..120 => {
-                self.request(id, out);
-                self.mutate(out);
-            }
-            120..150 => {
-                self.announce(id, out);
-                let len = self.up_to(600);
-                self.options(out, len);
-            }
-            150..165 => {
-                let foreign = OTHER_PROTOCOLS[self.rng.random_range(0..OTHER_PROTOCOLS.len())];
-                out.extend_from_slice(foreign);
-                let len = self.up_to(40);
-                self.add_noise(out, len);
-            }
-            165..180 => {
-                // Replies, and requests with unknown actions.
-                out.extend_from_slice(&self.rng.random_range(0..6u32).to_be_bytes());
-                let len = self.up_to(100);
-                self.add_noise(out, len);
-            }
-            _ => self.request(id, out),
+            0..30 => self.some_noise(1500),
+            30..34 => Vec::new(),
+            34..36 => self.noise(OVERSIZED_BYTES).to_vec(),
+            // Around the size of the tracker's buffer.
+            36..40 => [&request, self.noise(2100)].concat()[..self.rng.random_range(2000..2100)].to_vec(),
+            40..75 => self.truncate(request),
+            75..120 => self.mutate(request),
+            120..150 => [self.announce(id), self.options()].concat(),
+            150..165 => [self.pick(&OTHER_PROTOCOLS), &self.some_noise(40)].concat(),
+            // Replies, and requests with unknown actions.
+            165..180 => [vec![0, 0, 0, self.rng.random_range(0..6)], self.some_noise(100)].concat(),
+            _ => request,
         }
     }
 
-    /// Appends a well-formed request with arbitrary values.
-    fn request(&mut self, id: ConnectionId, out: &mut Vec<u8>) {
-        let transaction_id = TransactionId(self.rng.random());
+    /// Returns a well-formed request with arbitrary values.
+    fn request(&mut self, id: u64) -> Vec<u8> {
         match self.rng.random_range(0..10) {
-            0..2 => encode_connect(out, transaction_id),
-            2..4 => {
-                let hashes: Vec<[u8; 20]> = (0..self.up_to(100)).map(|_| self.rng.random()).collect();
-                encode_scrape(out, id, transaction_id, &hashes);
-            }
-            _ => self.announce(id, out),
+            0..2 => head(CONNECT_MAGIC, CONNECT, self.rng.random()),
+            2..4 => self.scrape(id, 0..=100),
+            _ => self.announce(id),
         }
     }
 
-    fn announce(&mut self, id: ConnectionId, out: &mut Vec<u8>) {
-        let extreme = |rng: &mut SmallRng| [0, 1, -1, i64::MIN, i64::MAX, rng.random()][rng.random_range(0..6)];
-        let event = [Event::None, Event::Started, Event::Stopped, Event::Completed][self.rng.random_range(0..4)];
-        let announce = Announce {
-            connection_id: id,
-            transaction_id: TransactionId(self.rng.random()),
-            info_hash: InfoHash(if self.rng.random() { [1; 20] } else { self.rng.random() }),
-            event,
-            left: extreme(&mut self.rng),
-            key: self.rng.random(),
-            num_want: extreme(&mut self.rng) as i32,
-            port: if self.rng.random_range(0..10) == 0 { 0 } else { self.rng.random() },
-            options: Options::default(),
-        };
-        encode_announce(out, &announce, &self.rng.random());
+    /// Returns a scrape whose number of random info hashes is within `count`.
+    pub(super) fn scrape(&mut self, id: u64, count: RangeInclusive<usize>) -> Vec<u8> {
+        let count = self.rng.random_range(count);
+        [&head(id, SCRAPE, self.rng.random()), self.noise(20 * count)].concat()
     }
 
-    /// Appends malformed BEP 41 options: wrong lengths, unknown types and long padding.
-    fn options(&mut self, out: &mut Vec<u8>, len: usize) {
-        let end = out.len() + len;
+    fn announce(&mut self, id: u64) -> Vec<u8> {
+        let extremes = [0, 1, -1, i64::MIN, i64::MAX, self.rng.random()];
+        let announce = Announce {
+            info_hash: if self.rng.random() { [1; 20] } else { self.rng.random() },
+            peer_id: self.rng.random(),
+            event: self.rng.random_range(0..4),
+            left: self.pick(&extremes),
+            num_want: self.pick(&extremes) as i32,
+            port: if self.rng.random_range(0..10) == 0 { 0 } else { self.rng.random() },
+        };
+        announce.bytes(id, self.rng.random())
+    }
+
+    /// Returns malformed BEP 41 options: wrong lengths, unknown types and long padding.
+    fn options(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let end = self.rng.random_range(0..=600);
         while out.len() < end {
             match self.rng.random_range(0..4) {
                 0 => out.resize(out.len() + self.rng.random_range(1..50), 1),
                 1 => out.extend_from_slice(&[2, self.rng.random()]),
                 2 => out.extend_from_slice(&[self.rng.random(), self.rng.random(), 0]),
-                _ => {
-                    let len = self.up_to(300);
-                    self.add_noise(out, len);
-                }
+                _ => out.extend(self.some_noise(300)),
             }
         }
+        out
     }
 
-    fn mutate(&mut self, out: &mut Vec<u8>) {
+    pub(super) fn truncate(&mut self, mut out: Vec<u8>) -> Vec<u8> {
+        out.truncate(self.rng.random_range(0..=out.len()));
+        out
+    }
+
+    pub(super) fn mutate(&mut self, mut out: Vec<u8>) -> Vec<u8> {
         for _ in 0..self.rng.random_range(1..5) {
             let at = self.rng.random_range(0..out.len());
             match self.rng.random_range(0..5) {
@@ -141,6 +126,7 @@ impl Forge {
                 _ => {}
             }
         }
+        out
     }
 }
 

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use rand::seq::SliceRandom;
 use rustls::ClientConnection;
-use tidings_testkit::udp_client::{ANNOUNCE, Client, SCRAPE, be32};
+use socket2::Type;
 
 use super::inputs::{End, Kind, Replies, Script, Udp};
-use super::nodes::Target;
-use super::{reachable, tcp_socket};
-use crate::attack::forge::Forge;
+use super::{Forge, Target, reachable};
+use crate::route::Route;
+use crate::udp_client::{ANNOUNCE, Client, SCRAPE, be32};
 
 /// The number of different scripts of one kind.
 const VARIANTS: usize = 32;
@@ -220,7 +220,9 @@ impl Shared {
 
 /// Begins to connect, without waiting.
 fn open(source: IpAddr, target: &Target, replies: Replies) -> TcpStream {
-    let socket = tcp_socket(source).unwrap();
+    let addr = reachable(&target.frontends, source);
+    let socket = Route::to(addr).source(source).socket(Type::STREAM).unwrap();
+    socket.set_tcp_nodelay(true).unwrap();
     socket.set_nonblocking(true).unwrap();
     // A reset leaves no port in TIME_WAIT.
     socket.set_linger(Some(Duration::ZERO)).unwrap();
@@ -230,7 +232,7 @@ fn open(source: IpAddr, target: &Target, replies: Replies) -> TcpStream {
         socket.set_recv_buffer_size(4096).unwrap();
     }
     // It is in progress, and the first read or write reports a failure.
-    let _ = socket.connect(&reachable(&target.frontends, source).into());
+    let _ = socket.connect(&addr.into());
     socket.into()
 }
 

@@ -1,38 +1,25 @@
 //! HTTP attackers: malformed requests, idle connections and slow requests.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::SockRef;
 
 use super::forge::Forge;
+use crate::http::request;
 
 /// Number of invalid tracker requests pipelined on one connection.
 const PIPELINED: u64 = 8;
 /// Time within which the tracker must respond or close the connection.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects from a random loopback address, because a single address would run out of ports.
+/// Connects from a random loopback address.
 pub fn connect(target: SocketAddr, forge: &mut Forge) -> TcpStream {
-    let source: IpAddr = match target {
-        SocketAddr::V4(_) => {
-            let [a, b, c]: [u8; 3] = forge.rng.random();
-            Ipv4Addr::new(127, 64 | a & 63, b, c.clamp(1, 254)).into()
-        }
-        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
-    let socket = Socket::new(Domain::for_address(target), Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::new(source, 0).into()).unwrap();
-    socket.connect_timeout(&target.into(), IO_TIMEOUT).unwrap();
-    let stream = TcpStream::from(socket);
-    stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
-    stream.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
-    stream
+    forge.route(target, 64).timeout(IO_TIMEOUT).tcp().unwrap()
 }
 
 /// Sends malformed and invalid requests until `quota` is exhausted.
@@ -61,7 +48,7 @@ fn send_invalid(stream: &mut TcpStream, forge: &mut Forge) {
     for number in 0..PIPELINED {
         let query = INVALID_TARGETS[forge.rng.random_range(0..INVALID_TARGETS.len())];
         let end = if number + 1 == PIPELINED { "connection: close\r\n" } else { "" };
-        requests.extend_from_slice(format!("GET {query} HTTP/1.1\r\nhost: a\r\n{end}\r\n").as_bytes());
+        requests.extend_from_slice(request(query, end).as_bytes());
     }
     stream.write_all(&requests).unwrap();
     let mut reply = Vec::new();
@@ -96,8 +83,8 @@ fn send_malformed(stream: &mut TcpStream, forge: &mut Forge) {
     let _ = stream.shutdown(std::net::Shutdown::Write);
     let mut reply = Vec::new();
     match stream.read_to_end(&mut reply) {
-        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-            panic!("no response and no close: {sent:?} {}", request[..request.len().min(500)].escape_ascii())
+        Err(error) if error.kind() != ErrorKind::ConnectionReset => {
+            panic!("no response and no close: {error} {sent:?} {}", request[..request.len().min(500)].escape_ascii())
         }
         _ => {}
     }
@@ -121,8 +108,7 @@ const VALID_HEAD: &[u8] =
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub fn malformed_request(forge: &mut Forge) -> Vec<u8> {
-    let len = forge.rng.random_range(0..2000);
-    let noise = forge.noise(len).to_vec();
+    let noise = forge.some_noise(2000);
     let kind = forge.rng.random_range(0..MALFORMED_REQUESTS.len() + 10);
     match kind {
         0 => noise,
@@ -145,15 +131,8 @@ pub fn malformed_request(forge: &mut Forge) -> Vec<u8> {
             frames
         }
         // A valid request, truncated or mutated.
-        8 => [VALID_HEAD, b"\r\n"].concat()[..forge.rng.random_range(0..VALID_HEAD.len())].to_vec(),
-        9 => {
-            let mut request = [VALID_HEAD, b"\r\n"].concat();
-            for _ in 0..forge.rng.random_range(1..4) {
-                let at = forge.rng.random_range(0..request.len());
-                request[at] = forge.rng.random();
-            }
-            request
-        }
+        8 => forge.truncate(VALID_HEAD.to_vec()),
+        9 => forge.mutate([VALID_HEAD, b"\r\n"].concat()),
         kind => MALFORMED_REQUESTS[kind - 10].to_vec(),
     }
 }
@@ -185,48 +164,44 @@ const MALFORMED_REQUESTS: [&[u8]; 24] = [
     b"\x80\x2e\x01\x00\x02\x00\x15\x00\x00\x00\x10",
 ];
 
-/// Holds `count` idle connections until `done`. Connections that the tracker closes are counted and reopened.
-pub fn hold_idle(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) {
-    let mut forge = Forge::new(count as u64);
-    let open = |forge: &mut Forge| {
-        let stream = connect(target, forge);
-        stream.set_nonblocking(true).unwrap();
-        stream
-    };
-    let mut streams: Vec<_> = (0..count).map(|_| open(&mut forge)).collect();
-    while !done.load(Relaxed) {
-        for stream in &mut streams {
-            if !matches!(stream.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock) {
-                *stream = open(&mut forge);
-                closed.fetch_add(1, Relaxed);
-            }
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
+/// Returns whether the tracker has neither answered nor closed a non-blocking connection.
+pub fn is_open(mut stream: &TcpStream) -> bool {
+    stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-/// Trickles header bytes on `count` connections until `done`, and returns the maximum connection lifetime.
-/// Connections that the tracker closes are counted and reopened.
-pub fn trickle(target: SocketAddr, count: usize, done: &AtomicBool, closed: &AtomicU64) -> Duration {
-    let mut forge = Forge::new(count as u64);
-    let open = |forge: &mut Forge| {
-        let mut stream = connect(target, forge);
-        stream.write_all(b"GET /announce HTTP/1.1\r\nx: ").unwrap();
-        stream.set_nonblocking(true).unwrap();
-        (stream, Instant::now())
-    };
-    let mut streams: Vec<_> = (0..count).map(|_| open(&mut forge)).collect();
-    let mut longest = Duration::ZERO;
-    while !done.load(Relaxed) {
-        for (stream, since) in &mut streams {
-            longest = longest.max(since.elapsed());
-            let is_closed = !matches!(stream.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock);
-            if is_closed || stream.write(b"y").is_err() {
-                (*stream, *since) = open(&mut forge);
-                closed.fetch_add(1, Relaxed);
+/// Connections that never complete a request.
+pub struct Stalled {
+    target: SocketAddr,
+    forge: Forge,
+    /// What each connection sends first. Unless it is empty, one more byte follows in each turn.
+    start: &'static [u8],
+    streams: Vec<(TcpStream, Instant)>,
+    /// The number of connections that the tracker has closed.
+    pub closed: usize,
+    pub max_lifetime: Duration,
+}
+
+impl Stalled {
+    pub fn new(target: SocketAddr, start: &'static [u8]) -> Self {
+        let forge = Forge::new(100 + start.len() as u64);
+        Self { target, forge, start, streams: Vec::new(), closed: 0, max_lifetime: Duration::ZERO }
+    }
+
+    /// Counts the connections that the tracker has closed, and opens new ones until there are `count`.
+    pub fn take_turn(&mut self, count: usize) {
+        for (mut stream, opened) in std::mem::take(&mut self.streams) {
+            self.max_lifetime = self.max_lifetime.max(opened.elapsed());
+            if is_open(&stream) && (self.start.is_empty() || stream.write_all(b"y").is_ok()) {
+                self.streams.push((stream, opened));
+            } else {
+                self.closed += 1;
             }
         }
-        std::thread::sleep(Duration::from_millis(100));
+        while self.streams.len() < count {
+            let mut stream = connect(self.target, &mut self.forge);
+            stream.write_all(self.start).unwrap();
+            stream.set_nonblocking(true).unwrap();
+            self.streams.push((stream, Instant::now()));
+        }
     }
-    longest
 }

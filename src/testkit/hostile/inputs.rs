@@ -2,15 +2,12 @@
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use tidings_protocol::udp::ConnectionId;
-use tidings_testkit::http::{announce_target, escaped};
-use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, SCRAPE, head, leecher};
-use tidings_testkit::websocket_client::{announce, answer, id};
 
-use super::honest::{WEBRTC_SWARMS, swarm};
-use super::nodes::Target;
-use crate::attack::forge::Forge;
-use crate::attack::http::malformed_request;
+use super::http::malformed_request;
+use super::{Forge, Target, WEBRTC_SWARMS, swarm};
+use crate::http::{announce_target, escaped};
+use crate::udp_client::{Announce, CONNECT, CONNECT_MAGIC, head, leecher};
+use crate::websocket_client::{announce, answer, id};
 
 const UPGRADE: &[u8] = b"GET /announce HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
     sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
@@ -127,15 +124,8 @@ impl Udp {
                 let info_hash = if random.random() { random.random() } else { swarm(random.random::<u8>().into()) };
                 Announce { info_hash, ..leecher(random.random_range(1024..u16::MAX)) }.bytes(connection_id, 1)
             }
-            Self::Scrapes => {
-                let count = random.random_range(1..=70);
-                [&head(connection_id, SCRAPE, 1), forge.noise(20 * count)].concat()
-            }
-            Self::Garbage => {
-                let mut datagram = Vec::new();
-                forge.datagram(ConnectionId(connection_id), &mut datagram);
-                datagram
-            }
+            Self::Scrapes => forge.scrape(connection_id, 1..=70),
+            Self::Garbage => forge.datagram(connection_id),
         }
     }
 }

@@ -1,17 +1,18 @@
 //! UDP attackers, which also check every reply for amplification.
 
 use std::collections::{HashMap, HashSet};
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rand::RngExt;
 use tidings_protocol::Family;
-use tidings_protocol::udp::{ConnectionId, Response, TransactionId, encode_connect, parse_response};
+use tidings_protocol::udp::{Response, parse_response};
 
 use super::forge::Forge;
+use crate::route::Route;
+use crate::udp_client::{CONNECT, CONNECT_MAGIC, head};
 
 /// Datagrams that an attacker sends before waiting for the tracker. Without this flow control, the kernel would drop
 /// most of the attack and many client requests.
@@ -19,6 +20,10 @@ const BATCH_SIZE: u64 = 32;
 /// The default of `limits.max_udp_reply_size`.
 const MAX_REPLY_BYTES: usize = 1232;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sources with and without a valid connection id use disjoint networks.
+const VERIFIED_NETWORK: u8 = 128;
+const UNVERIFIED_NETWORK: u8 = 64;
 
 #[derive(Debug, Default)]
 pub struct AttackStats {
@@ -32,15 +37,16 @@ pub struct AttackStats {
 /// Sends datagrams until `quota` is exhausted.
 pub fn attack(target: SocketAddr, seed: u64, quota: &AtomicU64, stats: &AttackStats) {
     let mut forge = Forge::new(seed);
-    let mut stolen = ConnectionId(forge.rng.random());
+    let mut stolen = forge.rng.random();
     let mut batch = 0u64;
     let mut earlier = HashSet::new();
     while quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(BATCH_SIZE)).is_ok() {
         if batch.is_multiple_of(1000) && target.is_ipv4() {
-            stolen = Attacker::new(target, source(target, true, &mut forge), stats).connect(&mut forge);
+            stolen = Attacker::new(forge.route(target, VERIFIED_NETWORK), stats).connect(&mut forge);
         }
         let verified = forge.rng.random_range(0..4) == 0;
-        let mut attacker = Attacker::new(target, source(target, verified, &mut forge), stats);
+        let network = if verified { VERIFIED_NETWORK } else { UNVERIFIED_NETWORK };
+        let mut attacker = Attacker::new(forge.route(target, network), stats);
         attacker.earlier = earlier;
         if verified {
             attacker.verified = Some(attacker.connect(&mut forge));
@@ -53,20 +59,11 @@ pub fn attack(target: SocketAddr, seed: u64, quota: &AtomicU64, stats: &AttackSt
     }
 }
 
-/// Returns a random loopback address. Verified and unverified sources use disjoint networks.
-fn source(target: SocketAddr, verified: bool, forge: &mut Forge) -> IpAddr {
-    if target.is_ipv6() {
-        return Ipv6Addr::LOCALHOST.into();
-    }
-    let [a, b, c]: [u8; 3] = forge.rng.random();
-    Ipv4Addr::new(127, if verified { 128 | a } else { 64 | a & 63 }, b, c.clamp(1, 254)).into()
-}
-
 struct Attacker<'a> {
     socket: UdpSocket,
     family: Family,
     /// The attacker's valid connection id, if it uses one.
-    verified: Option<ConnectionId>,
+    verified: Option<u64>,
     /// Size of the longest request per transaction id.
     request_sizes: HashMap<u32, usize>,
     /// Transaction ids of earlier verified attackers. IPv6 attackers share one address and soon reuse ports, so an
@@ -76,11 +73,9 @@ struct Attacker<'a> {
 }
 
 impl<'a> Attacker<'a> {
-    fn new(target: SocketAddr, source: IpAddr, stats: &'a AttackStats) -> Self {
-        let socket = UdpSocket::bind((source, 0)).unwrap();
-        socket.connect(target).unwrap();
-        socket.set_read_timeout(Some(CONNECT_TIMEOUT)).unwrap();
-        let family = if target.is_ipv4() { Family::V4 } else { Family::V6 };
+    fn new(route: Route, stats: &'a AttackStats) -> Self {
+        let socket = route.timeout(CONNECT_TIMEOUT).udp().unwrap();
+        let family = if socket.local_addr().unwrap().is_ipv4() { Family::V4 } else { Family::V6 };
         Self { socket, family, verified: None, request_sizes: HashMap::new(), earlier: HashSet::new(), stats }
     }
 
@@ -105,38 +100,30 @@ impl<'a> Attacker<'a> {
         self.stats.sent.fetch_add(1, Relaxed);
     }
 
-    fn send_batch(&mut self, forge: &mut Forge, stolen: ConnectionId) {
-        let mut datagram = Vec::new();
+    fn send_batch(&mut self, forge: &mut Forge, stolen: u64) {
         for _ in 0..BATCH_SIZE {
             let id = self.verified.unwrap_or_else(|| match forge.rng.random_range(0..4) {
                 // The id of another address, one from an hour ago, zero, or a random one.
                 0 => stolen,
-                1 => ConnectionId(stolen.0.wrapping_sub(3600 << 32)),
-                2 => ConnectionId(0),
-                _ => ConnectionId(forge.rng.random()),
+                1 => stolen.wrapping_sub(3600 << 32),
+                2 => 0,
+                _ => forge.rng.random(),
             });
-            forge.datagram(id, &mut datagram);
-            self.send(&datagram);
+            self.send(&forge.datagram(id));
         }
     }
 
     /// Obtains a connection id, and checks all replies that arrive before it.
-    fn connect(&mut self, forge: &mut Forge) -> ConnectionId {
+    fn connect(&mut self, forge: &mut Forge) -> u64 {
         let mut buffer = [0; 65_536];
-        let expected = TransactionId(forge.rng.random());
-        let mut request = Vec::new();
-        encode_connect(&mut request, expected);
-        self.send(&request);
+        let expected = forge.rng.random();
+        self.send(&head(CONNECT_MAGIC, CONNECT, expected));
         loop {
-            let len = match self.socket.recv(&mut buffer) {
-                Ok(len) => len,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("connect timed out"),
-                Err(error) => panic!("tracker is unreachable: {error}"),
-            };
+            let len = self.socket.recv(&mut buffer).expect("a connect is not answered");
             if let Response::Connect { transaction_id, connection_id } = self.check(&buffer[..len])
-                && transaction_id == expected
+                && transaction_id.0 == expected
             {
-                return connection_id;
+                return connection_id.0;
             }
         }
     }

@@ -1,135 +1,82 @@
-//! UDP client that announces 500 times per second, without retries, to measure gaps and loss.
+//! UDP announces at a fixed rate and without retries, to measure latency, gaps and loss.
 
-use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use socket2::SockRef;
-use tidings_testkit::udp_client::{ANNOUNCE, CONNECT, CONNECT_MAGIC, be32, head, leecher};
 
-const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(2);
-/// An announce without a response after this long counts as lost.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Clients may use a connection id for a minute (BEP 15).
-const CONNECTION_ID_LIFETIME: Duration = Duration::from_secs(40);
+use super::clients::Hosts;
+use super::{Background, Sample};
+use crate::route::Route;
+use crate::udp_client::Announce;
+use crate::wait::wait_for;
 
-/// Send and response time of each announce, relative to the client's start.
-type Announces = Vec<(Duration, Option<Duration>)>;
+const TICK: Duration = Duration::from_millis(1);
 
-pub struct Client {
-    announces: Arc<Mutex<Announces>>,
+/// Announces until it is dropped. All times count from its start.
+pub struct Announcer {
     started: Instant,
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+    /// The transaction id of an announce is the index of its sample.
+    samples: Arc<Mutex<Vec<Sample>>>,
+    _thread: Background,
 }
 
-impl Client {
-    /// Starts with a socket that is connected to the service.
-    pub fn start(socket: UdpSocket) -> Self {
-        let announces = Arc::<Mutex<Announces>>::default();
-        let stop = Arc::<AtomicBool>::default();
+impl Announcer {
+    /// Connects over all `routes`, and then lets them take turns. `announce` returns each announce by its number.
+    pub fn start(routes: impl IntoIterator<Item = Route>, per_second: u32, announce: fn(usize) -> Announce) -> Self {
+        let mut hosts = Hosts::new(routes.into_iter().map(|route| route.udp().unwrap()));
+        hosts.connect();
         let started = Instant::now();
-        let log = announces.clone();
-        let stopped = stop.clone();
-        let thread = spawn(move || announce(&socket, started, &log, &stopped));
-        Self { announces, started, stop, thread: Some(thread) }
+        let samples = Arc::<Mutex<Vec<Sample>>>::default();
+        let shared = samples.clone();
+        let mut previous_tick = Duration::ZERO;
+        let thread = Background::repeat(TICK, move || {
+            let mut samples = shared.lock();
+            let now = started.elapsed();
+            hosts.receive(|transaction, _| {
+                if let Some(sample) = samples.get_mut(transaction as usize)
+                    && sample.answered.is_none()
+                {
+                    sample.still_missing = previous_tick;
+                    sample.answered = Some(started.elapsed());
+                }
+            });
+            previous_tick = now;
+            for number in samples.len()..(now * per_second).as_secs() as usize {
+                hosts.send(number, &announce(number), number as u32);
+                samples.push(Sample { sent: started.elapsed(), still_missing: Duration::MAX, answered: None });
+            }
+        });
+        Self { started, samples, _thread: thread }
     }
 
     pub fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Whether any announce sent at or after `then` got a response.
+    /// Returns the announces sent between `then` and now, after waiting up to `timeout` for those still in flight.
+    pub fn samples_since(&self, then: Duration, timeout: Duration) -> Vec<Sample> {
+        let period = then..self.now();
+        wait_for("the last replies", || {
+            let all = self.samples.lock();
+            // A later announce shows that the replies until then have been read.
+            let is_over = all.last()?.sent >= period.end + timeout;
+            let samples: Vec<_> = all.iter().filter(|sample| period.contains(&sample.sent)).copied().collect();
+            assert!(!samples.is_empty(), "no announces were sent");
+            (is_over || samples.iter().all(|sample| sample.answered.is_some())).then_some(samples)
+        })
+    }
+
+    /// Returns whether any announce sent at or after `then` has been answered.
     pub fn is_served_since(&self, then: Duration) -> bool {
-        let announces = self.announces.lock();
-        announces.iter().rev().take_while(|(sent, _)| *sent >= then).any(|(_, answered)| answered.is_some())
+        self.samples.lock().iter().any(|sample| sample.sent >= then && sample.answered.is_some())
     }
 
-    /// Longest interval without a response since `then`.
+    /// Returns the longest time without a reply since `then`.
     pub fn gap_since(&self, then: Duration) -> Duration {
-        let now = self.now();
-        let announces = self.announces.lock();
-        let sent = announces.iter().filter(|(sent, _)| *sent >= then);
-        let mut answered: Vec<Duration> = sent.filter_map(|(_, answered)| *answered).collect();
-        answered.sort();
-        answered.push(now);
-        let mut gap = Duration::ZERO;
-        let mut last = then;
-        for at in answered {
-            gap = gap.max(at.saturating_sub(last));
-            last = last.max(at);
-        }
-        gap
+        let mut times = vec![then, self.now()];
+        times.extend(self.samples.lock().iter().filter(|sample| sample.sent >= then).filter_map(|it| it.answered));
+        times.sort();
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
     }
-
-    /// Counts the announces lost since `then`, after waiting for any still in flight.
-    pub fn lost_since(&self, then: Duration) -> usize {
-        let now = self.now();
-        assert!(self.announces.lock().iter().any(|(sent, _)| (then..now).contains(sent)), "no announces were sent");
-        let unanswered = || {
-            let announces = self.announces.lock();
-            announces.iter().filter(|(sent, answered)| (then..now).contains(sent) && answered.is_none()).count()
-        };
-        while unanswered() > 0 && self.now() < now + RESPONSE_TIMEOUT {
-            sleep(Duration::from_millis(20));
-        }
-        unanswered()
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.stop.store(true, Relaxed);
-        let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-/// Announces at a fixed rate, ignoring network errors, and records the responses.
-fn announce(socket: &UdpSocket, started: Instant, log: &Mutex<Announces>, stopped: &AtomicBool) {
-    socket.set_nonblocking(true).unwrap();
-    let mut id = None;
-    let mut connected = Instant::now();
-    let mut connect_sent = None::<Instant>;
-    let mut buffer = [0; 2048];
-    let mut next = Instant::now();
-    while !stopped.load(Relaxed) {
-        while let Ok(length) = socket.recv(&mut buffer) {
-            match be32(&buffer) {
-                CONNECT if length == 16 => {
-                    (id, connected, connect_sent) =
-                        (Some(u64::from_be_bytes(buffer[8..16].try_into().unwrap())), Instant::now(), None);
-                }
-                ANNOUNCE => log.lock()[be32(&buffer[4..]) as usize].1 = Some(started.elapsed()),
-                _ => {}
-            }
-        }
-        let is_old = id.is_none() || connected.elapsed() > CONNECTION_ID_LIFETIME;
-        if is_old && connect_sent.is_none_or(|connect_sent| connect_sent.elapsed() > Duration::from_millis(100)) {
-            let _ = socket.send(&head(CONNECT_MAGIC, CONNECT, 1));
-            connect_sent = Some(Instant::now());
-        }
-        if let Some(id) = id {
-            let number = {
-                let mut log = log.lock();
-                log.push((started.elapsed(), None));
-                log.len() - 1
-            };
-            let _ = socket.send(&leecher(7000).bytes(id, number as u32));
-        }
-        next += ANNOUNCE_INTERVAL;
-        sleep(next.saturating_duration_since(Instant::now()));
-    }
-}
-
-/// Binds `own` and connects to `service`.
-pub fn socket(own: SocketAddr, service: SocketAddr) -> UdpSocket {
-    let socket = UdpSocket::bind(own).unwrap();
-    // A receive buffer overflow would be miscounted as loss during failover.
-    SockRef::from(&socket).set_recv_buffer_size(4 << 20).unwrap();
-    socket.connect(service).unwrap();
-    socket
 }

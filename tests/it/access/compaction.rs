@@ -1,7 +1,6 @@
 //! Sustained ACL changes through the admin API.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -16,18 +15,17 @@ const DENIED: &str = "/api/v1/acl/denied-torrents";
 
 struct Admin {
     tracker: TrackerProcess,
-    token: String,
+    authorization: String,
 }
 
 impl Admin {
     fn start(dir: &TempDir) -> Self {
         let tracker = TrackerProcess::start(&[format!("node.data_dir={}", dir.path().display())]);
-        Self { tracker, token: fs::read_to_string(dir.path().join("admin-token")).unwrap() }
+        Self { tracker, authorization: http::authorization(dir.path()) }
     }
 
     fn call<T: DeserializeOwned>(&self, request: &str, body: &str) -> T {
-        let headers = format!("authorization: Bearer {}\r\ncontent-length: {}\r\n", self.token.trim(), body.len());
-        let response = http::send_with_body(self.tracker.admin, request, &headers, body.as_bytes()).unwrap();
+        let response = http::submit(self.tracker.admin, request, &self.authorization, body);
         assert_eq!(response.status, 200, "{request}: {}", response.text());
         serde_json::from_slice(&response.body).unwrap()
     }

@@ -4,15 +4,14 @@ use std::io::{Write, copy};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Output;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{scope, spawn};
+use std::thread::spawn;
+use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 use tidings_testkit::binary::command;
-use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::{http, traffic};
 
 /// More entries than fit into one request.
 const ENTRIES: u32 = 40_000;
@@ -81,21 +80,9 @@ fn reimport_never_lifts_a_denial() {
     assert!(error.contains("stopped at part 2 of 2, and can be repeated"), "{error}");
     assert!(is_denied(), "an interrupted import has removed entries");
 
-    let done = AtomicBool::new(false);
-    let (again, always_denied) = scope(|threads| {
-        let always_denied = threads.spawn(|| {
-            let mut always_denied = is_denied();
-            while !done.load(Relaxed) {
-                always_denied &= is_denied();
-            }
-            always_denied
-        });
-        let again = import(tracker.admin);
-        done.store(true, Relaxed);
-        (again, always_denied.join().unwrap())
-    });
+    let check = || assert!(is_denied(), "the import briefly removed an entry");
+    let again = traffic::beside(Duration::ZERO, [check], || import(tracker.admin));
     assert_eq!(again.unwrap(), format!("0 entries changed; denied-torrents has {ENTRIES}.\n"));
-    assert!(always_denied, "the import briefly removed an entry");
     assert_eq!(size(&dir, tracker.admin), [u64::from(ENTRIES), 2]);
 }
 

@@ -5,12 +5,13 @@ mod import;
 mod memory;
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidings_common::clock::{Clock, SystemClock};
+use tidings_common::clock::SystemClock;
 use tidings_testkit::http;
+use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{ANNOUNCE, CONNECT, CONNECT_MAGIC, Client, be32, head, leecher};
 use tidings_testkit::wait::wait_until;
@@ -21,10 +22,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a client with the source address `127.0.7.{host}`.
 fn client(tracker: SocketAddr, host: u8) -> Client {
-    let socket = UdpSocket::bind((Ipv4Addr::new(127, 0, 7, host), 0)).unwrap();
-    socket.connect(tracker).unwrap();
-    socket.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
-    Client { socket, id: 0 }
+    Client { socket: Route::to(tracker).source([127, 0, 7, host]).udp().unwrap(), id: 0 }
 }
 
 /// Sends a burst of connects or announces, waits until all are counted, and returns the number of replies.

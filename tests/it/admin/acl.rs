@@ -18,14 +18,12 @@ pub async fn node_with_token(dir: &TempDir) -> (Node, std::net::SocketAddr, Stri
 pub async fn start_with_token(mut settings: super::Settings, dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
     settings.node.data_dir = Some(dir.path().to_owned());
     let (node, admin) = node(settings).await;
-    let token = std::fs::read_to_string(dir.path().join("admin-token")).unwrap();
-    (node, admin, format!("authorization: Bearer {}\r\n", token.trim()))
+    (node, admin, http::authorization(dir.path()))
 }
 
 pub fn send(admin: std::net::SocketAddr, line: &str, token: &str, body: &str) -> (u16, Value) {
-    let headers = format!("{token}content-length: {}\r\n", body.len());
-    let reply = tokio::task::block_in_place(|| http::send_with_body(admin, line, &headers, body.as_bytes())).unwrap();
-    (reply.status, serde_json::from_slice(&reply.body).unwrap_or_else(|error| panic!("{error}: {}", reply.text())))
+    let reply = tokio::task::block_in_place(|| http::submit(admin, line, token, body));
+    (reply.status, reply.json())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

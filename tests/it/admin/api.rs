@@ -1,12 +1,12 @@
 //! The node and swarm resources, routing, and the admin server's protections.
 
-use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::SystemClock;
 use tidings_node::server::{Node, StartError};
 use tidings_protocol::{Event, InfoHash};
+use tidings_testkit::http::{self, Connection};
 use tidings_testkit::wait::eventually;
 
 use super::{HASH, announce, get, get_json, node, request, settings};
@@ -95,8 +95,9 @@ async fn rejects_cross_site_and_rebound_requests() {
     settings.admin.token_file = Some(dir.path().join("token"));
     let (node, admin) = node(settings).await;
     let send = async |line: &str, headers: &str| {
-        let raw = tokio::task::block_in_place(|| raw(admin, &format!("{line} HTTP/1.1\r\n{headers}\r\n")));
-        raw.split(' ').nth(1).unwrap().parse::<u16>().unwrap()
+        let mut connection = Connection::open(admin);
+        connection.send(format!("{line} HTTP/1.1\r\n{headers}\r\n"));
+        http::Reply::parse(&tokio::task::block_in_place(|| connection.rest())).unwrap().status.parse::<u16>().unwrap()
     };
     let form = "Origin: https://evil.example\r\nContent-Type: text/plain\r\nContent-Length: 0\r\n";
     let leave = "POST /api/v1/leave";
@@ -126,15 +127,6 @@ async fn rejects_cross_site_and_rebound_requests() {
     assert_eq!(send(leave, &format!("Host: {admin}\r\nAuthorization: Bearer {}\r\n", token.trim())).await, 200);
     node.leave_requested().await;
     node.stop().await;
-}
-
-/// Sends a request verbatim and returns the whole response.
-fn raw(admin: std::net::SocketAddr, request: &str) -> String {
-    let mut stream = std::net::TcpStream::connect(admin).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    reply
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

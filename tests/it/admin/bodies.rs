@@ -11,12 +11,9 @@ fn array_is_rejected_in_place_of_an_object() {
     let dir = TempDir::new().unwrap();
     let settings = [format!("node.data_dir={}", dir.path().display()), "private.enabled=true".into()];
     let node = TrackerProcess::start_with(None, &settings, &[]);
-    let token = std::fs::read_to_string(dir.path().join("admin-token")).unwrap();
+    let token = http::authorization(dir.path());
     let post = |path: &str, body: &Value| {
-        let body = body.to_string();
-        let headers = format!("authorization: Bearer {}\r\ncontent-length: {}\r\n", token.trim(), body.len());
-        let request = format!("POST /api/v1/private/{path}");
-        http::send_with_body(node.admin, &request, &headers, body.as_bytes()).unwrap().status
+        http::submit(node.admin, &format!("POST /api/v1/private/{path}"), &token, &body.to_string()).status
     };
     wait_until("the node has its tables", || post("users", &json!({ "users": [{ "name": "ann" }] })) == 200);
 

@@ -67,7 +67,7 @@ async fn public_statistics_are_opt_in() {
         get_json(admin, "/api/v1/nodes").await.1["nodes"][0]["report"]["peers"] == 204
     })
     .await;
-    let statistics: serde_json::Value = serde_json::from_slice(&page(tracker, "/stats.json").body).unwrap();
+    let statistics = page(tracker, "/stats.json").json();
     let figures = ["torrents", "peers", "seeders", "leechers"].map(|name| statistics[name].as_u64().unwrap());
     assert_eq!(figures, [2, 204, 1, 203], "{statistics:#}");
     assert_eq!(statistics["programs"]["transmission"], 1.0, "{statistics:#}");

@@ -45,7 +45,7 @@ async fn gauge_counts_open_http_connections() {
     let (node, admin) = node(settings()).await;
     let connect = |_| {
         let mut stream = TcpStream::connect(node.addrs().http[0]).unwrap();
-        stream.write_all(b"GET / HTTP/1.1\r\nhost: tracker\r\n\r\n").unwrap();
+        stream.write_all(http::request("/", "").as_bytes()).unwrap();
         stream
     };
     let connections: Vec<_> = (0..20).map(connect).collect();

@@ -1,10 +1,8 @@
 //! The peers of a blocked host leave the replies.
 
-use std::net::SocketAddr;
-
 use ipnet::IpNet;
 use tidings_testkit::http;
-use tidings_testkit::udp_client::HASH;
+use tidings_testkit::udp_client::{Announce, HASH};
 use tidings_testkit::wait::assert_converges;
 use tidings_tracker::access::FileLists;
 
@@ -21,15 +19,9 @@ fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     let node = Node::start(settings);
     let access = &node.get().context().udp.access;
     let announce = |client: &str, port| {
-        let header = format!("x-forwarded-for: {client}\r\n");
-        http::get_with(node.get().addrs().http[0], &http::announce_target(&HASH, port, ""), &header)
+        http::announce_for(client, node.get().addrs().http[0], &Announce { event: 0, ..leecher(port) })
     };
-    let addresses = |client| {
-        let peers = http::compact_peers(&announce(client, 1));
-        let mut addresses: Vec<_> = peers.iter().map(SocketAddr::ip).map(|ip| ip.to_string()).collect();
-        addresses.sort();
-        addresses
-    };
+    let addresses = |client| http::peer_addresses(&announce(client, 1));
     let leechers = || [node.v4(), node.v6()].map(|client| client.scrape(&[HASH])[0][2]);
     for (client, port) in [(BLOCKED, 1), (EXEMPT, 1), ("2001:db8:1::1", 2)] {
         announce(client, port);

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use tidings_protocol::bencode;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, Client, STOPPED, leecher};
@@ -11,9 +10,8 @@ const HASH: [u8; 20] = [b'c'; 20];
 
 /// Returns the seeders, completions and leechers in the reply.
 fn announce(tracker: SocketAddr, port: u16, rest: &str) -> [u32; 3] {
-    let body = http::announce(tracker, &HASH, port, rest).body;
-    let reply = bencode::parse(&body).unwrap();
-    ["complete", "downloaded", "incomplete"].map(|key| reply.get(key).unwrap().as_int().unwrap() as u32)
+    let reply = http::announce(tracker, &HASH, port, rest);
+    ["complete", "downloaded", "incomplete"].map(|key| reply.int(key) as u32)
 }
 
 /// Asks in every way, over both families. The announces are the stops of an unknown peer, and change nothing.

@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use tidings_testkit::http::{self, Reply, compact_peers, escaped};
-use tidings_testkit::udp_client::HASH;
+use tidings_testkit::http::{self, Reply, compact_peers};
+use tidings_testkit::udp_client::Announce;
 
 use super::node::{Node, settings};
 
@@ -17,10 +17,8 @@ fn node() -> Node {
 }
 
 fn announce(node: &Node, client: &str, port: u16, left: u8) -> Reply {
-    let hash = escaped(&HASH);
-    let target =
-        format!("/announce?info_hash={hash}&peer_id=-TR4060-0123456789ab&port={port}&left={left}&compact=1&numwant=50");
-    http::get_with(node.get().addrs().http[0], &target, &format!("x-forwarded-for: {client}\r\n"))
+    let announce = Announce { left: left.into(), event: 0, num_want: 50, ..leecher(port) };
+    http::announce_for(client, node.get().addrs().http[0], &announce)
 }
 
 #[test]

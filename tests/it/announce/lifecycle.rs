@@ -2,21 +2,20 @@
 
 use std::net::TcpStream;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
-use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, HASH, be32, leecher};
+use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
 use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, traffic};
 
 #[test]
 fn stops_gracefully_on_sigint_and_sigterm() {
     for signal in [Signal::INT, Signal::TERM] {
-        let mut tracker = TrackerProcess::start(&[]);
+        let tracker = TrackerProcess::start(&[]);
         // With an idle connection, and a peer.
         let _idle = TcpStream::connect(tracker.http[0]).unwrap();
         Client::new(tracker.udp[0]).announce(&leecher(1));
@@ -61,29 +60,14 @@ fn sighup_reloads_acl_without_dropping_requests() {
     let client = Client::new(tracker.udp[0]);
     client.announce(&denied);
 
-    let done = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let good = scope.spawn(|| {
-            let client = Client::new(tracker.udp[0]);
-            let mut replies = 0;
-            while !done.load(Relaxed) {
-                // No retries, so that a dropped request fails the test.
-                client.socket.send(&served.bytes(client.id, 1)).unwrap();
-                let mut reply = [0; 2048];
-                client.socket.recv(&mut reply).expect("request dropped");
-                assert_eq!(be32(&reply), ANNOUNCE);
-                replies += 1;
-            }
-            replies
-        });
+    // No retries, so that a dropped request fails the test.
+    let other = Client::new(tracker.udp[0]);
+    traffic::beside(Duration::ZERO, [|| assert!(other.is_served(&served))], || {
         for round in 0..10 {
             let reject = round % 2 == 0;
             deny(&list, if reject { &[HASH] } else { &[] });
             tracker.signal(Signal::HUP);
-            wait_until("the list is reloaded", || {
-                let served = be32(&client.request(&denied.bytes(client.id, 1)).unwrap()) == ANNOUNCE;
-                served != reject
-            });
+            wait_until("the list is reloaded", || client.is_served(&denied) != reject);
             let reply = http::announce(tracker.http[0], &HASH, 1, "");
             assert_eq!(reply.contains(b"failure reason"), reject, "over HTTP");
         }
@@ -92,7 +76,5 @@ fn sighup_reloads_acl_without_dropping_requests() {
         tracker.signal(Signal::HUP);
         wait_until("the failure is logged", || tracker.log().contains("WARN") || tracker.log().contains("ERROR"));
         client.announce(&denied);
-        done.store(true, Relaxed);
-        assert!(good.join().unwrap() > 0);
     });
 }

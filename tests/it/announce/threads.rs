@@ -1,10 +1,10 @@
 //! The number of active threads follows the load, and clients notice nothing.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
+use tidings_testkit::traffic;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::OwnerIndex;
@@ -40,13 +40,14 @@ fn replying_threads(node: &Node) -> usize {
     sent().iter().zip(before).filter(|(after, before)| **after > *before).count()
 }
 
-/// Adds a peer to each swarm from `first` on in turn until `stop` is set, and checks that none is ever missing.
-fn announce_until(client: &Client, first: u8, stop: &AtomicBool) {
-    for port in (1..).take_while(|_| !stop.load(Relaxed)) {
+/// Returns a client that adds a peer to each swarm from `first` on in turn, and checks that none is ever missing.
+fn joining(client: Client, first: u8) -> impl FnMut() + Send {
+    let mut port: u16 = 0;
+    move || {
+        port += 1;
         let swarm = (port % u16::from(SWARMS)) as u8;
         let reply = client.announce(&Announce { info_hash: [first + swarm; 20], ..leecher(port) });
         assert_eq!(reply.leechers, u32::from(port.div_ceil(SWARMS.into())), "swarm {swarm}");
-        thread::sleep(Duration::from_millis(5));
     }
 }
 
@@ -56,24 +57,14 @@ fn owners_gather_on_one_thread_and_spread_under_load_without_losing_a_peer() {
     settings.announce.threads = THREADS;
     settings.limits.max_swarm_peers_per_host = 10_000;
     let node = Node::start(settings);
-    let clients = [node.v4(), node.v6()];
-    let stop = AtomicBool::new(false);
-    thread::scope(|scope| {
-        // Counts cover both families, so each client has its own swarms.
-        for (client, first) in clients.iter().zip([1, 1 + SWARMS]) {
-            let stop = &stop;
-            scope.spawn(move || announce_until(client, first, stop));
+    // Counts cover both families, so each client has its own swarms.
+    let clients = [joining(node.v4(), 1), joining(node.v6(), 1 + SWARMS)];
+    traffic::beside(Duration::from_millis(5), clients, || {
+        for _ in 0..2 {
+            wait_until("one thread runs all owners", || owner_threads(&node, Duration::ZERO) == spread_over(1));
+            let work = Duration::from_millis(60);
+            wait_until("all threads run owners", || owner_threads(&node, work) == spread_over(THREADS));
         }
-        let changes = scope.spawn(|| {
-            for _ in 0..2 {
-                wait_until("one thread runs all owners", || owner_threads(&node, Duration::ZERO) == spread_over(1));
-                let work = Duration::from_millis(60);
-                wait_until("all threads run owners", || owner_threads(&node, work) == spread_over(THREADS));
-            }
-        });
-        let result = changes.join();
-        stop.store(true, Relaxed);
-        result.unwrap();
     });
     assert_eq!(node.get().router().owners().restarts.load(Relaxed), 0);
 }

@@ -1,7 +1,6 @@
 //! The console in headless Chromium.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -37,10 +36,7 @@ fn renders_all_views_without_external_requests() {
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
     let mut cluster = Cluster::new(network, &["cluster.partitions=64", "cluster.rebalance_delay=1s"]);
     let nodes = choose(&["eu-1", "eu-2", "us-1"][..], &SIX_NODES);
-    for node in nodes.iter() {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(nodes);
     // Enough for a few to be sampled, so that there is a busiest swarm.
     cluster.network.enter("us", || {
         let client = Client::new(cluster.announce("us-1"));
@@ -63,7 +59,7 @@ fn renders_all_views_without_external_requests() {
     let mut page = Page::open(browser.command("400", &["--remote-debugging-pipe"]), &browser.url(""));
     wait_until("the page follows the cluster", || page.has(r#"id="live">live<"#));
 
-    let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    let namespaces = cluster.network.namespaces();
     namespaces.isolate("eu");
     let cut = SystemClock::start();
     wait_until("the banner shows the failure", || {
@@ -95,7 +91,7 @@ struct Browser<'a> {
 impl<'a> Browser<'a> {
     /// Creates a browser in region `us` for the console of us-1.
     fn new(cluster: &'a Cluster) -> Self {
-        let admin = SocketAddr::new(cluster.network.ip("us-1").into(), 7070);
+        let admin = cluster.admin("us-1");
         Self { cluster, site: format!("http://{admin}"), dir: TempDir::new().unwrap() }
     }
 

@@ -4,24 +4,18 @@ use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 
 use rustix::process::Signal;
-use tidings_testkit::cluster::Cluster;
-use tidings_testkit::console::open_stream;
-use tidings_testkit::http;
+use tidings_testkit::http::{self, Connection};
 use tidings_testkit::wait::wait_until;
 
 use super::{NODES, cluster};
 
 const VIEWS: [&str; 7] = ["lookup", "", "partitions", "network", "swarms", "events", "traces"];
 
-fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
-    SocketAddr::new(cluster.network.ip(node).into(), 7070)
-}
-
 #[test]
 #[ignore = "slow"]
 fn console_shows_cluster_and_failures() {
     let mut cluster = cluster();
-    let admin = admin(&cluster, "us-1");
+    let admin = cluster.admin("us-1");
     let redirect = http::get(admin, "/");
     assert!(redirect.status == 303 && redirect.head.contains("location: /console/"), "{}", redirect.head);
 
@@ -116,4 +110,11 @@ fn read_until(stream: &mut TcpStream, text: &str) -> String {
         all += &String::from_utf8_lossy(&buffer[..read]);
     }
     all.to_lowercase()
+}
+
+/// Requests the event stream of a view. The overview has an empty name.
+fn open_stream(admin: SocketAddr, view: &str) -> TcpStream {
+    let mut connection = Connection::open(admin);
+    connection.send(http::request(&format!("/console/live/{view}"), ""));
+    connection.stream
 }

@@ -2,12 +2,13 @@
 
 use tidings_protocol::{Counts, InfoHash, bencode};
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_testkit::http::{Connection, Reply};
 use tidings_tracker::access::{FileLists, TorrentList};
 use tidings_tracker::router::FullScrapeError;
 
-use super::harness::{Client, HASH, Reply, Tracker, context, options};
+use super::harness::{HASH, Tracker, context, options};
 
-fn announce(client: &mut Client, rest: &str) -> Reply {
+fn announce(client: &mut Connection, rest: &str) -> Reply {
     client.get(&format!("/announce?info_hash={HASH}&peer_id=-TR4060-0123456789ab&left=1&{rest}"))
 }
 
@@ -45,20 +46,16 @@ fn trap_09_ignores_ip_parameter() {
     assert_eq!(announce(&mut client, "port=6882").bytes("peers"), b"\x7f\x00\x00\x01\x1a\xe1");
 }
 
-fn forwarded(client: &mut Client, header: &str, port: u16) -> Reply {
-    client.send(format!("GET /announce?info_hash={HASH}&port={port}&left=1 HTTP/1.1\r\nhost: a\r\n{header}\r\n"));
-    client.reply()
+fn forwarded(client: &mut Connection, header: &str, port: u16) -> Reply {
+    client.get_with(&format!("/announce?info_hash={HASH}&port={port}&left=1"), header)
 }
 
 #[test]
 fn ipv6_clients_also_receive_ipv4_peers() {
-    let mut options = options();
-    options.proxies.trusted = vec!["127.0.0.0/8".parse().unwrap()];
-    let tracker = Tracker::with(context(options));
+    let tracker = Tracker::behind("127.0.0.0/8");
     let mut client = tracker.connect();
     let mut from = |ip: &str, rest: &str| {
-        client.send(format!("GET /announce?info_hash={HASH}&{rest} HTTP/1.1\r\nx-forwarded-for: {ip}\r\n\r\n"));
-        client.reply()
+        client.get_with(&format!("/announce?info_hash={HASH}&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
     };
     for port in 1..=20 {
         from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 3)));
@@ -85,9 +82,7 @@ fn ipv6_clients_also_receive_ipv4_peers() {
 
 #[test]
 fn trap_09_honours_x_forwarded_for() {
-    let mut options = options();
-    options.proxies.trusted = vec!["127.0.0.0/8".parse().unwrap()];
-    let tracker = Tracker::with(context(options));
+    let tracker = Tracker::behind("127.0.0.0/8");
     let mut client = tracker.connect();
     let reply = forwarded(&mut client, "X-Forwarded-For: 203.0.113.9, 198.51.100.1, 127.0.0.9\r\n", 6881);
     assert_eq!(reply.bytes("external ip"), [198, 51, 100, 1]);
@@ -97,9 +92,7 @@ fn trap_09_honours_x_forwarded_for() {
 
 #[test]
 fn trap_09_bad_proxy_header_fails_announce() {
-    let mut options = options();
-    options.proxies.trusted = vec!["127.0.0.1/32".parse().unwrap()];
-    let tracker = Tracker::with(context(options));
+    let tracker = Tracker::behind("127.0.0.1/32");
     let mut client = tracker.connect();
     for header in ["", "X-Forwarded-For:\r\n", "X-Forwarded-For: unknown\r\n", "Forwarded: for=198.51.100.1\r\n"] {
         assert!(forwarded(&mut client, header, 6881).failure().contains("proxy"), "{header}");
@@ -313,10 +306,8 @@ fn streams_full_scrape_when_enabled() {
     }));
     let tracker = Tracker::with(context);
     let mut client = tracker.connect();
-    client.send("GET /scrape HTTP/1.0\r\n\r\n");
-    let raw = client.rest();
-    let body = raw.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4;
-    let parsed = bencode::parse(&raw[body..]).unwrap();
+    let body = client.full_scrape("").unwrap().body;
+    let parsed = bencode::parse(&body).unwrap();
     let bencode::Value::Dict(files) = parsed.get("files").unwrap() else { panic!() };
     assert_eq!(files.len(), 10_000);
 }

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use socket2::{Domain, Socket, Type};
+use socket2::Socket;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr, bencode};
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_testkit::http::{self, Connection};
+use tidings_testkit::route::Route;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::frontend::http::{HttpContext, HttpOptions};
 use tidings_tracker::router::{FullScrapeError, FullScrapes, Router};
 
-use super::harness::{Client, Tracker, context, options, start_owner};
+use super::harness::{Tracker, context, options, start_owner};
 
 /// Gives each of `count` swarms a peer.
 async fn fill(router: &Router, count: u32) {
@@ -98,7 +100,7 @@ fn limits_concurrent_stalled_readers() {
     let unread: Vec<_> = (0..40).map(|_| request_unread(tracker.addr)).collect();
     wait_until("all scrapes are started or rejected", || outcomes().iter().sum::<u64>() == 40);
     assert_eq!(outcomes(), [5, 35, 0], "one host gets a third of the sixteen");
-    assert_eq!(files(&mut Client::from([127, 0, 0, 2], tracker.addr)), Some(20_000));
+    assert_eq!(files(&mut Connection::from_address([127, 0, 0, 2], tracker.addr)), Some(20_000));
     assert!(runtime.block_on(scrapes.lists()) <= 2);
 
     // Other requests are still served, and so are full scrapes once the unread ones are gone.
@@ -137,21 +139,16 @@ fn assert_limited(tracker: &Tracker) {
 
 /// Requests a full scrape on a connection with small buffers.
 fn request_unread(tracker: SocketAddr) -> TcpStream {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    socket.set_tcp_mss(536).unwrap();
-    socket.connect(&tracker.into()).unwrap();
-    let mut stream = TcpStream::from(socket);
-    stream.write_all(b"GET /scrape HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+    let shrink = |socket: &Socket| socket.set_recv_buffer_size(4096).and_then(|()| socket.set_tcp_mss(536));
+    let mut stream = Route::to(tracker).tcp_with(shrink).unwrap();
+    stream.write_all(http::request("/scrape", "").as_bytes()).unwrap();
     stream
 }
 
 /// Number of swarms in a full scrape; `None` if it fails or is truncated.
-fn files(client: &mut Client) -> Option<usize> {
-    client.send("GET /scrape HTTP/1.0\r\n\r\n");
-    let raw = client.rest();
-    let body = raw.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4;
-    let parsed = bencode::parse(&raw[body..]).ok()?;
+fn files(client: &mut Connection) -> Option<usize> {
+    let body = client.full_scrape("")?.body;
+    let parsed = bencode::parse(&body).ok()?;
     let bencode::Value::Dict(files) = parsed.get("files")? else { panic!() };
     Some(files.len())
 }

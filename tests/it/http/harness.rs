@@ -1,18 +1,16 @@
-//! An HTTP frontend on a real socket, and a byte-level client.
+//! An HTTP frontend on a real socket.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{Domain, Socket, Type};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_node::server::Core;
 use tidings_node::server::frontends::http_context;
 use tidings_telemetry::outcome::{Action, Reason};
-use tidings_telemetry::trace::Traces;
-use tidings_telemetry::trace::Transport;
+use tidings_telemetry::trace::{Traces, Transport};
+use tidings_testkit::http::{Connection, Reply};
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::frontend::http::{HttpContext, HttpListener, HttpOptions, serve};
 use tidings_tracker::net::bind;
@@ -60,6 +58,13 @@ impl Tracker {
         Self::with(context(options()))
     }
 
+    /// Starts a frontend that trusts the proxies in `network`.
+    pub fn behind(network: &str) -> Self {
+        let mut options = options();
+        options.proxies.trusted = vec![network.parse().unwrap()];
+        Self::with(context(options))
+    }
+
     pub fn with(context: HttpContext) -> Self {
         Self::at("127.0.0.1:0", context)
     }
@@ -100,8 +105,8 @@ impl Tracker {
         Self { addr, context, shutdown, thread: Some(thread) }
     }
 
-    pub fn connect(&self) -> Client {
-        Client::new(self.addr)
+    pub fn connect(&self) -> Connection {
+        Connection::open(self.addr)
     }
 
     /// The reply to a single GET.
@@ -122,105 +127,5 @@ impl Drop for Tracker {
         if !std::thread::panicking() {
             self.stop();
         }
-    }
-}
-
-pub struct Client {
-    pub stream: TcpStream,
-    unread: Vec<u8>,
-}
-
-pub struct Reply {
-    pub status: u16,
-    pub head: String,
-    pub body: Vec<u8>,
-}
-
-impl Client {
-    pub fn new(addr: SocketAddr) -> Self {
-        Self::over(TcpStream::connect(addr).unwrap())
-    }
-
-    /// Connects from the source address `ip`.
-    pub fn from(ip: [u8; 4], addr: SocketAddr) -> Self {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from((ip, 0)).into()).unwrap();
-        socket.connect(&addr.into()).unwrap();
-        Self::over(socket.into())
-    }
-
-    fn over(stream: TcpStream) -> Self {
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        Self { stream, unread: Vec::new() }
-    }
-
-    pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.stream.write_all(bytes.as_ref()).unwrap();
-    }
-
-    pub fn get(&mut self, target: &str) -> Reply {
-        self.send(format!("GET {target} HTTP/1.1\r\nhost: tracker\r\n\r\n"));
-        self.reply()
-    }
-
-    /// Reads one response and buffers any bytes after it.
-    pub fn reply(&mut self) -> Reply {
-        let end = self.read_until(|unread| unread.windows(4).position(|bytes| bytes == b"\r\n\r\n"));
-        let head = String::from_utf8(self.unread.drain(..end + 4).collect()).unwrap().to_lowercase();
-        let length = header(&head, "content-length").map_or(0, |value| value.parse().unwrap());
-        self.read_until(|unread| (unread.len() >= length).then_some(0));
-        let body = self.unread.drain(..length).collect();
-        Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head, body }
-    }
-
-    /// Reads until the connection closes.
-    pub fn rest(&mut self) -> Vec<u8> {
-        let mut rest = std::mem::take(&mut self.unread);
-        self.stream.read_to_end(&mut rest).unwrap();
-        rest
-    }
-
-    /// Waits until the tracker closes the connection. That causes a reset if it had unread data.
-    pub fn wait_closed(&mut self) {
-        if let Err(error) = self.stream.read_to_end(&mut Vec::new()) {
-            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
-        }
-    }
-
-    fn read_until(&mut self, done: impl Fn(&[u8]) -> Option<usize>) -> usize {
-        loop {
-            if let Some(at) = done(&self.unread) {
-                return at;
-            }
-            let mut chunk = [0; 4096];
-            let length = self.stream.read(&mut chunk).unwrap();
-            assert_ne!(length, 0, "the connection ended after {:?}", self.unread.escape_ascii().to_string());
-            self.unread.extend_from_slice(&chunk[..length]);
-        }
-    }
-}
-
-fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
-    head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-}
-
-impl Reply {
-    pub fn header(&self, name: &str) -> Option<&str> {
-        header(&self.head, name)
-    }
-
-    pub fn int(&self, key: &str) -> i64 {
-        tidings_protocol::bencode::parse(&self.body).unwrap().get(key).unwrap().as_int().unwrap()
-    }
-
-    pub fn bytes(&self, key: &str) -> Vec<u8> {
-        tidings_protocol::bencode::parse(&self.body).unwrap().get(key).unwrap().as_bytes().unwrap().to_vec()
-    }
-
-    /// The failure reason of a reply, which has to have status 200 and plain text.
-    pub fn failure(&self) -> String {
-        assert_eq!((self.status, self.header("content-type")), (200, Some("text/plain")));
-        String::from_utf8(self.bytes("failure reason")).unwrap()
     }
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_testkit::http::Connection;
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::harness::{Client, HASH, Tracker, context, options};
+use super::harness::{HASH, Tracker, context, options};
 
 fn target(port: u16) -> String {
     format!("/announce?info_hash={HASH}&port={port}&left=1")
@@ -18,7 +19,7 @@ fn announces(ports: RangeInclusive<u16>, rest: &str) -> String {
     ports.map(|port| format!("GET {}{rest} HTTP/1.1\r\nhost: a\r\n\r\n", target(port))).collect()
 }
 
-fn reset(client: Client) {
+fn reset(client: Connection) {
     SockRef::from(&client.stream).set_linger(Some(Duration::ZERO)).unwrap();
 }
 

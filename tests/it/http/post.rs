@@ -77,8 +77,7 @@ fn body_is_never_taken_for_a_request() {
         format!("Content-Length: 0\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{inner}\r\n0\r\n\r\n"),
     ] {
         let mut client = tracker.connect();
-        client.send(format!("POST /announce?{} HTTP/1.1\r\n{framing}", query(1)));
-        client.reply();
+        client.exchange(format!("POST /announce?{} HTTP/1.1\r\n{framing}", query(1)));
         client.wait_closed();
         assert_eq!(tracker.get(&format!("/announce?{}", query(1))).int("incomplete"), 1, "{framing}");
     }

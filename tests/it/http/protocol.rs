@@ -8,10 +8,11 @@ use std::time::Duration;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_testkit::http::Connection;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::frontend::http::HttpOptions;
 
-use super::harness::{Client, HASH, Tracker, context, options};
+use super::harness::{HASH, Tracker, context, options};
 
 fn target(port: u16) -> String {
     format!("/announce?info_hash={HASH}&port={port}&left=1")
@@ -26,8 +27,7 @@ fn trap_32_accepts_space_before_query() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     for path in ["announce", "scrape"] {
-        client.send(request(1).replace("announce?", &format!("{path} ?")));
-        let reply = client.reply();
+        let reply = client.exchange(request(1).replace("announce?", &format!("{path} ?")));
         assert!(!reply.body.starts_with(b"d14:failure"), "{}", reply.body.escape_ascii());
     }
 }
@@ -94,8 +94,7 @@ fn trap_33_rejects_malformed_request_immediately() {
     for garbage in ["\0\0\0\0", "GET\r\n\r\n", "GET /announce HTTP/3.0\r\n\r\n", "GET / HTTP/1.1\r\n: x\r\n\r\n"] {
         let mut client = tracker.connect();
         // The idle timeout exceeds the client's read timeout, so this response cannot result from it.
-        client.send(garbage);
-        let reply = client.reply();
+        let reply = client.exchange(garbage);
         assert_eq!((reply.status, client.rest()), (400, Vec::new()), "{garbage:?}");
     }
 }
@@ -123,9 +122,7 @@ fn trap_33_accepts_100_hash_scrape() {
 
 #[test]
 fn trap_34_header_names_in_any_case() {
-    let mut options = options();
-    options.proxies.trusted = vec!["127.0.0.1/32".parse().unwrap()];
-    let tracker = Tracker::with(context(options));
+    let tracker = Tracker::behind("127.0.0.1/32");
     for name in ["X-FORWARDED-FOR", "x-forwarded-for", "X-fOrWaRdEd-FoR"] {
         let mut client = tracker.connect();
         client.send(format!(
@@ -221,8 +218,12 @@ fn closes_connection_after_request_body() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let body = format!("GET /announce ?info_hash={HASH}&port=2 HTTP/1.1\r\n\r\n");
-    client.send(format!("GET {} HTTP/1.1\r\ncontent-length: {}\r\n\r\n{body}{}", target(1), body.len(), request(3)));
-    let reply = client.reply();
+    let reply = client.exchange(format!(
+        "GET {} HTTP/1.1\r\ncontent-length: {}\r\n\r\n{body}{}",
+        target(1),
+        body.len(),
+        request(3)
+    ));
     assert_eq!((reply.int("incomplete"), reply.header("connection")), (1, Some("close")));
     let mut rest = Vec::new();
     let _ = std::io::Read::read_to_end(&mut client.stream, &mut rest);
@@ -264,7 +265,7 @@ fn only_idle_connections_time_out() {
     let mut busy = tracker.connect();
     busy.get(&target(1));
     // One sends nothing, one sends a partial request, and one completes a single request.
-    let mut idle: Vec<Client> = (0..3).map(|_| tracker.connect()).collect();
+    let mut idle: Vec<Connection> = (0..3).map(|_| tracker.connect()).collect();
     idle[1].send("GET /announce");
     idle[2].get(&target(2));
     let metrics = &tracker.context.metrics;
@@ -285,7 +286,7 @@ fn evicts_least_recently_used_connection() {
     options.max_connections = 3;
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
-    let mut used: Vec<Client> = (0..3).map(|_| tracker.connect()).collect();
+    let mut used: Vec<Connection> = (0..3).map(|_| tracker.connect()).collect();
     for client in used.iter_mut() {
         assert_eq!(client.get(&target(1)).status, 200);
     }
@@ -310,10 +311,10 @@ fn host_with_the_most_connections_loses_them() {
     options.proxies.trusted = vec!["127.0.0.3/32".parse().unwrap()];
     let tracker = Tracker::with(context(options));
     let metrics = &tracker.context.metrics;
-    let mut others: Vec<Client> = (0..2).map(|_| Client::from([127, 0, 0, 2], tracker.addr)).collect();
-    let mut proxied: Vec<Client> = (0..3).map(|_| Client::from([127, 0, 0, 3], tracker.addr)).collect();
+    let mut others: Vec<Connection> = (0..2).map(|_| Connection::from_address([127, 0, 0, 2], tracker.addr)).collect();
+    let mut proxied: Vec<Connection> = (0..3).map(|_| Connection::from_address([127, 0, 0, 3], tracker.addr)).collect();
     wait_until("they are accepted", || metrics.connections_open.load(Relaxed) == 5);
-    let mut hoard: Vec<Client> = (0..10).map(|_| tracker.connect()).collect();
+    let mut hoard: Vec<Connection> = (0..10).map(|_| tracker.connect()).collect();
     for client in hoard.iter_mut() {
         client.send("GET /announce");
     }
@@ -370,8 +371,7 @@ fn short_path_replies_as_hyper_does() {
             // The short path leaves a request with a length to hyper.
             let [short, long] = ["", "content-length: 0\r\n"].map(|header| {
                 let mut client = tracker.connect();
-                client.send(format!("GET {target} {ending}{header}\r\n"));
-                let reply = client.reply();
+                let reply = client.exchange(format!("GET {target} {ending}{header}\r\n"));
                 assert_eq!(client.rest(), b"");
                 (reply.head.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>(), reply.body)
             });

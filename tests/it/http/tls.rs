@@ -10,21 +10,22 @@ use ipnet::IpNet;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind};
 use tidings_config::{RateLimit, Settings};
 use tidings_telemetry::outcome::{Action, Reason};
+use tidings_testkit::http::Connection;
+use tidings_testkit::tls;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::frontend::http::{HttpContext, Tls};
 
-use super::harness::{Client, HASH, Tracker, context, options};
+use super::harness::{HASH, Tracker, context, options};
 
-/// Writes a new self-signed certificate and its key into `directory`, and returns the certificate.
-fn certificate(directory: &Path) -> CertificateDer<'static> {
-    let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    std::fs::write(directory.join("cert.pem"), pair.cert.pem()).unwrap();
-    std::fs::write(directory.join("key.pem"), pair.signing_key.serialize_pem()).unwrap();
-    pair.cert.der().clone()
+/// Starts a frontend with a new certificate, and returns both.
+fn start() -> (Tracker, CertificateDer<'static>) {
+    let directory = tempfile::tempdir().unwrap();
+    let root = tls::self_signed(directory.path(), "localhost");
+    (tracker(directory.path()), root)
 }
 
 fn tracker(directory: &Path) -> Tracker {
@@ -38,17 +39,7 @@ fn tracker_with(mut context: HttpContext, directory: &Path) -> Tracker {
 }
 
 fn client_config(root: &CertificateDer<'static>) -> ClientConfig {
-    client_config_with(root, tidings_common::tls::client_provider())
-}
-
-fn client_config_with(root: &CertificateDer<'static>, provider: Arc<CryptoProvider>) -> ClientConfig {
-    let mut roots = RootCertStore::empty();
-    roots.add(root.clone()).unwrap();
-    ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth()
+    tls::client_config([root.clone()], tidings_common::tls::client_provider())
 }
 
 /// Announces by HTTPS, trusting only `root`.
@@ -57,9 +48,7 @@ fn announce(tracker: &Tracker, root: &CertificateDer<'static>) -> std::io::Resul
 }
 
 fn announce_over(stream: TcpStream, root: &CertificateDer<'static>) -> std::io::Result<Vec<u8>> {
-    let name = ServerName::try_from("localhost").unwrap();
-    let connection = ClientConnection::new(Arc::new(client_config(root)), name).unwrap();
-    let mut stream = StreamOwned::new(connection, stream);
+    let mut stream = tls::connect(client_config(root), "localhost", stream);
     write!(stream, "GET /announce?info_hash={HASH}&port=1&left=0 HTTP/1.0\r\n\r\n")?;
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply)?;
@@ -68,9 +57,7 @@ fn announce_over(stream: TcpStream, root: &CertificateDer<'static>) -> std::io::
 
 #[test]
 fn tls_and_plain_http_on_one_port() {
-    let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
-    let tracker = tracker(directory.path());
+    let (tracker, root) = start();
     let reply = announce(&tracker, &root).unwrap();
     assert!(reply.starts_with(b"HTTP/1.0 200"), "{}", reply.escape_ascii());
     assert_eq!(tracker.get(&format!("/announce?info_hash={HASH}&port=2&left=0")).int("complete"), 2);
@@ -84,9 +71,7 @@ fn handshake(tracker: &Tracker, config: ClientConfig) -> ClientConnection {
 
 #[test]
 fn first_key_share_of_common_clients_is_accepted() {
-    let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
-    let tracker = tracker(directory.path());
+    let (tracker, root) = start();
     // The client sends a share for the first group. Our own clients offer the same groups as OpenSSL 3.0.
     for kx_groups in [
         tidings_common::tls::client_provider().kx_groups.clone(),
@@ -97,7 +82,7 @@ fn first_key_share_of_common_clients_is_accepted() {
     ] {
         let first = kx_groups[0].name();
         let provider = CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(tidings_common::tls::client_provider()) };
-        let connection = handshake(&tracker, client_config_with(&root, Arc::new(provider)));
+        let connection = handshake(&tracker, tls::client_config([root.clone()], Arc::new(provider)));
         assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), first);
         assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full), "no HelloRetryRequest");
     }
@@ -105,12 +90,10 @@ fn first_key_share_of_common_clients_is_accepted() {
 
 #[test]
 fn client_without_a_common_group_gets_an_alert() {
-    let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
-    let tracker = tracker(directory.path());
+    let (tracker, root) = start();
     let provider =
         CryptoProvider { kx_groups: vec![SECP384R1], ..Arc::unwrap_or_clone(tidings_common::tls::client_provider()) };
-    let config = Arc::new(client_config_with(&root, Arc::new(provider)));
+    let config = Arc::new(tls::client_config([root.clone()], Arc::new(provider)));
     let mut connection = ClientConnection::new(config, ServerName::try_from("localhost").unwrap()).unwrap();
     let error = connection.complete_io(&mut tracker.connect().stream).unwrap_err();
     assert!(error.to_string().contains("HandshakeFailure"), "{error}");
@@ -120,7 +103,7 @@ fn client_without_a_common_group_gets_an_alert() {
 #[test]
 fn http_2_can_be_turned_off() {
     let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
+    let root = tls::self_signed(directory.path(), "localhost");
     let tls = Tls::load(&directory.path().join("cert.pem"), &directory.path().join("key.pem")).unwrap();
     let tracker = Tracker::with(HttpContext { tls: Some(Arc::new(tls.with_http2(false))), ..context(options()) });
     let mut config = client_config(&root);
@@ -130,9 +113,7 @@ fn http_2_can_be_turned_off() {
 
 #[test]
 fn http_2_is_negotiated() {
-    let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
-    let tracker = tracker(directory.path());
+    let (tracker, root) = start();
     let mut config = client_config(&root);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -155,11 +136,11 @@ fn http_2_is_negotiated() {
 #[test]
 fn reloads_certificate_without_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let old = certificate(directory.path());
+    let old = tls::self_signed(directory.path(), "localhost");
     let tracker = tracker(directory.path());
     announce(&tracker, &old).unwrap();
 
-    let new = certificate(directory.path());
+    let new = tls::self_signed(directory.path(), "localhost");
     tracker.context.tls.as_ref().unwrap().reload().unwrap();
     announce(&tracker, &new).unwrap();
     announce(&tracker, &old).unwrap_err();
@@ -171,9 +152,7 @@ fn reloads_certificate_without_restart() {
 
 #[test]
 fn failed_handshake_is_isolated_and_counted() {
-    let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
-    let tracker = tracker(directory.path());
+    let (tracker, root) = start();
     let mut client = tracker.connect();
     client.send([0x16, 3, 1, 0, 4, 1, 2, 3, 4]);
     let _ = client.stream.read_to_end(&mut Vec::new());
@@ -185,8 +164,8 @@ fn failed_handshake_is_isolated_and_counted() {
 #[test]
 fn only_a_client_that_names_the_server_can_reject_its_certificate() {
     let directory = tempfile::tempdir().unwrap();
-    let other_root = certificate(directory.path());
-    certificate(directory.path());
+    let other_root = tls::self_signed(directory.path(), "localhost");
+    tls::self_signed(directory.path(), "localhost");
     let tracker = tracker(directory.path());
     let config = Arc::new(client_config(&other_root));
     for (name, reason) in [("localhost", Reason::CertificateRejected), ("127.0.0.1", Reason::BadHandshake)] {
@@ -199,7 +178,7 @@ fn only_a_client_that_names_the_server_can_reject_its_certificate() {
 #[test]
 fn hanging_up_without_an_alert_rejects_no_certificate() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Arc::new(client_config(&certificate(directory.path())));
+    let config = Arc::new(client_config(&tls::self_signed(directory.path(), "localhost")));
     let tracker = tracker(directory.path());
     let mut client = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
     client.write_tls(&mut tracker.connect().stream).unwrap();
@@ -210,14 +189,14 @@ fn hanging_up_without_an_alert_rejects_no_certificate() {
 fn handshake_without_a_certificate_is_counted() {
     let directory = tempfile::tempdir().unwrap();
     let tracker = Tracker::with(HttpContext { tls: Some(Arc::new(Tls::shared().unwrap())), ..context(options()) });
-    announce(&tracker, &certificate(directory.path())).unwrap_err();
+    announce(&tracker, &tls::self_signed(directory.path(), "localhost")).unwrap_err();
     wait_until("it is counted", || tracker.counted(Action::Handshake, Reason::NoCertificate) == 1);
 }
 
 #[test]
 fn rate_limits_handshakes_per_client() {
     let directory = tempfile::tempdir().unwrap();
-    let root = certificate(directory.path());
+    let root = tls::self_signed(directory.path(), "localhost");
     let mut options = options();
     options.proxies.trusted = vec!["127.0.7.4/32".parse().unwrap()];
     let rate_limit = RateLimit {
@@ -233,7 +212,8 @@ fn rate_limits_handshakes_per_client() {
     let mut context = context(options);
     context.access = Arc::new(Access::new(lists, &settings, 9, Arc::new(Emergency::new(&settings))));
     let tracker = tracker_with(context, directory.path());
-    let announce_from = |host: u8| announce_over(Client::from([127, 0, 7, host], tracker.addr).stream, &root);
+    let announce_from =
+        |host: u8| announce_over(Connection::from_address([127, 0, 7, host], tracker.addr).stream, &root);
 
     // The quota refills by one handshake per second.
     let served = (0..100).take_while(|_| announce_from(1).is_ok()).count();

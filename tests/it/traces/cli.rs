@@ -24,7 +24,7 @@ const PROBES: &str = "telemetry.trusted_probes=[\"127.0.0.0/8\"]";
 /// Builds a `tidings trace` command against a node's admin API.
 fn command(cluster: &Cluster, node: &str, args: &[&str]) -> Command {
     let mut command = cluster.network.command("eu", &binary());
-    command.arg("trace").args(args).args(["--admin", &format!("{}:7070", cluster.network.ip(node))]);
+    command.arg("trace").args(args).args(["--admin", &cluster.admin(node).to_string()]);
     command
 }
 
@@ -176,14 +176,14 @@ fn check_export(file: &str, id: &str) {
 }
 
 fn check_api(cluster: &Cluster, id: &str) {
-    let addr = std::net::SocketAddr::new(cluster.network.ip("eu-1").into(), 7070);
+    let addr = cluster.admin("eu-1");
     for path in ["/api/v1/traces?limit=1000", &format!("/api/v1/traces/{id}")] {
         let reply = http::get(addr, path);
         assert_eq!(reply.status, 200, "{}", reply.text());
         check_private_text(&reply.text());
         assert!(reply.text().contains(id), "{}", reply.text());
     }
-    let one: Value = serde_json::from_slice(&http::get(addr, "/api/v1/traces?limit=1").body).unwrap();
+    let one = http::get(addr, "/api/v1/traces?limit=1").json();
     assert_eq!(one["traces"].as_array().unwrap().len(), 1, "{one}");
     for (path, status) in [
         ("/api/v1/traces?limit=0", 400),
@@ -216,7 +216,7 @@ fn collector_receives_the_displayed_trace() {
         tree::check(&spans, &[]);
         assert_eq!(spans.iter().filter(|seen| seen.span.name == "announce").count(), 1, "{waterfall}");
         // The latency histogram has the trace as an exemplar.
-        let admin = std::net::SocketAddr::new(cluster.network.ip("eu-1").into(), 7070);
+        let admin = cluster.admin("eu-1");
         let metrics = http::get_with(admin, "/metrics", "accept: application/openmetrics-text\r\n").text();
         assert!(metrics.contains(&format!("# {{trace_id=\"{id}\"}} ")), "{id}: {metrics}");
     }

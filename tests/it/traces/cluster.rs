@@ -104,9 +104,7 @@ fn trace_crosses_two_nodes_over_otlp() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    cluster.start_node("eu-1");
-    cluster.start_node("eu-2");
-    cluster.wait_ready();
+    cluster.start_nodes(&["eu-1", "eu-2"]);
 
     let client = Client::new(cluster.announce("eu-1"));
     let (_, caller, spans) = forwarded(&receiver, |info_hash, caller| {
@@ -131,10 +129,7 @@ fn a_forwarded_announce_is_one_trace() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    for node in SIX_NODES {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&SIX_NODES);
 
     let client = Client::new(cluster.announce("eu-1"));
     let (number, caller, spans) = forwarded(&receiver, |info_hash, caller| {

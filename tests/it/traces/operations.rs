@@ -1,11 +1,10 @@
 //! Spans of admin requests, backups and checkpoints.
 
 use std::fs;
-use std::net::SocketAddr;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::{Internal, Server};
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http::{self, Reply};
@@ -54,14 +53,13 @@ impl Node {
 
     /// Sends an admin request with the token.
     fn send(&self, request: &str, headers: &str, body: &str) -> Reply {
-        let headers = format!("authorization: Bearer {}\r\ncontent-length: {}\r\n{headers}", self.token, body.len());
-        http::send_with_body(self.tracker.admin, request, &headers, body.as_bytes()).unwrap()
+        http::submit(self.tracker.admin, request, &(http::authorization(self.dir.path()) + headers), body)
     }
 
     /// Returns the names of the root spans in a list of traces.
     fn listed(&self, query: &str) -> Vec<String> {
         let reply = self.send(&format!("GET /api/v1/traces?limit=1000&{query}"), "", "");
-        let list: Value = serde_json::from_slice(&reply.body).unwrap();
+        let list = reply.json();
         list["traces"].as_array().unwrap().iter().map(|trace| trace["root"].as_str().unwrap().to_owned()).collect()
     }
 }
@@ -145,13 +143,11 @@ fn failed_backup_has_an_error_status() {
     let receiver = Receiver::start();
     let mut cluster = Cluster::new(Network::loopback(), &[&receiver.setting(), "private.enabled=true"]);
     cluster.environment = FAST_EXPORT.to_vec();
-    let data_dir = cluster.dir.path().join("eu-1");
     // A new private cluster has no data until all its seeds are up.
-    cluster.start_node_with("eu-1", &[format!("node.data_dir={}", data_dir.display())]);
-    let admin = SocketAddr::new(cluster.network.ip("eu-1").into(), 7070);
-    wait_until("the admin API", || http::send(admin, "GET /healthz", "").is_ok());
-    let token = fs::read_to_string(data_dir.join("admin-token")).unwrap();
-    let authorization = format!("authorization: Bearer {}\r\n", token.trim());
+    cluster.launch("eu-1", &[]);
+    let admin = cluster.admin("eu-1");
+    wait_until("the admin API", || http::try_get(admin, "/healthz").is_ok());
+    let authorization = http::authorization(&cluster.data_dir("eu-1"));
     assert_eq!(http::send(admin, BACKUP, &authorization).unwrap().status, 503);
 
     for (name, error_type) in [(BACKUP, "503"), ("backup", "incomplete")] {
@@ -159,7 +155,7 @@ fn failed_backup_has_an_error_status() {
         assert!(has_failed(&seen), "{seen:?}");
         assert_eq!(seen.attribute("error.type").unwrap(), error_type);
     }
-    let list: Value = serde_json::from_slice(&http::get(admin, "/api/v1/traces?cluster").body).unwrap();
+    let list = http::get(admin, "/api/v1/traces?cluster").json();
     let listed = list["traces"].as_array().unwrap().iter().find(|trace| trace["root"] == BACKUP);
     assert_eq!(listed.unwrap()["status"], "503");
 }

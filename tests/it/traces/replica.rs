@@ -23,10 +23,7 @@ fn replica_acknowledgement_has_a_span() {
     ];
     let mut cluster = Cluster::new(Network::loopback(), &settings);
     cluster.environment = FAST_EXPORT.to_vec();
-    for node in ["eu-1", "eu-2"] {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&["eu-1", "eu-2"]);
 
     let client = Client::new(cluster.announce("eu-1"));
     let mut owners = [0; 2];

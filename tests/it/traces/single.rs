@@ -88,7 +88,7 @@ fn full_sampling_traces_every_announce() {
 #[test]
 fn shed_announces_are_tail_sampled() {
     let receiver = Receiver::start();
-    let mut tracker = start(&receiver, &["telemetry.sample_ratio=0", "limits.max_in_flight=16"]);
+    let tracker = start(&receiver, &["telemetry.sample_ratio=0", "limits.max_in_flight=16"]);
     let client = Client::new(tracker.udp[0]);
     tracker.signal(Signal::STOP);
     for port in 1..=60 {

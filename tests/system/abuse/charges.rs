@@ -5,10 +5,10 @@ use std::time::Duration;
 use tidings_common::faults::FREE_VAR;
 use tidings_testkit::figures::Figures;
 
-use super::inputs::{Http, Kind, Udp, WebSocket};
 use super::nodes::{self, NODES};
 use super::trial::{Attack, Observed, SMALL_BUDGET};
 use super::{in_slash_48, with_public_addresses};
+use tidings_testkit::hostile::inputs::{Http, Kind, Udp, WebSocket};
 
 const CONTROL_TIME: Duration = Duration::from_secs(4);
 

@@ -1,14 +1,16 @@
 //! Whose connections are closed: those of the largest consumer and of blocked hosts, and no others.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::Write;
 use std::net::{IpAddr, Ipv6Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 use tidings_testkit::figures::Figures;
+use tidings_testkit::hostile::Target;
+use tidings_testkit::http::Connection;
 use tidings_testkit::websocket_client::{Client, announce};
 
-use super::nodes::{self, NODES, Target};
-use super::{KeptAlive, TIMEOUT, connect, honest_host, in_slash_24, in_slash_48, upgrade, with_public_addresses};
+use super::nodes::{self, NODES};
+use super::{TIMEOUT, connect, get, honest_host, in_slash_24, in_slash_48, upgrade, with_public_addresses};
 
 /// How clients reach the node.
 #[derive(Clone, Copy)]
@@ -96,20 +98,18 @@ fn one_prefix_cannot_evict_live_sockets_behind_the_proxy_protocol() {
 }
 
 /// Opens a WebSocket and a kept-alive connection, and uses both.
-fn open_both(source: IpAddr, target: &Target) -> (Client, KeptAlive) {
+fn open_both(source: IpAddr, target: &Target) -> (Client, Connection) {
     let mut websocket = upgrade(connect(source, &target.frontends).unwrap(), &[]).unwrap();
     websocket.scrape("torrent");
-    let mut kept_alive = KeptAlive::open(source, &target.frontends);
-    kept_alive.get("/");
+    let mut kept_alive = Connection::over(connect(source, &target.frontends).unwrap());
+    get(&mut kept_alive, "/");
     (websocket, kept_alive)
 }
 
 #[track_caller]
-fn wait_until_closed(mut stream: &TcpStream) {
+fn wait_until_closed(stream: &TcpStream) {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    if let Err(error) = stream.read_to_end(&mut Vec::new()) {
-        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the connection is still open");
-    }
+    Connection::over(stream).wait_closed();
 }
 
 #[test]
@@ -127,13 +127,13 @@ fn block_closes_the_connections_of_a_host_on_all_nodes() {
         let start = Instant::now();
         for (websocket, kept_alive) in blocked.iter().flatten() {
             wait_until_closed(websocket.0.get_ref());
-            wait_until_closed(kept_alive.0.get_ref());
+            wait_until_closed(&kept_alive.stream);
         }
         let mut figures = Figures::default();
         figures.within("time until all are closed", start.elapsed(), Duration::from_secs(5));
         for (mut websocket, mut kept_alive) in neighbours.into_iter().flatten() {
             websocket.scrape("torrent");
-            kept_alive.get("/");
+            get(&mut kept_alive, "/");
         }
         figures.assert_passed();
     });

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::hostile::Part;
+use tidings_testkit::hostile::inputs::{Http, Kind, Udp, WebSocket};
 
-use super::generator::Part;
-use super::inputs::{Http, Kind, Udp, WebSocket};
 use super::trial::{Attack, Observed};
 use super::{honest, in_slash_24, in_slash_48, nodes, with_public_addresses};
 

@@ -1,17 +1,19 @@
 //! In private mode, a member has one budget, whatever the number of addresses.
 
 use std::net::{IpAddr, SocketAddr};
-use std::thread::scope;
 use std::time::Instant;
 
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::private::passkey;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http::{Connection, text_field};
 use tidings_testkit::network::Network;
-use tidings_testkit::site::{Site, passkey, text_field};
+use tidings_testkit::traffic;
 use tidings_testkit::wait::wait_until;
 
 use super::nodes::{frontends, listen};
 use super::trial::SMALL_BUDGET;
-use super::{KeptAlive, REQUESTS_PER_SECOND, in_slash_24, in_slash_48, with_public_addresses};
+use super::{REQUESTS_PER_SECOND, connect, get, in_slash_24, in_slash_48, with_public_addresses};
 use crate::private::target;
 
 const NODE: &str = "eu-1";
@@ -23,7 +25,7 @@ const BURST_SECONDS: u64 = 3600;
 const CONNECTIONS_PER_ADDRESS: u32 = 12;
 
 struct Tracker {
-    site: Site,
+    site: Cluster,
     frontends: [SocketAddr; 2],
 }
 
@@ -36,7 +38,7 @@ impl Tracker {
     fn start(torrents: u32, settings: &[&str]) -> Self {
         let network = Network::loopback();
         let frontends = frontends(&network, NODE);
-        let site = Site::start(network, &[NODE], &[settings, &[&listen("http", frontends)]].concat());
+        let site = Cluster::private(network, &[NODE], &[settings, &[&listen("http", frontends)]].concat());
         site.populate(NODE, OTHER_MEMBER, torrents);
         site.wait_for_access(NODE, &passkey(OTHER_MEMBER), torrents);
         Self { site, frontends }
@@ -45,27 +47,20 @@ impl Tracker {
     /// Requests the targets numbered `1..=count` from each address, and returns the failure reasons.
     fn failures(&self, sources: &[IpAddr], count: u32, target: impl Fn(u32) -> String + Sync) -> Vec<String> {
         let frontends = self.frontends;
-        let run = &|source: IpAddr, first: u32| {
-            let mut connection = KeptAlive::open(source, &frontends);
+        let run = |(source, first): (IpAddr, u32)| {
+            let mut connection = Connection::over(connect(source, &frontends).unwrap());
             let mut failures = Vec::new();
             for number in (first..=count).step_by(CONNECTIONS_PER_ADDRESS as usize) {
-                if let Some(failure) = text_field(&connection.get(&target(number)), "failure reason") {
+                if let Some(failure) = text_field(&get(&mut connection, &target(number)), "failure reason") {
                     failures.push(failure);
                     // The node closes the connection of a client that is over its limit.
-                    connection = KeptAlive::open(source, &frontends);
+                    connection = Connection::over(connect(source, &frontends).unwrap());
                 }
             }
             failures
         };
-        scope(|scope| {
-            let mut threads = Vec::new();
-            for &source in sources {
-                threads.extend(
-                    (1..=CONNECTIONS_PER_ADDRESS.min(count)).map(|first| scope.spawn(move || run(source, first))),
-                );
-            }
-            threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
-        })
+        let firsts = 1..=CONNECTIONS_PER_ADDRESS.min(count);
+        traffic::concurrently(firsts.flat_map(|first| sources.iter().map(move |source| (*source, first))), run).concat()
     }
 
     fn ledger_entries(&self) -> u64 {

@@ -2,12 +2,12 @@
 
 use std::net::Ipv4Addr;
 
+use tidings_testkit::hostile::{packet, raw_socket};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, HASH, head, leecher};
 
 use super::{TIMEOUT, honest_ipv4, in_slash_24, with_public_addresses};
-use crate::attack::flood::{packet, raw_socket};
 
 #[test]
 #[ignore = "needs root, ip"]
@@ -37,7 +37,7 @@ fn spoofed_requests_do_not_use_up_the_share_of_their_victim() {
             assert_eq!(victim.announce(&leecher(6881)).leechers, 1);
         }
         let reply = http::get_from(address.into(), tracker.http[0], &http::announce_target(&HASH, 6881, ""));
-        assert!(reply.contains(b"8:interval") && !reply.contains(b"failure reason"), "{}", reply.text());
+        assert!(reply.is_served(), "{}", reply.text());
         assert!(tracker.metrics().sum("tidings_requests_total", &["reason=\"bad_connection_id\""]) > 0.0);
     });
 }

@@ -1,24 +1,23 @@
 //! Runs an attack on the first node, and watches the cluster meanwhile.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use rustix::process::Pid;
 use tidings_protocol::HOSTS_PER_PREFIX;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::hostile::{Generator, Part, Target};
 use tidings_testkit::http;
+use tidings_testkit::traffic::SetOnDrop;
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, head};
 use tidings_testkit::wait::WAIT_TIMEOUT;
 
-use super::generator::{Generator, Part};
 use super::honest::MAX_LATENCY;
 use super::honest_ipv4;
-use super::nodes::{NODES, Target};
-use crate::attack::SetOnDrop;
+use super::nodes::NODES;
 use crate::attack::throttle::serving_cpu_time;
 
 /// Settings with a budget that an attack exceeds even on a slow machine.
@@ -57,7 +56,7 @@ impl Attack<'_> {
     /// Attacks until `is_over`. Panics if that takes longer than [`WAIT_TIMEOUT`].
     pub fn run(&self, cluster: &Cluster, target: &Target, is_over: impl Fn(&Observed) -> bool) -> Observed {
         let baseline = NODES.map(|node| cluster.process(node).status().unwrap().vmrss.unwrap() * 1024);
-        let cpu_time = serving_cpu_time(Pid::from_raw(cluster.pid(NODES[0]).cast_signed()).unwrap());
+        let cpu_time = serving_cpu_time(cluster.pid(NODES[0]));
         let probe = Client::from_address(target.frontends[0], honest_ipv4(0));
         probe.socket.set_read_timeout(Some(PROBE_TIMEOUT)).unwrap();
         let generator = Generator::new(target, self.mix, self.source);
@@ -77,7 +76,7 @@ impl Attack<'_> {
                 probe.request(&head(CONNECT_MAGIC, CONNECT, 1));
                 observed.waits.push(cpu_time() - before);
                 for (index, node) in NODES.into_iter().enumerate() {
-                    observed.failed_readiness_checks += u64::from(!is_ready(cluster, node));
+                    observed.failed_readiness_checks += u64::from(!http::is_ok(cluster.admin(node), "/readyz"));
                     observed.growth_mib[index] = cluster.peak_memory(node).saturating_sub(baseline[index]) >> 20;
                 }
                 observed.served = served.load(Relaxed);
@@ -94,11 +93,6 @@ impl Attack<'_> {
         }
         observed
     }
-}
-
-fn is_ready(cluster: &Cluster, node: &str) -> bool {
-    let admin = SocketAddr::new(cluster.announce(node).ip(), 7070);
-    http::send(admin, "GET /readyz", "").is_ok_and(|reply| reply.status == 200)
 }
 
 impl Observed {

@@ -4,7 +4,7 @@
 //! nftables rules that do.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,38 +14,39 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use socket2::{Domain, Protocol, Socket, Type};
-use tidings_testkit::binary::command;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::load_report::Report;
+use tidings_testkit::hostile::{packet, raw_socket};
+use tidings_testkit::load::Load;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::Run;
+use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::udp_client::{ANNOUNCE, CONNECT, CONNECT_MAGIC, Client, be32, head, leecher};
+use tidings_testkit::traffic::{Announcer, Sample, SetOnDrop};
+use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, head, leecher};
 
-use super::throttle::Throttle;
+use super::throttle::throttle;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/nftables.conf");
-const CLIENTS: u64 = 1000;
+/// Each announces once per second, without retries.
+const CLIENTS: u32 = 1000;
+/// An announce without a reply after this long has failed.
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Rate from attackers with valid connection ids, as a multiple of the node's capacity.
 const ATTACK_FACTOR: f64 = 10.0;
 /// Additional rate from spoofed addresses, as a multiple of the node's capacity.
 const SPOOFED_FACTOR: f64 = 0.5;
-/// Clients may use a connection id for a minute (BEP 15).
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(45);
 /// Time for the rules to identify the attackers and for the receive buffer to drain.
 const DETECTION_TIME: Duration = Duration::from_secs(2);
 
 #[test]
 #[ignore = "needs root, ip, nft"]
 fn nftables_rules_keep_clients_served() {
-    let namespace = Namespace::create();
-    namespace.ip(&["link", "set", "lo", "up"]);
-    namespace.enter(flood);
+    Namespace::with_loopback().enter(flood);
 }
 
 fn flood() {
     let tracker = TrackerProcess::start(&["announce.threads=1".to_owned()]);
-    let _throttle = Throttle::start(tracker.pid(), choose(0.2, 0.075));
+    let _throttle = throttle(tracker.pid(), choose(0.2, 0.075));
     let target = tracker.udp[0];
     let capacity = capacity(target);
     let sources: u32 = choose(1000, 10_000);
@@ -89,24 +90,18 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), rules).unwrap();
-    let output = Command::new("nft").arg("-f").arg(file.path()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Command::new("nft").arg("-f").arg(file.path()).succeed();
 }
 
 /// Returns the number of [`Attacker`]s that the rules have identified.
 fn blocked_attackers() -> usize {
-    let output = Command::new("nft").args(["list", "set", "inet", "tidings", "flooders"]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).matches("127.128.").count()
+    Command::new("nft").args(["list", "set", "inet", "tidings", "flooders"]).succeed().matches("127.128.").count()
 }
 
 /// Measures the node's capacity in responses per second.
 fn capacity(target: SocketAddr) -> f64 {
     let seconds = choose(2, 5);
-    let mut load = command(None);
-    load.args(["load", "--json", "--target", &format!("udp://{target}"), "--duration", &format!("{seconds}s")]);
-    let output = load.output().unwrap();
-    Report::read(&output.stdout, &output.stderr).responses() as f64 / f64::from(seconds)
+    Load::udp(None, target, &format!("--duration {seconds}s")).finish().responses() as f64 / f64::from(seconds)
 }
 
 /// A flooding host with a valid connection id.
@@ -123,15 +118,8 @@ impl Attacker {
     }
 }
 
-/// One announce of a well-behaved client.
-struct Sample {
-    sent: Instant,
-    /// Whether the reply arrived within one second, including any connect.
-    succeeded: bool,
-}
-
 struct FloodReport {
-    start: Instant,
+    start: Duration,
     datagrams_per_second: f64,
     samples: Vec<Sample>,
 }
@@ -141,7 +129,7 @@ impl FloodReport {
     fn availability(&self, from: Duration) -> f64 {
         let samples: Vec<_> = self.samples.iter().filter(|sample| sample.sent >= self.start + from).collect();
         assert!(!samples.is_empty(), "no announce was sent after {from:?}");
-        samples.iter().filter(|sample| sample.succeeded).count() as f64 / samples.len() as f64
+        samples.iter().filter(|sample| sample.latency() <= TIMEOUT).count() as f64 / samples.len() as f64
     }
 }
 
@@ -150,21 +138,19 @@ fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u6
     let done = &AtomicBool::new(false);
     // A successful connect shows that the previous flood has drained.
     Client::new(target);
+    let routes = (0..CLIENTS).map(|number| Route::to(target).source(Ipv4Addr::from(0x7f01_0001 + number)));
+    let clients = Announcer::start(routes, CLIENTS, |_| leecher(7000));
+    let start = clients.now();
     scope(|scope| {
-        // The clients connect before the flood.
-        let clients = scope.spawn(|| run_clients(target, done));
-        sleep(Duration::from_secs(2));
-        let start = Instant::now();
+        let _guard = SetOnDrop(done);
         // One thread may not reach the rate.
-        let floods = [1, 2].map(|seed| scope.spawn(move || send(target, attackers, capacity, seed, sent, done)));
-        sleep(Duration::from_secs(seconds));
-        done.store(true, Relaxed);
-        for flood in floods {
-            flood.join().unwrap();
+        for seed in [1, 2] {
+            scope.spawn(move || send(target, attackers, capacity, seed, sent, done));
         }
-        let datagrams_per_second = sent.load(Relaxed) as f64 / start.elapsed().as_secs_f64();
-        FloodReport { start, datagrams_per_second, samples: clients.join().unwrap() }
-    })
+        sleep(Duration::from_secs(seconds));
+    });
+    let datagrams_per_second = sent.load(Relaxed) as f64 / (clients.now() - start).as_secs_f64();
+    FloodReport { start, datagrams_per_second, samples: clients.samples_since(start, TIMEOUT) }
 }
 
 /// Floods from attacker and spoofed addresses. Packets are prebuilt to leave CPU time for the node and its clients.
@@ -204,71 +190,3 @@ fn send(target: SocketAddr, attackers: &[Attacker], capacity: f64, seed: u64, se
 const SOURCE: Range<usize> = 12..16;
 /// The peer port in an announce (BEP 15), after the IPv4 and UDP headers.
 const PORT: Range<usize> = 28 + 96..28 + 98;
-
-/// The source port of every [`packet`].
-pub const SOURCE_PORT: u16 = 4000;
-
-/// Opens a socket that sends each [`packet`] as it is.
-pub fn raw_socket() -> Socket {
-    Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(255))).unwrap()
-}
-
-/// Builds an IPv4 packet (RFC 791) without a UDP checksum. The kernel fills in the IP length and header checksum.
-pub fn packet(source: Ipv4Addr, target: SocketAddr, data: &[u8]) -> Vec<u8> {
-    let SocketAddr::V4(target) = target else { unreachable!("the flood is IPv4 only") };
-    let length = u16::try_from(8 + data.len()).unwrap();
-    let mut packet = vec![0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17, 0, 0];
-    packet.extend(source.octets());
-    packet.extend(target.ip().octets());
-    packet.extend([SOURCE_PORT, target.port(), length, 0].map(u16::to_be_bytes).as_flattened());
-    packet.extend(data);
-    packet
-}
-
-/// Runs clients that each announce once per second, without retries, until `done`.
-fn run_clients(target: SocketAddr, done: &AtomicBool) -> Vec<Sample> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = async |number: u64| {
-        let own = Ipv4Addr::from(0x7f01_0001 + number as u32);
-        let socket = UdpSocket::bind((own, 0)).unwrap();
-        socket.connect(target).unwrap();
-        socket.set_nonblocking(true).unwrap();
-        let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
-        let mut id = 0;
-        let mut connected = None::<Instant>;
-        let mut samples = Vec::new();
-        tokio::time::sleep(Duration::from_millis(number)).await;
-        let mut ticks = tokio::time::interval(Duration::from_secs(1));
-        for transaction in 2.. {
-            ticks.tick().await;
-            if done.load(Relaxed) {
-                break;
-            }
-            let announce = async {
-                if connected.is_none_or(|then| then.elapsed() > RECONNECT_INTERVAL) {
-                    let reply = exchange(&socket, &head(CONNECT_MAGIC, CONNECT, transaction)).await;
-                    id = u64::from_be_bytes(reply[8..16].try_into().unwrap());
-                    connected = Some(Instant::now());
-                }
-                assert_eq!(be32(&exchange(&socket, &leecher(7000).bytes(id, transaction)).await), ANNOUNCE);
-            };
-            let sent = Instant::now();
-            let succeeded = tokio::time::timeout(Duration::from_secs(1), announce).await.is_ok();
-            samples.push(Sample { sent, succeeded });
-        }
-        samples
-    };
-    runtime.block_on(futures_util::future::join_all((0..CLIENTS).map(client))).into_iter().flatten().collect()
-}
-
-/// Sends a request and waits for its reply. The caller applies the timeout.
-async fn exchange(socket: &tokio::net::UdpSocket, request: &[u8]) -> Vec<u8> {
-    let mut buffer = [0; 2048];
-    socket.send(request).await.unwrap();
-    loop {
-        let length = socket.recv(&mut buffer).await.unwrap();
-        if buffer[4..8] == request[12..16] {
-            return buffer[..length].to_vec();
-        }
-    }
-}

@@ -1,25 +1,26 @@
 //! Attacks on a standalone tracker, whose well-behaved clients must see no failures.
 
 mod clients;
-pub mod flood;
-pub mod forge;
-pub mod http;
+mod flood;
 pub mod throttle;
-mod udp;
 
-use std::io::{ErrorKind, Read};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::thread::{scope, sleep};
+use std::thread::scope;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::hostile::http::{self, Stalled};
+use tidings_testkit::hostile::{Forge, udp};
+use tidings_testkit::http::Connection;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::traffic;
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use self::clients::{ClientStats, HttpClient, UdpClient};
-use self::forge::Forge;
+use self::clients::{Clients, DATAGRAMS_PER_ROUND, announce_expected_peers};
 
 const UDP_ATTACKERS: u64 = 3;
 const HTTP_ATTACKERS: u64 = 4;
@@ -41,67 +42,45 @@ fn start_tracker(max_connections: usize) -> TrackerProcess {
         format!("limits.http_idle_timeout={IDLE_TIMEOUT:?}"),
     ]);
     for target in &tracker.udp {
-        UdpClient::new(*target, 1).announce_expected_peers();
+        announce_expected_peers(*target);
     }
     tracker
 }
 
-/// Sets a flag on drop, so that a panic stops the other threads.
-pub struct SetOnDrop<'a>(pub &'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
-/// Calls `round` every `interval` until `done`.
-fn repeat(interval: Duration, done: &AtomicBool, mut round: impl FnMut()) {
-    let _guard = SetOnDrop(done);
-    while !done.load(Relaxed) {
-        round();
-        sleep(interval);
-    }
-}
-
+#[derive(Default)]
 struct AttackReport {
     udp_attackers: udp::AttackStats,
-    udp_clients: ClientStats,
-    http_clients: ClientStats,
+    udp_clients: Clients,
+    http_clients: Clients,
     max_slow_lifetime: Duration,
 }
 
 /// Runs all attackers and well-behaved clients until the given numbers of datagrams and HTTP requests are sent.
 fn run_attack(tracker: &TrackerProcess, datagrams: u64, requests: u64) -> AttackReport {
-    let done = &AtomicBool::new(false);
-    let [datagrams, requests, idle_closed, slow_closed] = &[datagrams, requests, 0, 0].map(AtomicU64::new);
-    scope(|scope| {
-        let _guard = SetOnDrop(done);
-        let udp_clients = [(0, 2), (0, 3), (0, 4), (1, 5)].map(|(family, host)| {
-            scope.spawn(move || {
-                let mut client = UdpClient::new(tracker.udp[family], host);
-                repeat(Duration::from_millis(5), done, || client.round());
-                client.stats
-            })
-        });
-        let http_clients = [(0, true), (1, true), (0, false), (1, false)].map(|(family, keep_alive)| {
-            scope.spawn(move || {
-                let mut client = HttpClient::new(tracker.http[family]);
-                let round = if keep_alive { HttpClient::keep_alive_round } else { HttpClient::round };
-                repeat(Duration::from_millis(10), done, || round(&mut client));
-                client.stats
-            })
-        });
-        scope.spawn(|| http::hold_idle(tracker.http[0], IDLE_CONNECTIONS, done, idle_closed));
-        let slow = scope.spawn(|| http::trickle(tracker.http[0], SLOW_CONNECTIONS, done, slow_closed));
+    let [datagrams, requests] = &[datagrams, requests].map(AtomicU64::new);
+    let report = AttackReport::default();
+    let AttackReport { udp_attackers, udp_clients, http_clients, .. } = &report;
+    let [idle, slow] =
+        [&b""[..], b"GET /announce HTTP/1.1\r\nx: "].map(|start| Mutex::new(Stalled::new(tracker.http[0], start)));
+    let stallers = [(&idle, IDLE_CONNECTIONS), (&slow, SLOW_CONNECTIONS)];
 
-        let udp_attackers = udp::AttackStats::default();
+    let mut clients: Vec<Box<dyn FnMut() + Send>> = Vec::new();
+    let over_ipv4 = (2..=4).map(|host| Route::to(tracker.udp[0]).source([127, 0, 0, host]));
+    for route in over_ipv4.chain([Route::to(tracker.udp[1])]) {
+        clients.push(Box::new(move || udp_clients.udp_round(route)));
+    }
+    for &addr in &tracker.http {
+        let mut connection = Connection::open(addr);
+        clients.push(Box::new(move || http_clients.keep_alive_round(&mut connection)));
+        clients.push(Box::new(move || http_clients.http_round(addr)));
+    }
+
+    let attack = || {
         // The last attacker of each transport uses IPv6.
-        std::thread::scope(|attackers| {
+        scope(|attackers| {
             for seed in 0..UDP_ATTACKERS {
                 let target = tracker.udp[usize::from(seed + 1 == UDP_ATTACKERS)];
-                let stats = &udp_attackers;
-                attackers.spawn(move || udp::attack(target, seed, datagrams, stats));
+                attackers.spawn(move || udp::attack(target, seed, datagrams, udp_attackers));
             }
             for seed in 0..HTTP_ATTACKERS {
                 let target = tracker.http[usize::from(seed + 1 == HTTP_ATTACKERS)];
@@ -109,18 +88,14 @@ fn run_attack(tracker: &TrackerProcess, datagrams: u64, requests: u64) -> Attack
             }
         });
         wait_until("idle and slow connections time out", || {
-            assert!(!done.load(Relaxed), "a client panicked");
             let timed_out = tracker.metrics().sum("tidings_http_connections_timed_out_total", &[]);
             timed_out >= (IDLE_CONNECTIONS + SLOW_CONNECTIONS) as f64
-                && idle_closed.load(Relaxed) >= IDLE_CONNECTIONS as u64
-                && slow_closed.load(Relaxed) >= SLOW_CONNECTIONS as u64
+                && stallers.iter().all(|(stalled, count)| stalled.lock().closed >= *count)
         });
-        done.store(true, Relaxed);
-        let [udp_clients, http_clients] = [udp_clients, http_clients].map(|threads| {
-            threads.into_iter().map(|thread| thread.join().unwrap()).fold(ClientStats::default(), ClientStats::merge)
-        });
-        AttackReport { udp_attackers, udp_clients, http_clients, max_slow_lifetime: slow.join().unwrap() }
-    })
+    };
+    let turns = stallers.map(|(stalled, count)| move || stalled.lock().take_turn(count));
+    traffic::beside(Duration::from_millis(10), clients, || traffic::beside(Duration::from_millis(100), turns, attack));
+    AttackReport { max_slow_lifetime: slow.into_inner().max_lifetime, ..report }
 }
 
 #[test]
@@ -128,9 +103,7 @@ fn run_attack(tracker: &TrackerProcess, datagrams: u64, requests: u64) -> Attack
 fn malformed_traffic_causes_no_client_failures() {
     // Docker hosts track even loopback connections. Outside a namespace, the attack would fill the conntrack table, and
     // the kernel would drop client traffic before it reaches the tracker.
-    let namespace = Namespace::create();
-    namespace.ip(&["link", "set", "lo", "up"]);
-    namespace.enter(check_malformed_traffic);
+    Namespace::with_loopback().enter(check_malformed_traffic);
 }
 
 fn check_malformed_traffic() {
@@ -143,10 +116,8 @@ fn check_malformed_traffic() {
 
     let mut figures = Figures::default();
     for (transport, stats) in [("UDP", &report.udp_clients), ("HTTP", &report.http_clients)] {
-        println!("{transport} clients: {stats:?}");
-        figures.check(&format!("{transport} client responses"), stats.responses, "≥ 100", stats.responses >= 100);
-        figures.zero(&format!("{transport} client failures"), stats.failures);
-        figures.within(&format!("{transport} client max latency"), stats.max_latency, MAX_LATENCY);
+        figures.check(&format!("{transport} client responses"), stats.responses(), "≥ 100", stats.responses() >= 100);
+        figures.within(&format!("{transport} client max latency"), stats.max_latency(), MAX_LATENCY);
     }
     let checked = report.udp_attackers.unverified_replies.load(Relaxed);
     figures.check("replies checked for amplification", checked, "> 0", checked > 0);
@@ -164,8 +135,8 @@ fn check_malformed_traffic() {
     figures.within("max lifetime of a slow connection", report.max_slow_lifetime, 3 * IDLE_TIMEOUT);
     figures.assert_passed();
 
-    // `start_tracker` sends a connect and two announces per address.
-    let sent = 3 * tracker.udp.len() as u64 + report.udp_attackers.sent.load(Relaxed) + report.udp_clients.responses;
+    let at_start = DATAGRAMS_PER_ROUND * tracker.udp.len() as u64;
+    let sent = at_start + report.udp_attackers.sent.load(Relaxed) + report.udp_clients.responses();
     assert_converges("datagrams counted by the tracker", sent, || count("tidings_requests_total", &[UDP]));
     for reason in ["malformed", "foreign_connection_id", "discarded"] {
         let counted = count("tidings_requests_total", &[UDP, &format!("reason=\"{reason}\"")]);
@@ -173,8 +144,7 @@ fn check_malformed_traffic() {
     }
     assert!(count("tidings_requests_total", &["transport=\"http\"", "outcome=\"invalid\""]) > 0);
     assert!(count("tidings_requests_total", &["transport=\"http\"", "action=\"other\"", "malformed"]) > 0);
-    let status = tracker.terminate();
-    assert!(status.success(), "{status}");
+    tracker.shut_down();
 }
 
 #[test]
@@ -183,44 +153,39 @@ fn connection_limit_evicts_only_idle_connections() {
     const LIMIT: usize = 200;
     let tracker = start_tracker(LIMIT);
     let mut forge = Forge::new(1);
-    let mut udp = UdpClient::new(tracker.udp[0], 2);
-    let mut http = HttpClient::new(tracker.http[0]);
-    http.keep_alive_round();
+    let clients = Clients::default();
+    let mut connection = Connection::open(tracker.http[0]);
+    clients.keep_alive_round(&mut connection);
     // Together with the client above, these exceed the limit by 50.
     let mut idle = Vec::new();
     while idle.len() < LIMIT + 49 {
         let mut stream = http::connect(tracker.http[0], &mut forge);
         // Silent connections would all be accepted a second later.
         std::io::Write::write_all(&mut stream, b"G").unwrap();
+        stream.set_nonblocking(true).unwrap();
         idle.push(stream);
         // The active connection must outlive the idle ones.
         if idle.len() % 20 == 0 {
-            http.keep_alive_round();
+            clients.keep_alive_round(&mut connection);
         }
     }
-    for stream in idle.iter() {
-        stream.set_nonblocking(true).unwrap();
-    }
     let mut count_closed = || {
-        let is_open =
-            |result: std::io::Result<usize>| matches!(result, Err(error) if error.kind() == ErrorKind::WouldBlock);
-        idle.retain_mut(|stream| is_open(stream.read(&mut [0])));
+        idle.retain(http::is_open);
         LIMIT + 49 - idle.len()
     };
     wait_until("the excess connections are evicted", || {
-        http.keep_alive_round();
+        clients.keep_alive_round(&mut connection);
         count_closed() >= 50
     });
     wait_until("the remaining idle connections time out", || {
-        udp.round();
-        http.keep_alive_round();
+        clients.udp_round(Route::to(tracker.udp[0]).source([127, 0, 0, 2]));
+        clients.keep_alive_round(&mut connection);
         count_closed() == LIMIT + 49
     });
     assert_eq!(tracker.metrics().sum("tidings_requests_total", &["evicted"]), 50.0);
     // New connections are accepted too.
-    http.round();
-    assert_eq!((udp.stats.failures, http.stats.failures), (0, 0));
+    clients.http_round(tracker.http[0]);
     let mut figures = Figures::default();
-    figures.within("client max latency", udp.stats.max_latency.max(http.stats.max_latency), MAX_LATENCY);
+    figures.within("client max latency", clients.max_latency(), MAX_LATENCY);
     figures.assert_passed();
 }

@@ -1,44 +1,24 @@
 //! Replication of ACL changes.
 
-use std::path::PathBuf;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::process::Run;
+use tidings_testkit::udp_client::Announce;
 use tidings_testkit::wait::{assert_converges, wait_until};
-
-pub fn data_dir(cluster: &Cluster, node: &str) -> PathBuf {
-    cluster.dir.path().join(format!("{node}-data"))
-}
-
-fn start(cluster: &mut Cluster) {
-    for node in SIX_NODES {
-        let data_dir = format!("node.data_dir=\"{}\"", data_dir(cluster, node).display());
-        cluster.start_node_with(node, &[data_dir]);
-    }
-    cluster.wait_ready();
-}
+use tidings_testkit::{http, traffic};
 
 /// Runs `tidings acl` against a node and returns its output.
 pub fn run_acl(cluster: &Cluster, node: &str, arguments: &[&str]) -> String {
-    let region = node.split_once('-').unwrap().0;
-    let mut command = cluster.network.command(region, &binary());
-    command.arg("acl").args(arguments).args(["--admin", &format!("{}:7070", cluster.network.ip(node)), "--token-file"]);
-    let output = command.arg(data_dir(cluster, node).join("admin-token")).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    cluster.command(node, &format!("acl {}", arguments[0])).args(&arguments[1..]).succeed()
 }
 
 fn denies(cluster: &Cluster, node: &str, hash: &[u8; 20]) -> bool {
-    let region = node.split_once('-').unwrap().0;
-    let target = http::announce_target(hash, 7000, "");
-    let reply = cluster.network.enter(region, || http::send(cluster.announce(node), &format!("GET {target}"), ""));
-    let reply = reply.unwrap();
+    let reply = cluster.at(node, |addr| http::announce(addr, hash, 7000, ""));
     let is_denied = reply.contains(b"does not serve this torrent");
     assert!(is_denied || reply.contains(b"8:interval"), "{node}: {}", reply.text());
     is_denied
@@ -58,7 +38,7 @@ pub fn wait_until_denied(cluster: &Cluster, nodes: &[&str], hash: &[u8; 20]) -> 
 fn changes_survive_network_partitions_and_restarts() {
     let mut figures = Figures::default();
     let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &[]);
-    start(&mut cluster);
+    cluster.launch_nodes(&SIX_NODES);
     let [first, second, third] = [[0xa1; 20], [0xa2; 20], [0xa3; 20]];
     let [one, two, three] = [first, second, third].map(hex::encode);
     assert!(!denies(&cluster, "us-1", &first));
@@ -73,7 +53,7 @@ fn changes_survive_network_partitions_and_restarts() {
     );
 
     // An isolated region keeps enforcing its lists and catches up afterwards.
-    let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    let namespaces = cluster.network.namespaces();
     namespaces.isolate("ap");
     change(&cluster, "eu-2", "add", &two);
     change(&cluster, "ap-1", "add", &three);
@@ -89,17 +69,10 @@ fn changes_survive_network_partitions_and_restarts() {
     figures.within("ACL convergence after a network partition", elapsed, Duration::from_secs(5));
 
     // Concurrent, conflicting changes converge.
-    scope(|threads| {
-        threads.spawn(|| {
-            for _ in 0..8 {
-                change(&cluster, "us-1", "remove", &one);
-            }
-        });
-        threads.spawn(|| {
-            for _ in 0..8 {
-                change(&cluster, "ap-2", "add", &one);
-            }
-        });
+    traffic::concurrently([("us-1", "remove"), ("ap-2", "add")], |(node, action)| {
+        for _ in 0..8 {
+            change(&cluster, node, action, &one);
+        }
     });
     let exported = |node: &str| run_acl(&cluster, node, &["export", "denied-torrents"]);
     wait_until("all nodes have the same list", || SIX_NODES.iter().all(|node| exported(node) == exported("eu-1")));
@@ -109,7 +82,7 @@ fn changes_survive_network_partitions_and_restarts() {
     for node in SIX_NODES {
         cluster.signal(node, Signal::KILL);
     }
-    start(&mut cluster);
+    cluster.launch_nodes(&SIX_NODES);
     for node in SIX_NODES {
         assert!(denies(&cluster, node, &second), "{node} lost the entry");
         assert_eq!(run_acl(&cluster, node, &["export", "denied-torrents"]), expected, "{node}");
@@ -128,25 +101,14 @@ fn blocked_host_leaves_the_replies_of_all_nodes() {
     const SWARMS: [[u8; 20]; 4] = [[1; 20], [2; 20], [3; 20], [4; 20]];
 
     let mut cluster = Cluster::new(Network::loopback(), &["announce.trusted_proxies=['127.0.0.0/8']"]);
-    let launch = |cluster: &mut Cluster, node: &str| {
-        let data_dir = format!("node.data_dir=\"{}\"", data_dir(cluster, node).display());
-        cluster.start_node_with(node, &[data_dir]);
-    };
-    for node in NODES {
-        launch(&mut cluster, node);
-    }
-    cluster.wait_ready();
+    cluster.launch_nodes(&NODES);
     let announce = |cluster: &Cluster, node: &str, client: &str, swarm: &[u8; 20]| {
-        let header = format!("x-forwarded-for: {client}\r\n");
-        http::get_with(cluster.announce(node), &http::announce_target(swarm, 7000, ""), &header)
+        http::announce_for(client, cluster.announce(node), &Announce { info_hash: *swarm, event: 0, ..leecher(7000) })
     };
     let expect_peers = |cluster: &Cluster, node: &str, expected: &[&str]| {
         for swarm in &SWARMS {
             assert_converges(&format!("the peers at {node}"), expected.join(" "), || {
-                let peers = http::compact_peers(&announce(cluster, node, OBSERVER, swarm));
-                let mut addresses: Vec<_> = peers.iter().map(|peer| peer.ip().to_string()).collect();
-                addresses.sort();
-                addresses.join(" ")
+                http::peer_addresses(&announce(cluster, node, OBSERVER, swarm)).join(" ")
             });
         }
     };
@@ -163,7 +125,7 @@ fn blocked_host_leaves_the_replies_of_all_nodes() {
     run_acl(&cluster, "eu-2", &["add", "blocked-networks", BLOCKED, "--reason", "abuse", "--by", "ann"]);
     expect_peers(&cluster, "eu-1", &[HONEST]);
     expect_peers(&cluster, "eu-2", &[HONEST]);
-    launch(&mut cluster, "us-1");
+    cluster.launch("us-1", &[]);
     cluster.wait_ready();
     expect_peers(&cluster, "us-1", &[HONEST]);
 

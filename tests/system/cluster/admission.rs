@@ -1,45 +1,19 @@
 //! Cluster admission: nodes that would lose or resurrect peers are rejected, and floods cannot lock out members.
 
 use std::net::TcpStream;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tidings_testkit::clock::clock_offset;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
+use tidings_testkit::traffic::Background;
 use tidings_testkit::udp_client::{Client, HASH, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::under_attack::connect;
-
-/// Returns the environment of a process whose wall clock is off by a signed number of seconds. The dynamic linker expands
-/// `$LIB`.
-pub(crate) const fn clock_offset(seconds: &'static str) -> [(&'static str, &'static str); 3] {
-    [
-        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-        ("FAKETIME", seconds),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-    ]
-}
-
-/// Removes the shared memory that libfaketime leaves behind for a process id.
-pub(crate) struct FaketimeFiles(pub(crate) u32);
-
-impl Drop for FaketimeFiles {
-    fn drop(&mut self) {
-        for name in ["faketime_shm", "sem.faketime_sem"] {
-            // Not every version creates them.
-            let _ = std::fs::remove_file(format!("/dev/shm/{name}_{}", self.0));
-        }
-    }
-}
-
-fn sees_up(cluster: &Cluster, node: &str, other: &str) -> bool {
-    let status = cluster.status(node);
-    status["members"].as_array().unwrap().iter().any(|member| member["id"] == other && member["state"] == "up")
-}
 
 /// The node's records would override any stop that other nodes accept in the next two minutes.
 #[test]
@@ -48,12 +22,11 @@ fn rejects_node_with_clock_ahead() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
     cluster.environment = clock_offset("+120").into();
     cluster.start_node("eu-3");
-    let _files = FaketimeFiles(cluster.pid("eu-3"));
     wait_until("both sides report the clock", || {
-        assert!(!sees_up(&cluster, "eu-1", "eu-3"), "a node whose clock is 120 s ahead is a member");
+        assert!(cluster.member("eu-1", "eu-3")["state"] != "up", "a node whose clock is 120 s ahead is a member");
         cluster.log("eu-3").contains("the clock of node eu-") && cluster.log("eu-2").contains("the clock of node eu-3")
     });
-    assert!(!sees_up(&cluster, "eu-2", "eu-3"));
+    assert!(cluster.member("eu-2", "eu-3")["state"] != "up");
 }
 
 #[test]
@@ -77,7 +50,7 @@ fn rejects_node_with_different_secret() {
     std::fs::write(&secret, "ab".repeat(32)).unwrap();
     cluster.start_node_with("eu-3", &[format!("cluster.secret_file={}", secret.display())]);
     wait_until("eu-3 exits", || {
-        assert!(!sees_up(&cluster, "eu-1", "eu-3"), "a node with another placement key is a member");
+        assert!(cluster.member("eu-1", "eu-3")["state"] != "up", "a node with another placement key is a member");
         !cluster.is_alive("eu-3")
     });
     let log = cluster.log("eu-3");
@@ -108,12 +81,9 @@ fn member_rejoins_during_rpc_connection_flood() {
     let mut open: Vec<TcpStream> = flood().collect();
     assert!(!open.is_empty(), "the flood opened no connection");
     // The flood lasts until the test ends, and holds every connection that the node leaves open.
-    let (_running, ended) = mpsc::channel::<()>();
-    std::thread::spawn(move || {
-        while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
-            open.retain(|stream| stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0])).is_err());
-            open.extend(flood());
-        }
+    let _flood = Background::repeat(Duration::from_millis(500), move || {
+        open.retain(|stream| stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0])).is_err());
+        open.extend(flood());
     });
 
     cluster.start_node("eu-2");

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::wait::wait_until;
 
-use super::load::fill;
+use tidings_testkit::load::fill;
 
 /// A resumed region receives its whole backlog at once, and its nodes relay it to each other.
 #[test]

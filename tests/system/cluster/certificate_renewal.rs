@@ -5,10 +5,10 @@ use std::process::Stdio;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load::Load;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::{assert_converges, wait_until};
-
-use super::load::Load;
 
 #[test]
 #[ignore = "slow"]
@@ -19,12 +19,9 @@ fn cluster_outlives_its_initial_certificates() {
     let validity_secs = choose(20.0, 120.0);
     let mut renew = cluster.network.command("eu", &binary());
     renew.args(["cluster", "keys", "renew"]).arg(&keys).args(["--days", &(validity_secs / 86_400.0).to_string()]);
-    assert!(renew.output().unwrap().status.success());
+    renew.succeed();
     let mut watch = renew.arg("--watch").stdout(Stdio::null()).spawn().unwrap();
-    for node in nodes.iter() {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&nodes);
     let expiry = || cluster.metric("eu-1", "tidings_cluster_certificate_expiry_timestamp_seconds", &[]);
 
     let before = expiry();

@@ -14,7 +14,7 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 
-use super::load::Load;
+use tidings_testkit::load::Load;
 
 /// Fault-free time at the start and end of the load.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -108,7 +108,7 @@ impl fmt::Display for Schedule {
 
 fn step(cluster: &mut Cluster, fault: Fault, begins: bool) {
     let drop_packets = |cluster: &Cluster, from: &str, to: &str| {
-        let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+        let namespaces = cluster.network.namespaces();
         let [from_ip, to_ip] = [from, to].map(|node| cluster.network.ip(node).to_string());
         let region = to.split_once('-').unwrap().0;
         let action = if begins { "-I" } else { "-D" };
@@ -148,11 +148,7 @@ fn step(cluster: &mut Cluster, fault: Fault, begins: bool) {
 fn run_seed(seed: u64, figures: &mut Figures) {
     let seconds = choose(20, 75);
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
-    let mut cluster = Cluster::new(network, &["cluster.ack=replica"]);
-    for node in SIX_NODES {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    let mut cluster = Cluster::start_on(network, &SIX_NODES, &["cluster.ack=replica"]);
 
     let schedule = Schedule::new(seed, Duration::from_secs(seconds));
     assert!(!schedule.0.is_empty(), "seed {seed} has no faults");

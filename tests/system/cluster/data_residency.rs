@@ -25,17 +25,12 @@ const US_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 99, 186, 220);
 
 /// Announces a peer as a client of a region, and returns the peers in the reply.
 fn announce(cluster: &Cluster, node: &str, client: Ipv4Addr, port: u16) -> Vec<SocketAddr> {
-    let region = node.split_once('-').unwrap().0;
-    let tracker = cluster.announce(node);
-    cluster.network.enter(region, || {
-        let client = Client::from_address(tracker, client);
-        client.announce(&Announce { info_hash: SWARM, ..leecher(port) }).peers
-    })
+    let client = cluster.at(node, |addr| Client::from_address(addr, client));
+    client.announce(&Announce { info_hash: SWARM, ..leecher(port) }).peers
 }
 
 fn leechers(cluster: &Cluster, node: &str) -> u32 {
-    let region = node.split_once('-').unwrap().0;
-    cluster.network.enter(region, || http::scrape(cluster.announce(node), &[SWARM])[0][2])
+    cluster.at(node, |addr| http::scrape(addr, &[SWARM])[0][2])
 }
 
 /// Runs region us with `cluster.replicate = replicate`. Region eu must count `counted` peers and learn no address.

@@ -12,10 +12,10 @@ use tidings_protocol::client::read_announce;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, STOPPED, leecher};
-use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
+use tidings_testkit::{http, traffic};
 
 use super::acl;
 
@@ -25,34 +25,22 @@ const SEEDER_PORT: u16 = 6000;
 
 fn start(network: Network) -> Cluster {
     let mut cluster = Cluster::new(network, &[]);
-    let data_dir = |node| format!("node.data_dir=\"{}\"", acl::data_dir(&cluster, node).display());
-    let [holder_dir, gateway_dir] = [HOLDER, GATEWAY].map(data_dir);
-    cluster.start_node_with(HOLDER, &[holder_dir]);
-    cluster.start_node_with(GATEWAY, &[gateway_dir, "cluster.weight=0".into()]);
+    cluster.launch(HOLDER, &[]);
+    cluster.launch(GATEWAY, &["cluster.weight=0".into()]);
     cluster.wait_ready_at(&[HOLDER]);
     wait_until("the gateway node has a holder for every partition", || {
-        let report = cluster.get(GATEWAY, "/readyz").and_then(|text| serde_json::from_str::<Value>(&text).ok());
-        report.is_some_and(|report| report["ready"] == true) && cluster.status(GATEWAY)["under_replicated"] == 0
+        cluster.report(GATEWAY, "/readyz")["ready"] == true && cluster.status(GATEWAY)["under_replicated"] == 0
     });
     // Gossip reports the holder's partitions a few rounds after it has them.
-    sleep(Duration::from_secs(3));
+    let held = cluster.status(HOLDER)["held"].clone();
+    assert_converges("the holder's partitions", held, || cluster.member(GATEWAY, HOLDER)["held"].clone());
     cluster
-}
-
-fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
-    SocketAddr::new(cluster.network.ip(node).into(), 7070)
 }
 
 /// Sends an authenticated admin API request from the node's own region.
 fn call(cluster: &Cluster, node: &str, request: &str, body: &str) -> Value {
-    let token = fs::read_to_string(acl::data_dir(cluster, node).join("admin-token")).unwrap();
-    let token = token.trim();
-    let length = body.len();
-    let headers =
-        format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n");
-    let send = || http::send_with_body(admin(cluster, node), request, &headers, body.as_bytes());
-    let reply = cluster.network.enter(&node[..2], send).unwrap();
-    serde_json::from_slice(&reply.body).unwrap_or_else(|_| panic!("{request}: {}", reply.text()))
+    let headers = http::authorization(&cluster.data_dir(node)) + "content-type: application/json\r\n";
+    cluster.at(node, |_| http::submit(cluster.admin(node), request, &headers, body)).json()
 }
 
 /// Creates a swarm with one seeder at the holder, so that the gateway node has no cached reply for it.
@@ -100,17 +88,13 @@ fn check_replies_and_views(wan: Wan) {
     ];
     let mut figures = Figures::default();
     let rounds = choose(6, 40);
-    scope(|threads| {
-        let count_failures = move |(_, is_complete): &Check<'_>| {
-            // The pause outlasts the cache of cluster-wide queries.
-            let paced = (0..rounds).inspect(|_| sleep(Duration::from_millis(500)));
-            cluster.network.enter("eu", || paced.filter(|_| !is_complete()).count() as u64)
-        };
-        let running: Vec<_> = checks.iter().map(|check| threads.spawn(move || count_failures(check))).collect();
-        for ((name, _), failures) in checks.iter().zip(running) {
-            figures.zero(&format!("failed {name}, of {rounds}"), failures.join().unwrap());
-        }
+    let failures = traffic::concurrently(checks, |(_, is_complete)| {
+        let paced = (0..rounds).inspect(|_| sleep(Duration::from_millis(500)));
+        cluster.network.enter("eu", || paced.filter(|_| !is_complete()).count() as u64)
     });
+    for ((name, _), failures) in checks.iter().zip(failures) {
+        figures.zero(&format!("failed {name}, of {rounds}"), failures);
+    }
 
     let denied = [0xa1; 20];
     acl::run_acl(cluster, GATEWAY, &["add", "denied-torrents", &hex::encode(denied), "--reason", "a notice"]);

@@ -6,16 +6,16 @@ use rustix::process::Signal;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 /// Runs `tidings cluster emergency` against us-1.
 fn emergency(cluster: &Cluster, arguments: &[&str]) {
     let mut command = cluster.network.command("us", &binary());
     command.args(["cluster", "emergency"]).args(arguments).args(["--reason", "an exercise", "--admin"]);
-    command.arg(format!("{}:7070", cluster.network.ip("us-1")));
+    command.arg(cluster.admin("us-1").to_string());
     command.arg("--token-file").arg(cluster.dir.path().join("keys/us-1/admin-token"));
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    command.succeed();
 }
 
 #[test]
@@ -55,8 +55,7 @@ fn region_loss_starts_emergency_mode() {
     wait_until("emergency mode starts", || reports_under_load(1.0));
     for (command, text) in [(&["status"][..], "emergency mode"), (&["doctor"], "emergency mode")] {
         let mut tidings = cluster.network.command("eu", &binary());
-        let output =
-            tidings.args(command).arg("--admin").arg(format!("{}:7070", cluster.network.ip("eu-1"))).output().unwrap();
+        let output = tidings.args(command).arg("--admin").arg(cluster.admin("eu-1").to_string()).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains(text), "{command:?}: {output:?}");
     }
     let report = cluster.get("eu-1", "/api/v1/emergency").unwrap();

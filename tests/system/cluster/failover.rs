@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidings_common::faults;
+use tidings_testkit::clock::now_millis;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::load_report::excused_losses;
+use tidings_testkit::load::Load;
+use tidings_testkit::load_report::{Report, excused_losses};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
-
-use super::load::{Load, Report, now_millis};
 
 /// Two request timeouts of 250 ms, plus processing time.
 const MAX_LATENCY: Duration = Duration::from_millis(600);
@@ -86,10 +86,7 @@ fn owner_ack_loses_only_unflushed_peers() {
 fn detects_injected_peer_loss() {
     let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
     cluster.environment.push((faults::LOSE_PEERS_VAR, "1"));
-    for node in SIX_NODES {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&SIX_NODES);
     kill(cluster, 0.3, 0);
 }
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use serde_json::Value;
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
@@ -20,19 +20,12 @@ fn swarm(number: u8) -> [u8; 20] {
     [number.wrapping_mul(37); 20]
 }
 
-/// Returns whether a node sees exactly `up` members up, including itself.
-fn sees(cluster: &Cluster, node: &str, up: usize) -> bool {
-    let status = cluster.try_status(node);
-    let members = status.as_ref().and_then(|status| status["members"].as_array());
-    members.is_some_and(|members| members.iter().filter(|member| member["state"] == "up").count() == up)
-}
-
 /// Starts eu-3 as a gateway node and waits until it can forward to all `holders`.
 fn start_gateway(cluster: &mut Cluster, holders: &[&str]) {
     cluster.start_node_with("eu-3", &[GATEWAY.into()]);
     cluster.wait_ready_at(holders);
     wait_until("the gateway is linked to all holders", || {
-        sees(cluster, "eu-3", holders.len() + 1)
+        cluster.members_up("eu-3") == holders.len() + 1
             && cluster.status("eu-3")["under_replicated"] == 0
             && cluster.metric("eu-3", "tidings_rpc_link_up", &[]) == holders.len() as f64
     });
@@ -132,7 +125,7 @@ fn holder_catches_up_after_long_outage() {
     wait_until("the gateway node has placed the partitions", || placements(&cluster) > 0);
     let before = placements(&cluster);
     cluster.signal("eu-2", Signal::KILL);
-    wait_until("the gateway node is alone", || sees(&cluster, "eu-3", 1));
+    wait_until("the gateway node is alone", || cluster.members_up("eu-3") == 1);
     // From then on, changes are no longer queued for the dead node.
     wait_until("the holder loses its partitions", || placements(&cluster) > before);
     for number in 0..40 {
@@ -154,31 +147,26 @@ fn many_gateways_join_quickly() {
         (0..count).map(|number| format!("{}-{}", ["eu", "us"][number % 2], number / 2 + 10)).collect();
     let mut add = command(None);
     add.args(["cluster", "keys", "add"]).arg(cluster.dir.path().join("keys")).arg("--node").args(&names);
-    let output = add.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    for node in ["eu-1", "us-1"] {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    add.succeed();
+    cluster.start_nodes(&["eu-1", "us-1"]);
     let start = Instant::now();
     let seeds = format!("cluster.seeds=[\"{}\"]", cluster.gossip("eu-1"));
     for node in &names {
-        let data_dir = format!("node.data_dir=\"{}\"", acl::data_dir(&cluster, node).display());
-        cluster.start_node_with(node, &[GATEWAY.into(), seeds.clone(), data_dir]);
+        cluster.launch(node, &[GATEWAY.into(), seeds.clone()]);
     }
     wait_until("all nodes see all others", || {
-        ["eu-1", "us-1", &names[0], &names[count - 1]].into_iter().all(|node| sees(&cluster, node, count + 2))
+        ["eu-1", "us-1", &names[0], &names[count - 1]].into_iter().all(|node| cluster.members_up(node) == count + 2)
     });
     for node in &names {
         wait_until(&format!("{node} serves"), || {
             let target = http::announce_target(&swarm(7), 7000, "");
-            let reply = http::send(cluster.announce(node), &format!("GET {target}"), "");
+            let reply = http::try_get(cluster.announce(node), &target);
             reply.is_ok_and(|reply| reply.contains(b"8:interval") && !reply.head.contains("x-tidings-stale"))
         });
     }
     let joined = start.elapsed();
 
-    let report: Value = serde_json::from_str(&cluster.get(&names[0], "/api/v1/nodes").unwrap()).unwrap();
+    let report = cluster.report(&names[0], "/api/v1/nodes");
     let nodes = report["nodes"].as_array().unwrap();
     let not_linked = nodes.iter().filter(|node| node["report_status"] == "not_linked").count();
     assert_eq!(not_linked, count - 1, "gateway nodes must not link to each other");

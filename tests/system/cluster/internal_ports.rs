@@ -21,10 +21,11 @@ use tidings_node::server::Secret;
 use tidings_protocol::InfoHash;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load::Load;
 use tidings_testkit::network::Network;
+use tidings_testkit::route::Route;
 use tidings_testkit::wait::{wait_for, wait_until};
 
-use super::load::Load;
 use super::under_attack::check_peak_memory;
 
 const IO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,20 +54,11 @@ fn rejects_unauthenticated_and_replayed_gossip() {
     let listener = UdpSocket::bind(format!("{net}9.9:7071")).unwrap();
     listener.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     cluster.start_node_with("eu-1", &[format!("cluster.seeds=[\"{net}9.9:7071\"]")]);
-    let mut captured = Vec::new();
     let mut buffer = [0; 65_536];
-    while captured.len() < 3 {
-        let received = wait_for("eu-1 gossips with its seed", || {
-            let length = listener.recv(&mut buffer).ok()?;
-            Some(buffer[..length].to_vec())
-        });
-        captured.push(received);
-    }
+    let mut receive = || listener.recv(&mut buffer).ok().map(|length| buffer[..length].to_vec());
+    let captured = [(); 3].map(|()| wait_for("eu-1 gossips with its seed", &mut receive));
     cluster.signal("eu-1", Signal::KILL);
-    for node in SIX_NODES {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&SIX_NODES);
     let seconds = choose(8, 30);
     let load = Load::background(&cluster, &SIX_NODES, seconds);
     let mut rng = StdRng::seed_from_u64(8);
@@ -122,11 +114,8 @@ impl Insider {
     pub(super) fn open(cluster: &Cluster, to: &str, from: &str) -> Option<Self> {
         let files = client_config(cluster, from);
         let name = server_name(&NodeId::from(to)).unwrap();
-        let socket = TcpStream::connect(cluster.rpc(to)).unwrap();
-        socket.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
-        socket.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
+        let socket = Route::to(cluster.rpc(to)).timeout(IO_TIMEOUT).tcp().unwrap();
         let mut stream = StreamOwned::new(ClientConnection::new(files, name).unwrap(), socket);
-        let status = cluster.status(to);
         let mut settings = Settings::default();
         settings.cluster.keys_dir = Some(cluster.dir.path().join("keys").join(from));
         let secret = Secret::load(&settings).unwrap().fingerprint();
@@ -146,7 +135,7 @@ impl Insider {
             class: tidings_cluster::link::Class::Request,
             index: 0,
             target: to.into(),
-            target_incarnation: incarnation(&status, to),
+            target_incarnation: cluster.member(to, to)["incarnation"].as_u64().unwrap(),
         };
         let mut bytes = Vec::new();
         rpc::write_hello(&mut bytes, &opening, 4096).unwrap();
@@ -192,11 +181,6 @@ fn client_config(cluster: &Cluster, node: &str) -> Arc<ClientConfig> {
         std::fs::rename(&hidden, &list).unwrap();
     }
     files.client
-}
-
-fn incarnation(status: &serde_json::Value, node: &str) -> u64 {
-    let members = status["members"].as_array().unwrap();
-    members.iter().find(|member| member["id"] == node).unwrap()["incarnation"].as_u64().unwrap()
 }
 
 fn rejected(cluster: &Cluster, reason: &str) -> f64 {
@@ -271,7 +255,7 @@ fn disconnects_member_that_stops_reading() {
     cluster.signal("eu-3", Signal::KILL);
     let load = Load::background(&cluster, nodes, choose(12, 30));
     let mut insider = Insider::open(&cluster, "eu-1", "eu-3").unwrap();
-    let incarnation = incarnation(&cluster.status("eu-1"), "eu-1");
+    let incarnation = cluster.member("eu-1", "eu-1")["incarnation"].as_u64().unwrap();
     let info_hashes: Vec<u8> = (0..2000u32).flat_map(|number| InfoHash([number as u8; 20]).0).collect();
     let request = TrackerRequest::Scrape { info_hashes: info_hashes.into() };
     let mut bytes = Vec::new();

@@ -1,10 +1,9 @@
 //! A paused or starting node answers the announces that have waited for it, but they do not override newer ones.
 
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, TcpStream};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::udp_client::{Announce, COMPLETED, Client, Reply, STOPPED, leecher};
 use tidings_testkit::wait::assert_converges;
@@ -69,12 +68,11 @@ fn late_udp_announce_cannot_override_newer() {
 fn udp_announce_queued_during_startup_cannot_override_newer() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
     let [starting, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
-    cluster.signal("eu-1", Signal::TERM);
-    cluster.wait_for_exit("eu-1");
+    cluster.stop("eu-1");
 
     // The admin port is bound last, and well before the node has joined.
     cluster.start_node("eu-1");
-    let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+    let admin = cluster.admin("eu-1");
     while TcpStream::connect(admin).is_err() {
         assert!(cluster.is_alive("eu-1"), "{}", cluster.log("eu-1"));
         sleep(Duration::from_millis(1));

@@ -26,7 +26,7 @@ fn cluster() -> Cluster {
 }
 
 fn host<'a>(cluster: &'a Cluster, node: &str) -> &'a Namespace {
-    let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    let namespaces = cluster.network.namespaces();
     namespaces.region(&node[..2])
 }
 

@@ -55,12 +55,6 @@ fn conflicting_node_exits_with_reason() {
     assert_eq!(status.code(), Some(2), "another node's keys: {log}");
 }
 
-/// Returns whether a node is ready, and its `/readyz` report.
-fn readiness(cluster: &Cluster, node: &str) -> Option<(bool, String)> {
-    let report = cluster.get(node, "/readyz")?;
-    Some((serde_json::from_str::<serde_json::Value>(&report).ok()?["ready"].as_bool()?, report))
-}
-
 #[test]
 #[ignore = "slow"]
 fn misconfigured_first_node_cannot_stop_others() {
@@ -75,16 +69,13 @@ fn misconfigured_first_node_cannot_stop_others() {
     for node in correct {
         wait_until(&format!("{node} is part of the cluster"), || {
             assert!(cluster.is_alive(node), "{node} exited: {}", cluster.log(node));
-            let up = cluster.try_status(node).is_some_and(|status| {
-                let members = status["members"].as_array().unwrap();
-                members.iter().filter(|member| member["state"] == "up").count() == correct.len()
-            });
-            up && readiness(&cluster, node).is_some_and(|(ready, _)| ready)
+            cluster.members_up(node) == correct.len() && cluster.report(node, "/readyz")["ready"] == true
         });
     }
     // The misconfigured node keeps running but fails readiness, so load balancers send it no clients.
     wait_until("the misconfigured node is not ready", || {
-        readiness(&cluster, "eu-9").is_some_and(|(ready, report)| !ready && report.contains("set cluster.partitions"))
+        let report = cluster.report("eu-9", "/readyz");
+        report["ready"] == false && report.to_string().contains("set cluster.partitions")
     });
     assert!(cluster.is_alive("eu-9"));
     let reply = http::announce(cluster.announce("eu-9"), &[7; 20], 1, "");

@@ -4,7 +4,7 @@
 //! same tests at full scale against the release binary, with tighter latency bounds.
 
 mod acl;
-pub(crate) mod admission;
+mod admission;
 mod backlog;
 mod certificate_renewal;
 mod chaos;
@@ -16,7 +16,6 @@ mod gateway;
 mod internal_ports;
 mod join;
 mod late_requests;
-mod load;
 mod membership;
 mod misconfigured_nodes;
 mod network_partition;

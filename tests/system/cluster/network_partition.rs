@@ -8,15 +8,13 @@ use tidings_testkit::load_report::check_safety;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::wait::wait_until;
 
-use super::load::Load;
+use tidings_testkit::load::Load;
 
 const NODES: [&str; 4] = ["eu-1", "eu-2", "us-1", "us-2"];
 
 /// Returns the numbers of swarms, leechers and seeders on a node.
 fn totals(cluster: &Cluster, node: &str) -> [f64; 3] {
-    let metrics = cluster.metrics(node);
-    let peers = |role| metrics.sum("tidings_peers", &[role]);
-    [metrics.sum("tidings_swarms", &[]), peers("leecher"), peers("seeder")]
+    cluster.metrics(node).swarm_totals()
 }
 
 /// Returns the bytes that all nodes have pulled for repair.
@@ -49,12 +47,8 @@ fn regions_converge_after_partition() {
     // The hint queues are too small for either rate, so that anti-entropy has to repair the dropped changes.
     for &rate in choose(&[500][..], &[200, 800]) {
         let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
-        let mut cluster = Cluster::new(network, &["limits.max_hint_queue_size=64KiB"]);
-        for node in NODES {
-            cluster.start_node(node);
-        }
-        cluster.wait_ready();
-        let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+        let cluster = Cluster::start_on(network, &NODES, &["limits.max_hint_queue_size=64KiB"]);
+        let namespaces = cluster.network.namespaces();
         let before = repair_bytes(&cluster);
         let loads = start_loads(&cluster, rate, seconds + 2);
         // A second of both loads. The partition lasts until they end.

@@ -11,9 +11,7 @@ use tidings_testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED,
 use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
 
 fn hash(kind: u8, number: usize) -> [u8; 20] {
-    let mut hash = [kind; 20];
-    hash[..8].copy_from_slice(&(number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-    hash
+    crate::private::info_hash(1000 * u32::from(kind) + number as u32)
 }
 
 /// Waits until a node returns a peer, and returns how long that took.

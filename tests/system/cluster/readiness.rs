@@ -3,42 +3,23 @@
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
-use tidings_common::clock::{Clock, Now, SystemClock};
+use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::identity::{ClusterId, Label, Mode};
 use tidings_config::Settings;
 use tidings_node::server::{Node, Secret};
 use tidings_swarm::PartitionCount;
+use tidings_testkit::clock::TestClock;
 use tidings_testkit::http;
 use tidings_testkit::wait::eventually;
 use tokio::task::block_in_place;
 
 const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
-
-struct SkewedClock {
-    inner: SystemClock,
-    skew_secs: AtomicI64,
-}
-
-impl SkewedClock {
-    fn new(skew_secs: i64) -> Arc<Self> {
-        Arc::new(Self { inner: SystemClock::start(), skew_secs: AtomicI64::new(skew_secs) })
-    }
-}
-
-impl Clock for SkewedClock {
-    fn now(&self) -> Now {
-        let now = self.inner.now();
-        let skew_millis = self.skew_secs.load(Ordering::Relaxed) * 1000;
-        Now { wall_millis: now.wall_millis.saturating_add_signed(skew_millis), ..now }
-    }
-}
 
 fn free_udp_addr() -> SocketAddr {
     UdpSocket::bind(LOCALHOST).unwrap().local_addr().unwrap()
@@ -92,7 +73,7 @@ async fn clock_skew_fails_readiness_until_corrected() {
     let seeds = [a.cluster.gossip_listen.unwrap()];
     let b = settings(dir.path(), "b", &seeds);
     let c = settings(dir.path(), "c", &seeds);
-    let clocks = [0, 0, -86_400].map(SkewedClock::new);
+    let clocks = [0, 0, -86_400].map(TestClock::skewed);
     let [a, b, c] = [(a, 0), (b, 1), (c, 2)].map(|(settings, at)| {
         let clock: Arc<dyn Clock> = clocks[at].clone();
         async move { Node::start(settings, clock, None).await.unwrap() }
@@ -125,7 +106,7 @@ async fn clock_skew_fails_readiness_until_corrected() {
     let reply = block_in_place(|| http::announce(c.addrs().http[0], &[7; 20], 1, ""));
     assert!(reply.contains(b"13:tracker stale"), "{} {}", reply.text(), get(&c, "/api/v1/cluster").2);
 
-    clocks[2].skew_secs.store(0, Ordering::Relaxed);
+    clocks[2].advance(Duration::from_secs(86_400));
     for node in [&a, &b, &c] {
         eventually("all nodes form a ready cluster", async || {
             members_up(node) == ["a", "b", "c"] && readiness(node) == (true, String::new())

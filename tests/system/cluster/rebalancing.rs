@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use tidings_testkit::clock::now_millis;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::load::Load;
 use tidings_testkit::load_report::MAX_LOAD_SECS;
-
-use super::load::{Load, now_millis};
 
 /// No request may wait for a node that is starting or has left, which would take a timeout of this length.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
@@ -66,9 +65,7 @@ fn rolling_restart_loses_no_peers() {
     wait_for_population(&cluster);
     for &node in choose(&SIX_NODES[..3], &SIX_NODES[..]) {
         let start = Instant::now();
-        cluster.signal(node, Signal::TERM);
-        let status = cluster.wait_for_exit(node);
-        assert!(status.success(), "{node} exited with {status}: {}", cluster.log(node));
+        cluster.stop(node);
         let stopped = start.elapsed();
         cluster.start_node(node);
         cluster.wait_ready();

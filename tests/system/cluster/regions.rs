@@ -7,7 +7,7 @@ use tidings_testkit::http;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::load::Load;
+use tidings_testkit::load::Load;
 
 #[test]
 #[ignore = "slow"]
@@ -55,9 +55,7 @@ fn counts_replies_from_remote_regions() {
     let [owner, others @ ..] = replies(&cluster);
     assert!(owner >= 80.0 && others == [0.0; 3], "{owner} {others:?}");
     cluster.signal("us-2", Signal::STOP);
-    wait_until("us-1 detects the failure", || {
-        cluster.status("us-1")["members"].as_array().unwrap().iter().any(|member| member["state"] != "up")
-    });
+    wait_until("us-1 detects the failure", || cluster.member("us-1", "us-2")["state"] != "up");
     announce(3333);
     let [.., replica, remote, stale] = replies(&cluster);
     assert!(remote >= 20.0 && replica + stale == 0.0, "{remote} of 80, {replica}, {stale}");
@@ -82,9 +80,7 @@ fn unreachable_owner_yields_marked_stale_replies() {
         assert!(!is_stale && reply.contains(&peer), "{}", reply.body.escape_ascii());
     }
     cluster.signal("eu-2", Signal::STOP);
-    wait_until("eu-1 detects the failure", || {
-        cluster.status("eu-1")["members"].as_array().unwrap().iter().any(|member| member["state"] != "up")
-    });
+    wait_until("eu-1 detects the failure", || cluster.member("eu-1", "eu-2")["state"] != "up");
     let mut stale = 0;
     for swarm in &swarms {
         let reply = http::announce(frontend, swarm, 2223, "");

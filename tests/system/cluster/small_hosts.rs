@@ -3,7 +3,6 @@
 //! The quick form runs the first two scenarios. `SCENARIO=PART` selects those whose names contain `PART`.
 
 use std::fmt::Debug;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::panic::catch_unwind;
 use std::thread::sleep;
@@ -15,12 +14,11 @@ use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::choose;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
-use tidings_testkit::site::Site;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, STARTED, STOPPED, be32, leecher, next_transaction};
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::udp_client::{Announce, Client, STARTED, STOPPED, leecher};
 
 use crate::diagnosis::wait_until_healthy;
+use crate::private::info_hash;
 
 const SCENARIOS: [(&str, fn()); 12] = [
     ("rolling restart of a node without seeds", rolling_restart_without_seeds),
@@ -76,27 +74,20 @@ fn rolling_restart_without_seeds() {
     for (node, settings) in &settings {
         stop(&mut cluster, node);
         cluster.start_node_with(node, settings);
-        wait_for_readyz(&cluster, node);
+        cluster.wait_for_readyz(node);
     }
     assert_none_missing(&cluster, &["eu-1", "eu-2"], 0..1_000);
 }
 
 fn staggered_stop() {
     let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT);
-    let start_all = |cluster: &mut Cluster| {
-        for node in ONE_REGION {
-            let data_dir = format!("node.data_dir={}", cluster.dir.path().join(node).display());
-            cluster.start_node_with(node, &[data_dir]);
-        }
-        cluster.wait_ready();
-    };
-    start_all(&mut cluster);
+    cluster.launch_nodes(&ONE_REGION);
     announce(&cluster, "eu-1", 0..600);
     stop(&mut cluster, "eu-1");
     stop(&mut cluster, "eu-2");
     announce(&cluster, "eu-3", 600..1_200);
     stop(&mut cluster, "eu-3");
-    start_all(&mut cluster);
+    cluster.launch_nodes(&ONE_REGION);
     assert_none_missing(&cluster, &ONE_REGION, 0..1_200);
 }
 
@@ -108,7 +99,7 @@ fn rolling_restart_of_regions() {
     for node in THREE_REGIONS {
         stop(&mut cluster, node);
         cluster.start_node(node);
-        wait_for_readyz(&cluster, node);
+        cluster.wait_for_readyz(node);
     }
     assert_none_missing(&cluster, &THREE_REGIONS, 0..3_000);
 }
@@ -119,13 +110,13 @@ fn stop_beside_frozen_partner() {
     assert_none_missing(&cluster, &["eu-2"], 0..500);
     cluster.pause("eu-2");
     announce(&cluster, "eu-1", 500..2_500);
-    send_all(&client(&cluster, "eu-1"), 0..500, STOPPED);
+    send_all(&cluster.client("eu-1"), 0..500, STOPPED);
     cluster.signal("eu-1", Signal::TERM);
     sleep(Duration::from_secs(4));
     cluster.resume("eu-2");
     assert!(cluster.wait_for_exit("eu-1").success());
     assert_none_missing(&cluster, &["eu-2"], 500..2_500);
-    assert_eq!(count(&client(&cluster, "eu-2"), 0..500), 0, "stopped peers are back");
+    assert_eq!(count(&cluster.client("eu-2"), 0..500), 0, "stopped peers are back");
 }
 
 fn stop_without_disks() {
@@ -148,31 +139,29 @@ fn restart_when_nearly_full() {
     stop(&mut cluster, "eu-3");
     announce_from_many_networks(&cluster, "eu-1", 9_000..9_900);
     cluster.start_node("eu-3");
-    wait_for_readyz(&cluster, "eu-3");
+    cluster.wait_for_readyz("eu-3");
     assert_none_missing(&cluster, &ONE_REGION, 0..9_900);
 }
 
 fn last_node_answers_from_handed_over_peers() {
     let mut cluster = start(Network::loopback(), &ONE_REGION, &[]);
     announce(&cluster, "eu-2", 0..100);
-    let observer = client(&cluster, "eu-1");
+    let observer = cluster.client("eu-1");
     let swarms_with_peers = || {
         let replies = (0..100).map(|peer| observer.announce(&Announce { info_hash: info_hash(peer), ..leecher(7000) }));
         replies.filter(|reply| !reply.peers.is_empty()).count()
     };
     // This fills the stale cache of eu-1.
     assert_soon("swarms with peers", 100, swarms_with_peers);
-    send_all(&client(&cluster, "eu-2"), 0..100, STOPPED);
+    send_all(&cluster.client("eu-2"), 0..100, STOPPED);
     stop(&mut cluster, "eu-2");
     stop(&mut cluster, "eu-3");
     assert_eq!(swarms_with_peers(), 0, "stopped peers are back");
 }
 
 fn node_stays_away() {
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
-    for node in ONE_REGION {
-        site.launch(node, &[]);
-    }
+    let mut site = Cluster::new(Network::loopback(), &[]);
+    site.launch_nodes(&ONE_REGION);
     wait_until_healthy(&site, "eu-1");
     stop(&mut site, "eu-3");
     let is_missed = || {
@@ -191,7 +180,7 @@ fn frozen_standalone_node() {
     tracker.signal(Signal::STOP);
     sleep(Duration::from_millis(1_200));
     for peer in 0..200 {
-        client.socket.send(&request(peer, STOPPED).bytes(client.id, next_transaction())).unwrap();
+        client.send(&request(peer, STOPPED));
     }
     sleep(Duration::from_millis(100));
     tracker.signal(Signal::CONT);
@@ -228,10 +217,7 @@ fn loss_of_other_regions() {
     announce(&cluster, "eu-1", 0..20_000);
     let queued = || cluster.metric("eu-1", "tidings_replication_queue_bytes", &[]);
     assert_soon("the queues together fill the budget", true, || (BUDGET / 2.0..=BUDGET).contains(&queued()));
-    for node in ["us-1", "ap-1"] {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&["us-1", "ap-1"]);
     assert_none_missing(&cluster, &THREE_REGIONS, 0..20_000);
 }
 
@@ -262,42 +248,17 @@ fn copy_of_a_member() {
 
 /// Returns the incarnation of a member as another one sees it.
 fn incarnation(cluster: &Cluster, observer: &str, node: &str) -> u64 {
-    let status = cluster.status(observer);
-    let member = status["members"].as_array().unwrap().iter().find(|member| member["id"] == node).unwrap();
-    member["incarnation"].as_u64().unwrap()
+    cluster.member(observer, node)["incarnation"].as_u64().unwrap()
 }
 
 fn start(network: Network, nodes: &[&str], settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(network, &[&ONE_CLIENT, settings].concat());
-    for node in nodes {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
-    cluster
+    Cluster::start_on(network, nodes, &[&ONE_CLIENT, settings].concat())
 }
 
 /// Sends SIGTERM, after which the node must not report a loss.
 fn stop(cluster: &mut Cluster, node: &str) {
-    cluster.signal(node, Signal::TERM);
-    assert!(cluster.wait_for_exit(node).success());
+    cluster.stop(node);
     assert!(!cluster.log(node).contains("peers_lost"), "{}", cluster.log(node));
-}
-
-fn wait_for_readyz(cluster: &Cluster, node: &str) {
-    let admin = SocketAddr::new(cluster.announce(node).ip(), 7070);
-    let is_ready = || http::send(admin, "GET /readyz", "").is_ok_and(|reply| reply.status == 200);
-    cluster.network.enter(&node[..2], || wait_until(&format!("{node} passes /readyz"), is_ready));
-}
-
-fn client(cluster: &Cluster, node: &str) -> Client {
-    cluster.network.enter(&node[..2], || Client::new(cluster.announce(node)))
-}
-
-/// Each peer has a swarm of its own.
-fn info_hash(peer: u32) -> [u8; 20] {
-    let mut info_hash = [0x5a; 20];
-    info_hash[..4].copy_from_slice(&peer.to_be_bytes());
-    info_hash
 }
 
 fn request(peer: u32, event: u32) -> Announce {
@@ -305,7 +266,7 @@ fn request(peer: u32, event: u32) -> Announce {
 }
 
 fn announce(cluster: &Cluster, node: &str, peers: Range<u32>) {
-    send_all(&client(cluster, node), peers, STARTED);
+    send_all(&cluster.client(node), peers, STARTED);
 }
 
 /// A single network can fill only two thirds of a node.
@@ -318,16 +279,7 @@ fn announce_from_many_networks(cluster: &Cluster, node: &str, peers: Range<u32>)
 
 /// Announces a hundred peers at a time, and waits for every reply.
 fn send_all(client: &Client, peers: Range<u32>, event: u32) {
-    for chunk in Vec::from_iter(peers).chunks(100) {
-        for peer in chunk {
-            client.socket.send(&request(*peer, event).bytes(client.id, next_transaction())).unwrap();
-        }
-        for _ in chunk {
-            let mut reply = [0; 1500];
-            client.socket.recv(&mut reply).expect("an announce is not answered");
-            assert_eq!(be32(&reply), ANNOUNCE);
-        }
-    }
+    client.announce_all(100, peers.map(|peer| request(peer, event)));
 }
 
 /// Returns how many of `peers` a node knows of.
@@ -340,7 +292,7 @@ fn count(client: &Client, peers: Range<u32>) -> usize {
 #[track_caller]
 fn assert_none_missing(cluster: &Cluster, nodes: &[&str], peers: Range<u32>) {
     for node in nodes {
-        let client = client(cluster, node);
+        let client = cluster.client(node);
         assert_soon(&format!("peers missing at {node}"), 0, || peers.len() - count(&client, peers.clone()));
     }
 }

@@ -1,20 +1,22 @@
 //! Attacks under load. Well-behaved clients must see no errors, and their latency must stay near its baseline.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use socket2::{Domain, Socket, Type};
+use rand::RngExt;
+use tidings_testkit::clock::now_millis;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::private::info_hash;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::http;
+use tidings_testkit::hostile::Forge;
+use tidings_testkit::http::{self, Connection};
+use tidings_testkit::load::{Load, fill};
 use tidings_testkit::load_report::MAX_LOAD_SECS;
-use tidings_testkit::wait::wait_until;
-
-use super::load::{Load, fill, now_millis};
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::{Announce, Client};
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 /// Maximum resident memory of a node under attack.
@@ -82,12 +84,9 @@ fn attack_on(mut cluster: Cluster, act: impl FnOnce(&mut Cluster, Instant, &mut 
 /// Connects from a source address derived from `from`, to simulate a botnet.
 pub(super) fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
     let [high, low] = from.to_be_bytes();
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::from(([127, 80, high, low.max(1)], 0)).into()).unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    socket.connect_timeout(&target.into(), Duration::from_secs(1)).ok()?;
-    let stream = TcpStream::from(socket);
-    stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+    let stream =
+        Route::to(target).source([127, 80, high, low.max(1)]).timeout(Duration::from_secs(1)).slow_reader().ok()?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     Some(stream)
 }
 
@@ -95,17 +94,13 @@ pub(super) fn connect(target: SocketAddr, from: u16) -> Option<TcpStream> {
 #[ignore = "slow"]
 fn tolerates_noise_on_all_ports() {
     attack(&[NO_PAUSE], |cluster, deadline, _| {
-        let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+        let admin = cluster.admin("eu-1");
         let ports = [cluster.rpc("eu-1"), cluster.announce("eu-1"), admin];
         let udp = UdpSocket::bind("127.80.200.1:0").unwrap();
-        let mut random = StdRng::seed_from_u64(5);
+        let mut forge = Forge::new(5);
         let mut open = Vec::new();
-        for from in 0u16.. {
-            if Instant::now() >= deadline {
-                break;
-            }
-            let mut noise = vec![0; random.random_range(1..1400)];
-            random.fill(&mut noise[..]);
+        for from in (0u16..).take_while(|_| Instant::now() < deadline) {
+            let noise = forge.some_noise(1400);
             for port in [cluster.gossip("eu-1"), cluster.announce("eu-1")] {
                 // The socket buffer may be full.
                 let _ = udp.send_to(&noise, port);
@@ -116,7 +111,7 @@ fn tolerates_noise_on_all_ports() {
                 open.push(stream);
             }
             if open.len() > 900 {
-                open.swap_remove(random.random_range(0..900));
+                open.swap_remove(forge.rng.random_range(0..900));
             }
             sleep(Duration::from_millis(2));
         }
@@ -132,29 +127,18 @@ fn limits_peers_from_one_host() {
     const BACKGROUND_PEERS: u64 = 2_000;
     let settings = [NO_PAUSE, "limits.max_peers_per_host=1000", "limits.max_swarm_peers_per_host=500"];
     attack(&settings, |cluster, deadline, figures| {
-        let target = cluster.announce("eu-1");
-        let socket = UdpSocket::bind((Ipv4Addr::new(127, 77, 0, 1), 0)).unwrap();
-        socket.connect(target).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        let mut reply = [0; 2048];
-        socket.send(&[&0x417_2710_1980_u64.to_be_bytes()[..], &[0; 4], &[7; 4]].concat()).unwrap();
-        assert_eq!(socket.recv(&mut reply).unwrap(), 16);
-        let id: [u8; 8] = reply[8..16].try_into().unwrap();
-        socket.set_nonblocking(true).unwrap();
+        let client = Client::from_address(cluster.announce("eu-1"), [127, 77, 0, 1]);
+        client.socket.set_nonblocking(true).unwrap();
         let mut sent = 0u32;
         let mut replies = 0;
         while Instant::now() < deadline {
             for _ in 0..10 {
                 sent += 1;
-                // BEP 15: each datagram announces a new seeder, with another port, to one of 300 swarms.
-                let mut request = [&id[..], &[0, 0, 0, 1], &sent.to_be_bytes()].concat();
-                request.extend([0xee; 16].iter().chain(&(sent % 300).to_be_bytes()));
-                request.extend([0x2d; 16].iter().chain(&sent.to_be_bytes()));
-                request.extend([0; 24].iter().chain(&2u32.to_be_bytes()).chain(&[0; 8]).chain(&[0; 4]));
-                request.extend((1 + (sent / 300 % 60_000) as u16).to_be_bytes());
-                let _ = socket.send(&request);
+                // Each datagram announces a new seeder, with another port, to one of 300 swarms.
+                let port = 1 + (sent / 300 % 60_000) as u16;
+                client.send(&Announce { info_hash: info_hash(sent % 300), left: 0, num_want: 0, ..leecher(port) });
             }
-            while socket.recv(&mut reply).is_ok() {
+            while client.socket.recv(&mut [0; 2048]).is_ok() {
                 replies += 1;
             }
             sleep(Duration::from_millis(2));
@@ -174,7 +158,7 @@ fn limits_peers_from_one_host() {
 #[ignore = "slow"]
 fn tolerates_admin_api_abuse() {
     attack(&[], |cluster, deadline, figures| {
-        let admin = SocketAddr::new(cluster.announce("eu-1").ip(), 7070);
+        let admin = cluster.admin("eu-1");
         let long = format!("GET /metrics HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "a".repeat(64 << 10));
         let invalid = [
             ("foreign host", "GET /metrics HTTP/1.1\r\nhost: evil.example\r\n\r\n", "421"),
@@ -185,12 +169,8 @@ fn tolerates_admin_api_abuse() {
             let mut stream = connect(admin, 0x1000).unwrap();
             // The node may reject the request before reading all of it.
             let _ = stream.write_all(request.as_bytes());
-            stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-            let mut reply = [0; 64];
-            let read = stream.read(&mut reply).unwrap_or_default();
-            let reply = String::from_utf8_lossy(&reply[..read]).into_owned();
-            let status = reply.get(9..12).unwrap_or("-");
-            figures.check(&format!("status for {name}"), status, expected, status == expected);
+            let status = Connection::over(stream).reply().status.to_string();
+            figures.check(&format!("status for {name}"), &status, expected, status == expected);
         }
         // Unread event streams and incomplete requests.
         let mut open = Vec::new();
@@ -207,9 +187,7 @@ fn tolerates_admin_api_abuse() {
         assert!(!open.is_empty(), "the attack opened no connection");
         println!("{} streams and incomplete requests at the end", open.len());
         drop(open);
-        wait_until("the admin API recovers", || {
-            http::send(admin, "GET /healthz", "").is_ok_and(|reply| reply.status == 200)
-        });
+        wait_until("the admin API recovers", || http::is_ok(admin, "/healthz"));
     });
 }
 
@@ -223,7 +201,7 @@ fn tolerates_unread_full_scrapes() {
         let mut unread = Vec::new();
         for from in 0..choose(40, 150) {
             let mut stream = connect(cluster.announce("eu-1"), 0x6000 + from).unwrap();
-            stream.write_all(b"GET /scrape HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+            stream.write_all(http::request("/scrape", "").as_bytes()).unwrap();
             unread.push(stream);
         }
         // Every scrape gets data or a failure reason. Peeking leaves the response unread.

@@ -8,25 +8,25 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
+use tidings_testkit::load::Load;
 use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
-use super::load::Load;
 use super::rebalancing::population;
 use crate::diagnosis::wait_until_healthy;
 use crate::private::load::{Accounts, Load as PrivateLoad, totals_of, totals_on};
-use crate::private::{Site, passkey};
+use crate::private::passkey;
 
 /// A cluster that alternates between two binaries.
 struct Rollout {
-    site: Site,
+    site: Cluster,
     nodes: &'static [&'static str],
     /// The binary that the next [`Self::roll`] installs. The nodes run `site.binary`.
     next: PathBuf,
@@ -36,33 +36,29 @@ struct Rollout {
 
 impl Rollout {
     /// Starts the nodes with the release, which also creates their keys.
-    fn start(mut site: Site, nodes: &'static [&'static str], figures: &Figures) -> Self {
+    fn start(mut site: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
         let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
         figures.note("release", previous.display());
         let release = site.dir.path().join("release");
         // A file that this process has written cannot be executed while a fork of another test still has it open.
-        assert!(Command::new("cp").arg(previous).arg(&release).status().unwrap().success());
+        Command::new("cp").arg(previous).arg(&release).succeed();
         site.binary = release.canonicalize().unwrap();
 
         let keys = site.dir.path().join("keys");
         fs::remove_dir_all(&keys).unwrap();
         site.init_keys(&keys);
-        for node in nodes {
-            site.launch(node, &[]);
-        }
+        site.launch_nodes(nodes);
         wait_until_healthy(&site, nodes[0]);
         Self { site, nodes, next: binary().canonicalize().unwrap(), denied: Vec::new() }
     }
 
     /// Restarts one node after another with the other binary. After each, calls `write` for a node of each binary.
-    fn roll(&mut self, mut write: impl FnMut(&Site, &str)) {
+    fn roll(&mut self, mut write: impl FnMut(&Cluster, &str)) {
         std::mem::swap(&mut self.site.binary, &mut self.next);
         let nodes = self.nodes;
         self.wait_until_serving();
         for (index, node) in nodes.iter().enumerate() {
-            self.site.signal(node, Signal::TERM);
-            assert!(self.site.wait_for_exit(node).success(), "{}", self.site.log(node));
-            self.site.launch(node, &[]);
+            self.site.relaunch(node, &[]);
             self.wait_until_serving();
 
             let (restarted, others) = nodes.split_at(index + 1);
@@ -130,7 +126,7 @@ fn public_cluster_loses_no_peers() {
     /// Gets a seeder through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
-    let site = Site::from(Cluster::new(Network::loopback(), &["cluster.ack=replica"]));
+    let site = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
     let mut rollout = Rollout::start(site, &SIX_NODES, &figures);
     let mut seeders: u16 = 0;
     // Each direction has its own swarms, so that no announce of the rollback hides a loss in the upgrade.
@@ -158,7 +154,7 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
     const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
     let figures = Figures::default();
     let settings = ["private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
-    let mut rollout = Rollout::start(Site::start(Network::loopback(), &[], &settings), &NODES, &figures);
+    let mut rollout = Rollout::start(Cluster::private(Network::loopback(), &[], &settings), &NODES, &figures);
     let active_users = choose(8, 1000);
     rollout.site.populate("eu-1", active_users, 100);
 
@@ -173,9 +169,7 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
                 serde_json::json!({"id": last_user, "name": format!("user{last_user}"), "passkey": passkey(last_user)});
             site.try_run(writer, "private user import -", &format!("{user}\n")).unwrap();
             accounts.insert((last_user, 1), [0, 0]);
-            for node in NODES {
-                site.wait_for_access(node, &passkey(last_user), 1);
-            }
+            site.wait_for_user(last_user, 1);
         });
         accounts.extend(load.finish(&figures));
         wait_until_healthy(&rollout.site, "eu-1");

@@ -1,13 +1,12 @@
 //! Requests that need data from other nodes than the one that receives them.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use tidings_protocol::bencode::{self, Value};
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::http;
-use tidings_testkit::wait::wait_for_ok;
+use tidings_testkit::http::{self, Connection};
+use tidings_testkit::wait::assert_converges;
 
 /// Each node holds two thirds of the partitions.
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
@@ -24,26 +23,15 @@ fn announce(node: SocketAddr, torrent: u8, client: &str, rest: &str) -> http::Re
 
 /// Uses HTTP/1.0, so that the body is not chunked.
 fn full_scrape(node: SocketAddr, client: &str) -> BTreeSet<u8> {
-    let mut stream = TcpStream::connect(node).unwrap();
-    let mut reply = Vec::new();
-    write!(stream, "GET /scrape HTTP/1.0\r\nx-forwarded-for: {client}\r\n\r\n").unwrap();
-    stream.read_to_end(&mut reply).unwrap();
-    let body = &reply[reply.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4..];
+    let body = &Connection::open(node).full_scrape(&format!("x-forwarded-for: {client}\r\n")).unwrap().body;
     match bencode::parse(body).unwrap().get("files") {
         Some(Value::Dict(files)) => files.iter().map(|(info_hash, _)| info_hash[0]).collect(),
         _ => panic!("{}", body.escape_ascii()),
     }
 }
 
-fn wait_for_count(what: &str, expected: u64, count: impl Fn() -> u64) {
-    wait_for_ok(&format!("{expected} {what}"), || {
-        Some(count()).filter(|it| *it != expected).map_or(Ok(()), |it| Err(it.to_string()))
-    });
-}
-
 fn torrents(node: SocketAddr) -> u64 {
-    let statistics: serde_json::Value = serde_json::from_slice(&http::get(node, "/stats.json").body).unwrap();
-    statistics["torrents"].as_u64().unwrap()
+    http::get(node, "/stats.json").json()["torrents"].as_u64().unwrap()
 }
 
 #[test]
@@ -58,18 +46,18 @@ fn every_node_sees_all_dual_stack_torrents() {
         let finds_ipv4_peer = |torrent: &u8| {
             http::compact_peers(&announce(node, *torrent, IPV6, "")) == [SocketAddr::new(IPV4.parse().unwrap(), 6881)]
         };
-        wait_for_count("IPv6 announces with the IPv4 peer", TORRENTS.into(), || {
+        assert_converges("IPv6 announces with the IPv4 peer", TORRENTS.into(), || {
             (0..TORRENTS).filter(finds_ipv4_peer).count() as u64
         });
     }
     for (node, client) in nodes.iter().flat_map(|node| [(*node, IPV4), (*node, IPV6)]) {
-        wait_for_count("torrents in a full scrape", TORRENTS.into(), || full_scrape(node, client).len() as u64);
+        assert_converges("torrents in a full scrape", TORRENTS.into(), || full_scrape(node, client).len() as u64);
     }
-    wait_for_count("torrents in the statistics", TORRENTS.into(), || torrents(nodes[0]));
+    assert_converges("torrents in the statistics", TORRENTS.into(), || torrents(nodes[0]));
 
     for (torrent, client) in (0..TORRENTS).flat_map(|torrent| [(torrent, IPV4), (torrent, IPV6)]) {
         announce(nodes[1], torrent, client, "&event=stopped");
     }
-    wait_for_count("torrents in a full scrape", 0, || full_scrape(nodes[2], IPV4).len() as u64);
-    wait_for_count("torrents in the statistics", 0, || torrents(nodes[2]));
+    assert_converges("torrents in a full scrape", 0, || full_scrape(nodes[2], IPV4).len() as u64);
+    assert_converges("torrents in the statistics", 0, || torrents(nodes[2]));
 }

@@ -205,9 +205,7 @@ impl Cluster {
 
     /// Returns the numbers of swarms, leechers and seeders on a node, or `None` if it is unreachable.
     pub fn totals(&self, node: &str) -> Option<[f64; 3]> {
-        let metrics = Metrics::parse(&self.get(node, "/metrics")?);
-        let peers = |role| metrics.sum("tidings_peers", &[role]);
-        Some([metrics.sum("tidings_swarms", &[]), peers("leecher"), peers("seeder")])
+        Some(Metrics::parse(&self.get(node, "/metrics")?).swarm_totals())
     }
 
     /// Waits until a node stores at least `count` peers.

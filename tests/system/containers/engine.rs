@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 
+use tidings_testkit::process::Run;
+
 /// Label of resources created outside Compose. Its value is the project name.
 pub const LABEL: &str = "org.tidings.test";
 /// Label that Compose puts on its resources.
@@ -81,11 +83,7 @@ fn run(command: &mut Command) -> Output {
 
 /// Runs a command, asserts success, and returns its output.
 pub fn output(command: &mut Command) -> String {
-    let output = run(command);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{command:?}: {}\n{text}{errors}", output.status);
-    text.trim_end().to_owned()
+    command.succeed().trim_end().to_owned()
 }
 
 /// Runs `docker`, asserts success, and returns its output.

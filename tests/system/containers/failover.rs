@@ -4,6 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_common::faults;
+use tidings_testkit::clock::now_millis;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::load_report::{MAX_LOAD_SECS, excused_losses};
 use tidings_testkit::wait::wait_until;
@@ -82,7 +83,7 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
     // A paused node keeps its unreplicated records.
     let max_lost =
         if command == "pause" { 0 } else { excused_losses(cluster.unreplicated(node) - before_load) - settled };
-    let failed_at = load::now_millis();
+    let failed_at = now_millis();
     docker(&[command, &cluster.container(node)]);
     then();
     if !is_full_scale() {

@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::load_report::{COOLDOWN, Report, check_safety};
 use tidings_testkit::wait::wait_until;
@@ -15,11 +14,6 @@ use super::engine::{command, docker, try_docker};
 
 /// Two request timeouts of 250 ms, plus processing time.
 const MAX_LATENCY: Duration = Duration::from_millis(600);
-
-/// Returns the Unix time in milliseconds.
-pub fn now_millis() -> u64 {
-    SystemClock::start().now().wall_millis
-}
 
 /// A running load for each region.
 pub struct Loads(Vec<(String, Child)>);

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
-use tidings_testkit::udp_client::HASH;
+use tidings_testkit::udp_client::{Announce, HASH};
 use tidings_testkit::wait::wait_until;
 
 use super::{Fault, assert_line, populate, public, run, wait_for_line, waterfall};
-use crate::private::{Site, info_hash};
+use crate::private::info_hash;
 
 /// Lets clients on loopback have any address.
 const BEHIND_PROXY: &str = "announce.trusted_proxies=[\"127.0.0.0/8\"]";
@@ -19,7 +20,7 @@ const LEECHER: &str = "203.0.113.9";
 struct Peer<'a> {
     ip: &'a str,
     port: u16,
-    left: u64,
+    left: i64,
 }
 
 impl<'a> Peer<'a> {
@@ -31,10 +32,9 @@ impl<'a> Peer<'a> {
         Self { left: 0, ..Self::leecher(ip) }
     }
 
-    fn announce(&self, site: &Site, node: &str, info_hash: &[u8; 20]) -> Vec<SocketAddr> {
-        let target = http::announce_target(info_hash, self.port, "").replace("left=1", &format!("left={}", self.left));
-        let header = format!("x-forwarded-for: {}\r\n", self.ip);
-        http::compact_peers(&http::get_with(site.announce(node), &target, &header))
+    fn announce(&self, site: &Cluster, node: &str, info_hash: &[u8; 20]) -> Vec<SocketAddr> {
+        let announce = Announce { info_hash: *info_hash, left: self.left, event: 0, ..leecher(self.port) };
+        http::compact_peers(&http::announce_for(self.ip, site.announce(node), &announce))
     }
 }
 
@@ -158,7 +158,7 @@ fn spans_explain_replies_under_one_pseudonym() {
 #[test]
 #[ignore = "slow"]
 fn answers_for_a_user() {
-    let site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
     populate(&site, "eu-1", 1);
     let [registered, unknown] = [1, 2].map(|torrent| format!("lookup user1 {}", hex::encode(info_hash(torrent))));
     wait_for_line(&site, "eu-2", &registered, &["gets no peers, because the swarm has none"]);

@@ -9,19 +9,18 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_for_ok;
 
 use super::{Fault, logs, run, wait_for_line, wait_until_healthy};
-use crate::private::Site;
 
 const SKEWED: &str = "eu-3";
 
 /// Four nodes, of which [`SKEWED`] reads the error of its wall clock from a file.
 struct Fixture {
-    site: Site,
+    site: Cluster,
     offset: PathBuf,
 }
 
 impl Fixture {
     fn start() -> Self {
-        let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
+        let mut site = Cluster::new(Network::loopback(), &[]);
         for node in ["eu-1", "eu-2", "us-1"] {
             site.launch(node, &[]);
         }

@@ -1,61 +1,25 @@
 //! Private announces that wait for a replica, or for a disk that is stalled or full.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
+use tidings_testkit::disk::Disk;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::observer::{self, Seen};
 use super::{Fault, assert_line, populate, wait_until_healthy, waterfall};
-use crate::private::{Site, passkey};
-
-/// A file system of its own for a node's data directory.
-struct Disk(PathBuf);
-
-impl Disk {
-    /// Mounts a file system that is full as soon as a file has taken all its space.
-    fn tmpfs(path: PathBuf) -> Self {
-        fs::create_dir(&path).unwrap();
-        system("mount -t tmpfs -o size=32m,mode=700 tmpfs", &[&path]);
-        Self(path)
-    }
-
-    /// Mounts a file system that can be frozen.
-    fn ext4(path: PathBuf) -> Self {
-        let image = path.with_extension("img");
-        fs::create_dir(&path).unwrap();
-        File::create(&image).unwrap().set_len(64 << 20).unwrap();
-        system("mkfs.ext4 -q -m 0", &[&image]);
-        system("mount -o loop", &[&image, &path]);
-        system("chmod 700", &[&path]);
-        Self(path)
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // It may not be frozen.
-        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).output();
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
-fn system(command: &str, paths: &[&Path]) {
-    let (program, arguments) = command.split_once(' ').unwrap();
-    assert!(Command::new(program).args(arguments.split(' ')).args(paths).status().unwrap().success(), "{command}");
-}
+use crate::private::passkey;
 
 /// Starts a private tracker in which the last of `nodes` has its own disk.
-fn with_disk(nodes: &[&str], mount: fn(PathBuf) -> Disk) -> (Site, Disk) {
+fn with_disk(nodes: &[&str], mount: fn(PathBuf) -> Disk) -> (Cluster, Disk) {
     let settings: &[&str] = if nodes.len() == 1 { &["cluster.seeds=[]"] } else { &[] };
-    let mut site = Site::start(Network::loopback(), &[], settings);
+    let mut site = Cluster::private(Network::loopback(), &[], settings);
     let disk = mount(site.dir.path().join(nodes[nodes.len() - 1]));
-    for node in nodes {
-        site.launch(node, &[]);
-    }
+    site.launch_nodes(nodes);
     populate(&site, nodes[0], 1);
     (site, disk)
 }
@@ -64,7 +28,7 @@ fn with_disk(nodes: &[&str], mount: fn(PathBuf) -> Disk) -> (Site, Disk) {
 #[ignore = "needs root, ip"]
 fn distant_replica() {
     let nodes = ["eu-1", "us-1"];
-    let site = Site::start(Network::wan(&[("eu", "us", Wan::round_trip_millis(280))]), &nodes, &[]);
+    let site = Cluster::private(Network::wan(&[("eu", "us", Wan::round_trip_millis(280))]), &nodes, &[]);
     populate(&site, "eu-1", 1);
     let mut fault = Fault::planted("distant replica");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 15), [Seen::Served; 15]);
@@ -78,7 +42,7 @@ fn distant_replica() {
 #[ignore = "needs root, mount, mkfs.ext4, fsfreeze"]
 fn stalled_disk_is_named_and_bypassed() {
     let (site, disk) = with_disk(&["eu-1", "eu-2"], Disk::ext4);
-    system("fsfreeze --freeze", &[&disk.0]);
+    Command::new("fsfreeze").arg("--freeze").arg(disk.path()).succeed();
     let mut fault = Fault::planted("stalled disk");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 21), [Seen::Served; 21]);
     fault.is_named(&site, "eu-1", "status", &["error: disk_stalled (eu-2)"]);
@@ -88,19 +52,19 @@ fn stalled_disk_is_named_and_bypassed() {
     let quick = site.metric("eu-1", "tidings_announce_duration_seconds_bucket", &["le=\"1.0\""]);
     assert!(quick >= 19.0, "only {quick} announces did not wait for the stalled disk");
     fault.blames_only(&site, "eu-1", &["eu-2"]);
-    system("fsfreeze --unfreeze", &[&disk.0]);
+    Command::new("fsfreeze").arg("--unfreeze").arg(disk.path()).succeed();
     wait_until_healthy(&site, "eu-1");
 }
 
 #[test]
 #[ignore = "needs root, mount"]
 fn full_disk() {
-    let (site, disk) = with_disk(&["eu-1"], Disk::tmpfs);
+    let (site, disk) = with_disk(&["eu-1"], |path| Disk::tmpfs(path, 32 << 20));
     let mut fault = Fault::planted("working disk");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 15), [Seen::Served; 15]);
     fault.blames_only(&site, "eu-1", &[]);
 
-    fs::write(disk.0.join("filler"), vec![1; 33 << 20]).unwrap_err();
+    disk.fill();
     let mut fault = Fault::planted("full disk");
     wait_until("the journal is full", || observer::failure(&site, "eu-1", &passkey(1), 0).is_some());
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-1", &passkey(1), 5), [Seen::Failed; 5]);

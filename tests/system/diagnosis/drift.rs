@@ -4,24 +4,19 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{CertificateParams, KeyPair};
 use rustix::process::Signal;
 use tidings_common::files::replace;
 use tidings_testkit::binary::{self, binary};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
-use tidings_testkit::site::Site;
+use tidings_testkit::process::Run;
+use tidings_testkit::tls;
 use tidings_testkit::wait::wait_until;
 
 use super::{Fault, assert_line, public, run, wait_for_line, wait_until_healthy};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
-
-fn restart(site: &mut Site, node: &str, settings: &[String]) {
-    site.signal(node, Signal::TERM);
-    site.wait_for_exit(node);
-    site.launch(node, settings);
-}
 
 #[test]
 #[ignore = "slow"]
@@ -31,7 +26,7 @@ fn rotated_key_that_one_node_has_not_loaded() {
     for _step in ["add", "use"] {
         let mut rotate = binary::command(None);
         rotate.args(["cluster", "keys", "rotate"]).arg(&keys).arg("connection-ids");
-        assert!(rotate.output().unwrap().status.success());
+        rotate.succeed();
         site.signal("eu-1", Signal::HUP);
         site.signal("us-1", Signal::HUP);
     }
@@ -59,16 +54,8 @@ fn rotated_key_that_one_node_has_not_loaded() {
 #[test]
 #[ignore = "slow"]
 fn certificate_without_its_intermediate() {
-    let authority = |name: &str| {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params
-    };
-    let root = CertifiedIssuer::self_signed(authority("root"), KeyPair::generate().unwrap()).unwrap();
-    let intermediate =
-        CertifiedIssuer::signed_by(authority("intermediate"), KeyPair::generate().unwrap(), &root).unwrap();
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
+    let [_, intermediate] = tls::authorities();
+    let mut site = Cluster::new(Network::loopback(), &[]);
     // Each node has a certificate of its own, which is no difference.
     let [_, (path, leaf), _] = NODES.map(|node| {
         let key = KeyPair::generate().unwrap();
@@ -98,11 +85,11 @@ fn certificate_without_its_intermediate() {
 #[ignore = "slow"]
 fn node_without_webtorrent() {
     let mut site = public(Network::loopback(), &NODES, &["announce.webtorrent=true"]);
-    restart(&mut site, "eu-2", &["announce.webtorrent=false".into()]);
+    site.relaunch("eu-2", &["announce.webtorrent=false".into()]);
     let mut fault = Fault::planted("missing setting");
     let difference = "announce.webtorrent is false on eu-2, but true on eu-1, us-1";
     fault.is_named(&site, "us-1", "status", &["config_drift (eu-2)", difference]);
-    restart(&mut site, "eu-2", &[]);
+    site.relaunch("eu-2", &[]);
     wait_until_healthy(&site, "eu-1");
     fault.blames_only(&site, "eu-1", &[]);
 }
@@ -115,7 +102,7 @@ fn change_that_has_reached_all_nodes() {
     assert!(!status.contains("Changed in the last hour"), "{status}");
     for node in NODES {
         wait_until("the node has saved its facts", || site.dir.path().join(node).join("facts.json").exists());
-        restart(&mut site, node, &["rate_limit.requests_per_second=2".into()]);
+        site.relaunch(node, &["rate_limit.requests_per_second=2".into()]);
         site.wait_ready();
     }
     let mut fault = Fault::planted("setting changed everywhere");
@@ -131,7 +118,7 @@ fn change_that_has_reached_all_nodes() {
 }
 
 /// Writes a script that runs the binary with 256 file descriptors.
-fn with_few_descriptors(site: &Site) -> PathBuf {
+fn with_few_descriptors(site: &Cluster) -> PathBuf {
     let script = site.dir.path().join("limited");
     fs::write(&script, format!("#!/bin/sh\nulimit -n 256\nexec {:?} \"$@\"\n", binary())).unwrap();
     fs::set_permissions(&script, Permissions::from_mode(0o700)).unwrap();
@@ -144,19 +131,19 @@ fn low_descriptor_limit() {
     let mut site = public(Network::loopback(), &NODES, &[]);
     let limited = with_few_descriptors(&site);
     let mut doctor = site.network.command("eu", &limited);
-    doctor.args(["doctor", "--admin", &format!("{}:7070", site.network.ip("eu-2"))]);
+    doctor.args(["doctor", "--admin", &site.admin("eu-2").to_string()]);
     let report = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
     assert!(!report.is_empty() && !report.contains("open file limit"), "the doctor's own limit is judged: {report}");
 
     site.binary = limited;
-    restart(&mut site, "eu-2", &[]);
+    site.relaunch("eu-2", &[]);
     let mut fault = Fault::planted("low descriptor limit");
     let status = fault.is_named(&site, "eu-1", "status", &["config_drift (eu-2)", "open file limit is 256 on eu-2"]);
     assert_line(&status, &["startup_warning (eu-2)", "LimitNOFILE"]);
     fault.is_named(&site, "eu-2", "doctor", &["startup_warning (eu-2)", "open file limit is 256"]);
 
     site.binary = binary();
-    restart(&mut site, "eu-2", &[]);
+    site.relaunch("eu-2", &[]);
     wait_until_healthy(&site, "eu-1");
     fault.blames_only(&site, "eu-1", &[]);
 }
@@ -164,7 +151,7 @@ fn low_descriptor_limit() {
 #[test]
 #[ignore = "slow"]
 fn standalone_node_reports_its_files() {
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
+    let mut site = Cluster::new(Network::loopback(), &[]);
     let [list, key] = ["blocked.txt", "snapshot.key"].map(|name| site.dir.path().join(name));
     replace(&list, b"192.0.2.0/24\n").unwrap();
     replace(&key, "5a".repeat(32).as_bytes()).unwrap();
@@ -172,7 +159,7 @@ fn standalone_node_reports_its_files() {
     let mut settings = vec![format!("acl.blocked_networks_file={list:?}"), format!("node.snapshot_key_file={key:?}")];
     settings.extend(["cluster.seeds=[]", "cluster.gossip_listen=off", "cluster.rpc_listen=off"].map(String::from));
     site.launch("eu-1", &settings);
-    let shows = |site: &Site, parts: &[&str]| wait_for_line(site, "eu-1", "status", parts);
+    let shows = |site: &Cluster, parts: &[&str]| wait_for_line(site, "eu-1", "status", parts);
     shows(&site, &["startup_warning (eu-1)", "chmod o="]);
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     shows(&site, &["No health condition is raised"]);

@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Process;
 
 use super::observer::{self, Seen};
 use super::{Fault, run};
-use crate::private::{Site, passkey, target};
+use crate::private::{passkey, target};
 
 type Environment = Vec<(&'static str, &'static str)>;
 
 /// A running `otlp_receiver.py`.
 struct Receiver {
-    child: Child,
+    _process: Process,
     dir: TempDir,
     grpc_port: String,
     http_port: String,
@@ -39,7 +39,8 @@ impl Receiver {
         let mut child = Command::new("otlp_python").arg(script).arg(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
         let ports = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let (grpc_port, http_port) = ports.split_once(' ').unwrap();
-        Self { grpc_port: grpc_port.into(), http_port: http_port.into(), child, dir }
+        let process = Process::adopt("the receiver", child, tempfile::tempfile().unwrap());
+        Self { grpc_port: grpc_port.into(), http_port: http_port.into(), _process: process, dir }
     }
 
     /// Returns the variables that a hosted backend would tell its users to set. `ca` is a file of the receiver.
@@ -60,19 +61,12 @@ impl Receiver {
     }
 }
 
-impl Drop for Receiver {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs otlp_python"]
 fn one_trace_crosses_two_nodes_without_secrets() {
     for (protocol, name) in [("grpc", "grpc"), ("http/protobuf", "http")] {
         let receiver = Receiver::start();
-        let mut site = Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1"]);
+        let mut site = Cluster::private(Network::loopback(), &[], &["telemetry.sample_ratio=1"]);
         site.environment = receiver.environment(protocol, "cert.pem");
         site.launch("eu-1", &[]);
         site.launch("eu-2", &[]);
@@ -94,8 +88,7 @@ fn one_trace_crosses_two_nodes_without_secrets() {
         }
         // A node exports its last spans when it stops.
         for node in ["eu-1", "eu-2"] {
-            site.signal(node, Signal::TERM);
-            assert!(site.wait_for_exit(node).success());
+            site.stop(node);
         }
         let spans = receiver.spans();
         let traces = |node: &str, span: &str| -> BTreeSet<&str> {
@@ -130,7 +123,7 @@ fn failing_export_is_only_a_warning() {
     ];
     drop(dead);
     for (name, environment, cause) in cases {
-        let mut site = Site::from(Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]));
+        let mut site = Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]);
         site.environment = environment;
         site.launch("eu-1", &[]);
         site.wait_ready();

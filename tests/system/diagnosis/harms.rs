@@ -3,51 +3,34 @@
 use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::Arc;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
-use socket2::{Domain, Socket, Type};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::process::Process;
+use tidings_testkit::route::Route;
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, head, leecher, next_transaction};
 use tidings_testkit::wait::{wait_for_ok, wait_until};
-use tidings_testkit::{http, websocket_client};
-use tokio_util::sync::CancellationToken;
+use tidings_testkit::{http, tls, traffic, websocket_client};
 
+use super::operator::{HttpsFiles, PUBLIC_NAME};
 use super::{Fault, assert_line, public, run, wait_for_line, waterfall};
-use crate::private::Site;
-use crate::real_clients::process::Process;
 
 /// Time between two requests of a client.
 const PACE: Duration = Duration::from_millis(250);
 
 /// Lets each client repeat its `request` on a thread of its own while `test` runs.
 fn with_traffic<C: Sync>(clients: &[C], request: impl Fn(&C) + Sync, test: impl FnOnce()) {
-    let stop = CancellationToken::new();
-    scope(|threads| {
-        for client in clients {
-            let stop = &stop;
-            let request = &request;
-            threads.spawn(move || {
-                while !stop.is_cancelled() {
-                    request(client);
-                    sleep(PACE);
-                }
-            });
-        }
-        let _stop = stop.clone().drop_guard();
-        test();
-    });
+    let request = &request;
+    traffic::beside(PACE, clients.iter().map(|client| move || request(client)), test);
 }
 
 #[track_caller]
-fn wait_until_cleared(site: &Site, node: &str) {
+fn wait_until_cleared(site: &Cluster, node: &str) {
     wait_for_ok("no clients are affected", || {
         sleep(PACE);
         let (_, text) = run(site, node, "status");
@@ -57,13 +40,9 @@ fn wait_until_cleared(site: &Site, node: &str) {
 
 /// Asserts that a reason has a row in the lookup of `client`, and a trace.
 #[track_caller]
-fn assert_recorded(site: &Site, node: &str, client: Ipv4Addr, reason: &str) {
+fn assert_recorded(site: &Cluster, node: &str, client: Ipv4Addr, reason: &str) {
     wait_for_line(site, node, &format!("lookup {client}"), &[node, reason]);
     assert_line(&waterfall(site, node, &format!("lookup {client}"), &[node, reason]), &[reason]);
-}
-
-fn pid(site: &Site, node: &str) -> Pid {
-    Pid::from_raw(site.pid(node).cast_signed()).unwrap()
 }
 
 #[test]
@@ -125,7 +104,7 @@ fn host_drops_packets() {
 
     let client = site.network.enter("eu", || Client::from_address(site.announce("eu-1"), address));
     add_rule("-A OUTPUT -d 198.51.100.1 -p udp -j DROP");
-    client.socket.send(&leecher(1).bytes(client.id, next_transaction())).unwrap();
+    client.send(&leecher(1));
     assert_recorded(&site, "eu-1", address, "send_denied");
     let connect = |client: &Client| _ = client.socket.send(&head(CONNECT_MAGIC, CONNECT, next_transaction()));
     with_traffic(std::slice::from_ref(&client), connect, || {
@@ -133,41 +112,25 @@ fn host_drops_packets() {
         fault.is_named(&site, "eu-1", "status", &["requests_failing", "eu-1", "connect_unsent"]);
     });
 
-    kill_process(pid(&site, "eu-1"), Signal::STOP).unwrap();
+    kill_process(site.pid("eu-1"), Signal::STOP).unwrap();
     // Twice the largest receive buffer.
     for _ in 0..1024 {
         client.socket.send(&[0; 32 << 10]).unwrap();
     }
-    kill_process(pid(&site, "eu-1"), Signal::CONT).unwrap();
+    kill_process(site.pid("eu-1"), Signal::CONT).unwrap();
     wait_until("the drops are counted", || {
         site.metric("eu-1", "tidings_requests_total", &["receive_queue_full"]) > 0.0
     });
-}
-
-fn authority(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params
 }
 
 #[test]
 #[ignore = "slow"]
 fn certificate_lacks_its_intermediate() {
     const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
-    let new_key = || KeyPair::generate().unwrap();
-    let root = CertifiedIssuer::self_signed(authority("root"), new_key()).unwrap();
-    let intermediate = CertifiedIssuer::signed_by(authority("intermediate"), new_key(), &root).unwrap();
-    let key = new_key();
-    let leaf = CertificateParams::new(["tracker.example".to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
-    let chain = leaf.pem() + &intermediate.pem();
+    let https = HttpsFiles::new();
 
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
-    let [key_file, chain_file, leaf_file] = ["key.pem", "chain.pem", "leaf.pem"].map(|name| site.dir.path().join(name));
-    fs::write(&key_file, key.serialize_pem()).unwrap();
-    fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::write(&chain_file, &chain).unwrap();
-    fs::write(&leaf_file, leaf.pem()).unwrap();
+    let mut site = Cluster::new(Network::loopback(), &[]);
+    let [key_file, chain_file, leaf_file] = ["key.pem", "chain.pem", "leaf.pem"].map(|name| https.path(name));
     for node in NODES {
         let cert_file = if node == "eu-2" { &leaf_file } else { &chain_file };
         site.launch(
@@ -177,22 +140,14 @@ fn certificate_lacks_its_intermediate() {
     }
     site.wait_ready();
 
-    let mut roots = RootCertStore::empty();
-    roots.add(root.der().clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
-    let config = Arc::new(
-        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth(),
-    );
-    let handshake = |&(source, node): &(SocketAddr, SocketAddr)| {
-        let mut socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&source.into()).unwrap();
-        socket.connect(&node.into()).unwrap();
-        let mut client = ClientConnection::new(config.clone(), "tracker.example".try_into().unwrap()).unwrap();
-        let _ = client.complete_io(&mut socket);
+    let config = Arc::new(tls::trusting(&https.path("root.pem")));
+    let handshake = |route: &Route| {
+        let mut stream = tls::connect(config.clone(), PUBLIC_NAME, route.tcp().unwrap());
+        let _ = stream.conn.complete_io(&mut stream.sock);
     };
     let mut clients = Vec::new();
     for host in 1..=12 {
-        clients.extend(NODES.map(|node| (SocketAddr::from(([127, 77, 0, host], 0)), site.announce(node))));
+        clients.extend(NODES.map(|node| Route::to(site.announce(node)).source([127, 77, 0, host])));
     }
     with_traffic(&clients, handshake, || {
         let mut fault = Fault::planted("incomplete chain");
@@ -202,14 +157,14 @@ fn certificate_lacks_its_intermediate() {
         assert_line(&trace, &["lack its intermediate"]);
         fault.blames_only(&site, "eu-1", &["eu-2"]);
 
-        fs::write(&leaf_file, &chain).unwrap();
-        kill_process(pid(&site, "eu-2"), Signal::HUP).unwrap();
+        fs::copy(&chain_file, &leaf_file).unwrap();
+        kill_process(site.pid("eu-2"), Signal::HUP).unwrap();
         wait_until_cleared(&site, "eu-1");
     });
 }
 
 /// Starts an nginx that passes WebSockets from `front` on to `node`.
-fn nginx(site: &Site, front: SocketAddr, node: &str) -> Process {
+fn nginx(site: &Cluster, front: SocketAddr, node: &str) -> Process {
     let directory = site.dir.path();
     let temporary =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
@@ -225,7 +180,7 @@ fn nginx(site: &Site, front: SocketAddr, node: &str) -> Process {
     fs::write(directory.join("nginx.conf"), config).unwrap();
     let mut command = Command::new("nginx");
     command.args(["-g", "daemon off; master_process off;", "-e", "stderr", "-c", "nginx.conf", "-p"]).arg(directory);
-    let process = Process::start("nginx", command, directory);
+    let process = Process::start("nginx", command);
     wait_until("nginx listens", || TcpStream::connect(front).is_ok());
     process
 }
@@ -316,11 +271,11 @@ fn each_harm_is_counted_traced_and_looked_up() {
 
     let limit = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
     wait_until("an accept fails", || {
-        let before = prlimit(Some(pid(&site, "eu-1")), Resource::Nofile, limit).unwrap();
+        let before = prlimit(Some(site.pid("eu-1")), Resource::Nofile, limit).unwrap();
         let _waiting = send(b"G");
         sleep(PACE);
         // The admin API needs a descriptor too.
-        prlimit(Some(pid(&site, "eu-1")), Resource::Nofile, before).unwrap();
+        prlimit(Some(site.pid("eu-1")), Resource::Nofile, before).unwrap();
         site.metric("eu-1", "tidings_requests_total", &["accept_failed"]) > 0.0
     });
 }

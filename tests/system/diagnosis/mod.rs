@@ -16,56 +16,44 @@ mod settings;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, is_full_scale};
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_for_ok;
 
-use crate::private::{Site, info_hash};
+use crate::private::info_hash;
 
 /// Time within which a fault must be named.
 const DIAGNOSIS_TIME: Duration = Duration::from_secs(30);
 
 /// Starts a public cluster whose nodes have data directories, and with them admin tokens.
-fn public(network: Network, nodes: &[&str], settings: &[&str]) -> Site {
-    let mut site = Site::from(Cluster::new(network, settings));
-    for node in nodes {
-        site.launch(node, &[]);
-    }
+fn public(network: Network, nodes: &[&str], settings: &[&str]) -> Cluster {
+    let mut site = Cluster::new(network, settings);
+    site.launch_nodes(nodes);
     wait_until_healthy(&site, nodes[0]);
     site
 }
 
 /// Imports `users` users and one torrent into a private tracker, and waits until all nodes have them.
-fn populate(site: &Site, node: &str, users: u32) {
+fn populate(site: &Cluster, node: &str, users: u32) {
     wait_until_healthy(site, node);
     site.populate(node, users, 1);
     wait_for_line(site, node, &format!("lookup user{users}"), &["no list or rule"]);
     wait_for_line(site, node, &format!("lookup {}", hex::encode(info_hash(1))), &["no list or rule"]);
 }
 
-/// Returns a `tidings` command against a node, with that node's token.
-fn command(site: &Site, node: &str, arguments: &str) -> Command {
-    let mut command = site.network.command(&node[..2], &binary());
-    command.args(arguments.split(' ')).args(["--admin", &format!("{}:7070", site.network.ip(node))]);
-    command.arg("--token-file").arg(site.dir.path().join(node).join("admin-token"));
-    command
-}
-
 /// Runs a command against a node. Returns its exit code and everything that it has printed.
-fn run(site: &Site, node: &str, arguments: &str) -> (i32, String) {
-    let output = command(site, node, arguments).output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+fn run(site: &Cluster, node: &str, arguments: &str) -> (i32, String) {
+    site.command(node, arguments).outcome()
 }
 
 /// Repeats a command until one line of its output has all `parts`, and returns that output.
 #[track_caller]
-fn wait_for_line(site: &Site, node: &str, arguments: &str, parts: &[&str]) -> String {
+fn wait_for_line(site: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
     wait_for_ok(&format!("`tidings {arguments}` at {node} prints {parts:?}"), || {
         std::thread::sleep(Duration::from_millis(200));
         let (_, text) = run(site, node, arguments);
@@ -74,11 +62,11 @@ fn wait_for_line(site: &Site, node: &str, arguments: &str, parts: &[&str]) -> St
 }
 
 #[track_caller]
-pub fn wait_until_healthy(site: &Site, node: &str) {
+pub fn wait_until_healthy(site: &Cluster, node: &str) {
     site.wait_ready();
     wait_for_ok(&format!("{node} shows no condition"), || {
         std::thread::sleep(Duration::from_millis(200));
-        let output = command(site, node, "status --json").output().unwrap();
+        let output = site.command(node, "status --json").output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let is_healthy = status["conditions"].as_array().is_some_and(|all| all.iter().all(is_due_to_other_tests));
         if is_healthy { Ok(()) } else { Err(format!("{status:#}")) }
@@ -87,7 +75,7 @@ pub fn wait_until_healthy(site: &Site, node: &str) {
 
 /// Returns the waterfall of the first trace whose line in a list has all `parts`.
 #[track_caller]
-fn waterfall(site: &Site, node: &str, list: &str, parts: &[&str]) -> String {
+fn waterfall(site: &Cluster, node: &str, list: &str, parts: &[&str]) -> String {
     let text = wait_for_line(site, node, list, parts);
     let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let mut lines = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
@@ -117,7 +105,7 @@ impl Fault {
 
     /// Waits until a command prints a line with all `parts`, which must happen in time. Returns the output.
     #[track_caller]
-    fn is_named(&mut self, site: &Site, node: &str, arguments: &str, parts: &[&str]) -> String {
+    fn is_named(&mut self, site: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
         let text = wait_for_line(site, node, arguments, parts);
         let tool = arguments.split(' ').next().unwrap();
         self.figures.within(
@@ -131,8 +119,8 @@ impl Fault {
 
     /// Asserts that every condition is about one of `subjects`, a region or the cluster, and then the figures.
     #[track_caller]
-    fn blames_only(self, site: &Site, node: &str, subjects: &[&str]) {
-        let output = command(site, node, "status --json").output().unwrap();
+    fn blames_only(self, site: &Cluster, node: &str, subjects: &[&str]) {
+        let output = site.command(node, "status --json").output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         let conditions = status["conditions"].as_array().unwrap().iter();
         let blamed: BTreeSet<&str> =
@@ -151,7 +139,7 @@ fn is_due_to_other_tests(condition: &Value) -> bool {
 }
 
 /// Returns the logs of all nodes that have ever run.
-fn logs(site: &Site) -> String {
+fn logs(site: &Cluster) -> String {
     let paths = fs::read_dir(site.dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let logs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     logs.map(|path| fs::read_to_string(path).unwrap()).collect()

@@ -1,25 +1,20 @@
 //! Nodes that are paused, distant, starved, cut off, dead or gone.
 
-use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{scope, sleep, spawn};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tidings_api::{Condition, NodesReport, Severity};
-use tidings_testkit::cluster::{Cluster, NO_HEDGING};
+use tidings_testkit::cluster::{Cluster, Cycle, NO_HEDGING};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{choose, is_full_scale};
-use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, traffic};
 
 use super::observer::{self, Seen};
 use super::{Fault, assert_line, logs, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
-use crate::private::{Site, info_hash};
+use crate::private::info_hash;
 
 #[test]
 #[ignore = "slow"]
@@ -28,15 +23,9 @@ fn paused_node() {
     let mut site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[NO_HEDGING]);
     let mut fault = Fault::planted("paused node");
     let client = Client::new(site.announce("eu-1"));
-    let paused = Pid::from_raw(site.pid("eu-2").cast_signed()).unwrap();
     // A burst, so that some announce is waiting for eu-2 before replication opens the circuit breaker.
-    kill_process(paused, Signal::STOP).unwrap();
-    for number in 0..20 {
-        client.socket.send(&Announce { info_hash: info_hash(number), ..leecher(2) }.bytes(client.id, 1)).unwrap();
-    }
-    for _ in 0..20 {
-        client.socket.recv(&mut [0; 1500]).unwrap();
-    }
+    site.signal("eu-2", Signal::STOP);
+    client.announce_all(20, (0..20).map(|number| Announce { info_hash: info_hash(number), ..leecher(2) }));
     assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 40), [Seen::Served; 40]);
 
     fault.is_named(&site, "eu-1", "status", &["error", "(eu-2)", "sends nothing"]);
@@ -51,11 +40,8 @@ fn paused_node() {
 #[test]
 #[ignore = "needs root, ip"]
 fn distant_node() {
-    let mut site =
-        Site::from(Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(1))]), &["node.region=eu"]));
-    for node in ["eu-1", "eu-2", "us-1"] {
-        site.launch(node, &[]);
-    }
+    let mut site = Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(1))]), &["node.region=eu"]);
+    site.launch_nodes(&["eu-1", "eu-2", "us-1"]);
     wait_until_healthy(&site, "eu-1");
     site.network.namespaces().set_wan("eu", "us", Wan::round_trip_millis(300));
     let mut fault = Fault::planted("node 300 ms away");
@@ -78,30 +64,17 @@ fn distant_node() {
 #[ignore = "slow"]
 fn starved_node() {
     let site = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[]);
-    let starved = Pid::from_raw(site.pid("eu-2").cast_signed()).unwrap();
-    let end = Instant::now() + Duration::from_secs(choose(60, 120));
-    let is_done = AtomicBool::new(false);
-    scope(|scope| {
-        // What a CPU quota does, without needing a cgroup.
-        scope.spawn(|| {
-            while !is_done.load(Relaxed) && Instant::now() < end {
-                kill_process(starved, Signal::STOP).unwrap();
-                sleep(Duration::from_millis(1500));
-                kill_process(starved, Signal::CONT).unwrap();
-                sleep(Duration::from_millis(20));
-            }
-        });
-        let mut fault = Fault::planted("starved node");
-        assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
-        fault.is_named(&site, "eu-1", "status", &["cpu_starved (eu-2)"]);
-        for _ in 0..choose(3, 30) {
-            let (_, status) = run(&site, "eu-3", "status");
-            assert!(!status.contains("clock"), "{status}");
-            sleep(Duration::from_secs(2));
-        }
-        fault.blames_only(&site, "eu-3", &["eu-2"]);
-        is_done.store(true, Relaxed);
-    });
+    let stall = site.stall("eu-2", Cycle { stopped: Duration::from_millis(1500), period: Duration::from_millis(1520) });
+    let mut fault = Fault::planted("starved node");
+    assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 60), [Seen::Served; 60]);
+    fault.is_named(&site, "eu-1", "status", &["cpu_starved (eu-2)"]);
+    for _ in 0..choose(3, 30) {
+        let (_, status) = run(&site, "eu-3", "status");
+        assert!(!status.contains("clock"), "{status}");
+        sleep(Duration::from_secs(2));
+    }
+    fault.blames_only(&site, "eu-3", &["eu-2"]);
+    drop(stall);
     wait_until_healthy(&site, "eu-1");
     let logs = logs(&site);
     assert!(!logs.contains("NTP") && !logs.contains("clock_skew"), "{logs}");
@@ -123,7 +96,7 @@ fn one_way_cut() {
 #[test]
 #[ignore = "slow"]
 fn dead_node_is_missed_until_it_is_removed() {
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
+    let mut site = Cluster::new(Network::loopback(), &[]);
     // As after `cluster init` and `cluster join`.
     let first = ["cluster.seeds=[]".to_owned()];
     site.launch("eu-1", &first);
@@ -160,28 +133,19 @@ fn dead_node_is_missed_until_it_is_removed() {
 }
 
 /// Restarts the nodes in turn, and asserts that none of them reports an error meanwhile.
-fn restart_without_errors(site: &mut Site, nodes: &[&str]) {
-    let admins: Vec<_> = nodes.iter().map(|node| SocketAddr::new(site.network.ip(node).into(), 7070)).collect();
-    let restart = |site: &mut Site, node: &str| {
-        site.signal(node, Signal::TERM);
-        site.wait_for_exit(node);
-        site.launch(node, &[]);
-        site.wait_ready();
+fn restart_without_errors(site: &mut Cluster, nodes: &[&str]) {
+    let admins: Vec<_> = nodes.iter().map(|node| site.admin(node)).collect();
+    let mut reports = Vec::new();
+    let observe = || {
+        let replies = admins.iter().filter_map(|admin| http::try_get(*admin, "/api/v1/nodes").ok());
+        reports.extend(replies.filter_map(|reply| serde_json::from_str::<NodesReport>(&reply.text()).ok()));
     };
-    let (running, stopped) = mpsc::channel::<()>();
-    let observer = spawn(move || {
-        let mut reports = Vec::new();
-        while stopped.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
-            let replies = admins.iter().filter_map(|admin| http::send(*admin, "GET /api/v1/nodes", "").ok());
-            reports.extend(replies.filter_map(|reply| serde_json::from_str::<NodesReport>(&reply.text()).ok()));
+    traffic::beside(Duration::from_millis(100), [observe], || {
+        for node in nodes {
+            site.relaunch(node, &[]);
+            site.wait_ready();
         }
-        reports
     });
-    for node in nodes {
-        restart(site, node);
-    }
-    drop(running);
-    let reports = observer.join().unwrap();
     assert!(!reports.is_empty());
     // Other tests may starve the machine.
     let is_noise = |cause: &Condition| cause.name == "cpu_starved" && !is_full_scale();
@@ -194,7 +158,7 @@ fn restart_without_errors(site: &mut Site, nodes: &[&str]) {
 #[ignore = "slow"]
 fn rolling_restart_of_a_private_cluster_raises_no_error() {
     let nodes = ["eu-1", "eu-2", "us-1"];
-    let mut site = Site::start(Network::loopback(), &nodes, &[]);
+    let mut site = Cluster::private(Network::loopback(), &nodes, &[]);
     populate(&site, "eu-1", 3);
     for node in nodes {
         wait_until_healthy(&site, node);
@@ -210,8 +174,7 @@ fn health_checks_are_no_clients_and_restarts_are_no_crashes() {
     let mut site = public(Network::loopback(), &nodes, &[]);
     restart_without_errors(&mut site, &["us-1"; 3]);
     for node in nodes {
-        let is_ready = || site.get(node, "/readyz").is_some_and(|it| it.replace(' ', "").contains(r#""ready":true"#));
-        wait_until("a readiness check passes", is_ready);
+        site.wait_for_readyz(node);
         assert_eq!(site.metric(node, "tidings_announce_duration_seconds_count", &[]), 0.0);
         assert_eq!(site.count_log_lines(node, "WARN tidings_cluster::link"), 0, "{}", site.log(node));
     }

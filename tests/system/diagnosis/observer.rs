@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use tidings_telemetry::histogram::BOUNDS_MICROS;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 use tidings_testkit::wait::wait_for_ok;
 
 use super::Fault;
-use crate::private::{Site, info_hash, target, text_field};
+use crate::private::{info_hash, target, text_field};
 
 /// Leaves the node idle between requests.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -23,8 +24,8 @@ pub enum Seen {
 }
 
 /// Announces `count` different torrents over UDP, one at a time.
-pub fn over_udp(fault: &mut Fault, site: &Site, node: &str, count: u32) -> Vec<Seen> {
-    let client = site.network.enter(&node[..2], || Client::new(site.announce(node)));
+pub fn over_udp(fault: &mut Fault, site: &Cluster, node: &str, count: u32) -> Vec<Seen> {
+    let client = site.client(node);
     observe(fault, site, node, count, |number| udp(&client, &Announce { info_hash: info_hash(number), ..leecher(1) }))
 }
 
@@ -37,7 +38,7 @@ pub fn udp(client: &Client, announce: &Announce) -> Seen {
 }
 
 /// Announces torrent 1 of a private tracker `count` times over HTTP.
-pub fn with_passkey(fault: &mut Fault, site: &Site, node: &str, passkey: &str, count: u32) -> Vec<Seen> {
+pub fn with_passkey(fault: &mut Fault, site: &Cluster, node: &str, passkey: &str, count: u32) -> Vec<Seen> {
     observe(fault, site, node, count, |number| match failure(site, node, passkey, number) {
         None => Seen::Served,
         // It asks for another try only because the passkey may be new.
@@ -48,7 +49,7 @@ pub fn with_passkey(fault: &mut Fault, site: &Site, node: &str, passkey: &str, c
 }
 
 /// Announces torrent 1 of a private tracker, and returns the failure reason if there is one.
-pub fn failure(site: &Site, node: &str, passkey: &str, uploaded: u32) -> Option<String> {
+pub fn failure(site: &Cluster, node: &str, passkey: &str, uploaded: u32) -> Option<String> {
     let target = target(passkey, 1, &format!("&uploaded={uploaded}"));
     text_field(&site.network.enter(&node[..2], || http::get(site.announce(node), &target)).body, "failure reason")
 }
@@ -56,7 +57,7 @@ pub fn failure(site: &Site, node: &str, passkey: &str, uploaded: u32) -> Option<
 /// Calls `announce` `count` times, and compares the outcomes and the median latency with the node's metrics.
 pub fn observe(
     fault: &mut Fault,
-    site: &Site,
+    site: &Cluster,
     node: &str,
     count: u32,
     mut announce: impl FnMut(u32) -> Seen,

@@ -5,13 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{CertificateParams, KeyPair};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
-use tidings_testkit::site::Site;
+use tidings_testkit::process::Run;
+use tidings_testkit::tls;
 use tidings_testkit::wait::wait_until;
 
 pub(super) const FOUR_NODES: [&str; 4] = ["eu-1", "eu-2", "us-1", "us-2"];
@@ -22,16 +23,8 @@ pub(super) struct HttpsFiles(TempDir);
 
 impl HttpsFiles {
     pub(super) fn new() -> Self {
-        let authority = |name: &str| {
-            let mut params = CertificateParams::default();
-            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            params.distinguished_name.push(DnType::CommonName, name);
-            params
-        };
-        let new_key = || KeyPair::generate().unwrap();
-        let root = CertifiedIssuer::self_signed(authority("root"), new_key()).unwrap();
-        let intermediate = CertifiedIssuer::signed_by(authority("intermediate"), new_key(), &root).unwrap();
-        let key = new_key();
+        let [root, intermediate] = tls::authorities();
+        let key = KeyPair::generate().unwrap();
         let leaf = CertificateParams::new([PUBLIC_NAME.to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
         let files = Self(TempDir::new().unwrap());
         fs::write(files.path("root.pem"), root.pem()).unwrap();
@@ -47,7 +40,7 @@ impl HttpsFiles {
     }
 
     /// Creates a cluster, without nodes, whose [`FOUR_NODES`] offer all transports.
-    pub(super) fn site(&self, network: Network) -> Site {
+    pub(super) fn site(&self, network: Network) -> Cluster {
         let seeds = FOUR_NODES.map(|node| format!("{}:7071", network.ip(node)));
         let settings = [
             format!("cluster.seeds={seeds:?}"),
@@ -55,7 +48,7 @@ impl HttpsFiles {
             format!("tls.key_file={}", self.path("key.pem").display()),
             "announce.webtorrent=true".to_owned(),
         ];
-        Site::from(Cluster::new(network, &settings.each_ref().map(String::as_str)))
+        Cluster::new(network, &settings.each_ref().map(String::as_str))
     }
 }
 
@@ -65,16 +58,13 @@ pub(super) struct OfflineCa(PathBuf);
 impl OfflineCa {
     pub(super) fn of(cluster: &Cluster) -> Self {
         let dir = cluster.dir.path().join("offline-ca");
-        assert!(
-            Command::new("cp").arg("-a").arg(cluster.dir.path().join("keys")).arg(&dir).status().unwrap().success()
-        );
+        Command::new("cp").arg("-a").arg(cluster.dir.path().join("keys")).arg(&dir).succeed();
         Self(dir)
     }
 
     /// Performs the next step of the rotation of `key`.
     pub(super) fn rotate(&self, key: &str) {
-        let output = command(None).args(["cluster", "keys", "rotate"]).arg(&self.0).arg(key).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        command(None).args(["cluster", "keys", "rotate"]).arg(&self.0).arg(key).succeed();
     }
 
     /// Copies the changed files to a node, sends it SIGHUP and waits until it has reloaded.

@@ -2,31 +2,28 @@
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::wait::wait_for_ok;
 
 use super::operator::{FOUR_NODES, HttpsFiles};
-use super::{Fault, assert_line, command, wait_for_line};
-use crate::private::Site;
+use super::{Fault, assert_line, wait_for_line};
 
 const ALL_PASSED: &str = "all 8 targets passed";
 
 /// Starts four nodes, and waits until a probe of them passes.
-fn start(network: Network, https: &HttpsFiles) -> Site {
+fn start(network: Network, https: &HttpsFiles) -> Cluster {
     let mut site = https.site(network);
-    for node in FOUR_NODES {
-        site.launch(node, &[]);
-    }
-    site.wait_ready();
+    site.launch_nodes(&FOUR_NODES);
     wait_for_line(&site, "eu-1", "probe", &[ALL_PASSED]);
     site
 }
 
 /// Repeats a probe until exactly these targets fail.
 #[track_caller]
-fn wait_for_failures(site: &Site, expected: &[String]) {
+fn wait_for_failures(site: &Cluster, expected: &[String]) {
     wait_for_ok(&format!("only {expected:?} fail"), || {
-        let output = command(site, "eu-1", "probe --json").output().unwrap();
+        let output = site.command("eu-1", "probe --json").output().unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let failed = report["targets"].as_array().unwrap().iter().filter(|it| it["ok"] == false);
         if !failed.map(|it| &it["target"]).eq(expected) {
@@ -71,7 +68,7 @@ fn names_the_node_whose_replies_are_lost() {
 #[test]
 #[ignore = "slow"]
 fn says_what_it_leaves_out_on_a_private_tracker() {
-    let site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
     let text = wait_for_line(&site, "eu-1", "probe", &["all 4 targets passed"]);
     assert_line(&text, &["The tracker is private", "peer lists are not checked"]);
 }

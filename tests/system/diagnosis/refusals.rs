@@ -13,8 +13,8 @@ use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::observer::{self, Seen};
-use super::{Fault, assert_line, command, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
-use crate::private::{Site, info_hash, passkey};
+use super::{Fault, assert_line, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
+use crate::private::{info_hash, passkey};
 
 #[test]
 #[ignore = "slow"]
@@ -47,7 +47,7 @@ fn denied_torrent() {
 #[test]
 #[ignore = "slow"]
 fn wrong_passkey_and_disabled_user() {
-    let site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
     populate(&site, "eu-1", 2);
     let mut fault = Fault::planted("wrong passkey");
     assert_eq!(observer::with_passkey(&mut fault, &site, "eu-2", &passkey(9), 5), [Seen::Refused; 5]);
@@ -107,7 +107,7 @@ fn rate_limited_client() {
 #[test]
 #[ignore = "slow"]
 fn full_store() {
-    let mut site = Site::from(Cluster::new(Network::loopback(), &[]));
+    let mut site = Cluster::new(Network::loopback(), &[]);
     site.launch("eu-1", &[]);
     site.launch("us-1", &["limits.max_swarms=20".into()]);
     wait_until_healthy(&site, "eu-1");
@@ -134,10 +134,7 @@ fn forgotten_proxies() {
     let site = public(Network::Namespaces(namespaces), &["eu-1", "eu-2"], &[]);
     let mut fault = Fault::planted("forgotten proxy");
     let through_cdn = |number| {
-        let header = format!("x-forwarded-for: 198.51.100.{number}\r\n");
-        let reply = site
-            .network
-            .enter("eu", || http::get_with(site.announce("eu-1"), &http::announce_target(&HASH, 1, ""), &header));
+        let reply = site.at("eu-1", |addr| http::announce_for(&format!("198.51.100.{number}"), addr, &leecher(1)));
         if reply.contains(b"5:peers") { Seen::Served } else { Seen::Refused }
     };
     assert_eq!(observer::observe(&mut fault, &site, "eu-1", 30, through_cdn), [Seen::Served; 30]);
@@ -155,13 +152,7 @@ fn forgotten_proxies() {
 #[ignore = "slow"]
 fn private_addresses_stay_on_the_lan() {
     let site = public(Network::loopback(), &["eu-1", "eu-2"], &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
-    let peers = |node, client: &str| {
-        let header = format!("x-forwarded-for: {client}\r\n");
-        let reply = http::get_with(site.announce(node), &http::announce_target(&HASH, 1, ""), &header);
-        let mut peers: Vec<_> = http::compact_peers(&reply).iter().map(|peer| peer.ip().to_string()).collect();
-        peers.sort();
-        peers
-    };
+    let peers = |node, client| http::peer_addresses(&http::announce_for(client, site.announce(node), &leecher(1)));
     for client in ["192.168.1.2", "100.64.0.9", "198.51.100.1"] {
         peers("eu-1", client);
     }
@@ -176,7 +167,7 @@ fn private_addresses_stay_on_the_lan() {
 #[ignore = "slow"]
 fn watch_streams_the_next_announces_and_expires() {
     let site = public(Network::loopback(), &["eu-1", "eu-2", "us-1"], &["telemetry.sample_ratio=0"]);
-    let mut watch = command(&site, "us-1", &format!("lookup {} --trace --for 3s", hex::encode(HASH)));
+    let mut watch = site.command("us-1", &format!("lookup {} --trace --for 3s", hex::encode(HASH)));
     let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.starts_with("Tracing its announces on eu-1, eu-2, us-1")));
@@ -200,6 +191,5 @@ fn watch_streams_the_next_announces_and_expires() {
     }
     let traces = site.json("us-1", "trace")["traces"].as_array().unwrap().clone();
     assert_eq!(traces.iter().filter(|trace| trace["reason"] == "watched").count(), 3, "{traces:#?}");
-    let admin = (site.network.ip("eu-1"), 7070).into();
-    assert_eq!(http::send(admin, "POST /api/v1/watches", "").unwrap().status, 401);
+    assert_eq!(http::send(site.admin("eu-1"), "POST /api/v1/watches", "").unwrap().status, 401);
 }

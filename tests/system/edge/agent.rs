@@ -9,11 +9,9 @@ use tempfile::TempDir;
 use tidings_edge::EXAMPLE;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::http;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
-
-use super::dns::summarize;
-use super::sites::Process;
 
 struct Site {
     tracker: TrackerProcess,
@@ -45,11 +43,11 @@ impl Site {
         fs::write(&settings, text).unwrap();
         let mut agent = edge_command();
         agent.args(["run", "--config"]).arg(&settings);
-        Self { tracker, settings, _agent: Process::spawn(agent, &dir.path().join("log")), _dir: dir }
+        Self { tracker, settings, _agent: Process::logging_to(agent, &dir.path().join("log")), _dir: dir }
     }
 
-    fn edge(&self, arguments: &[&str]) -> (Option<i32>, String) {
-        summarize(&edge_command().args(arguments).arg("--config").arg(&self.settings).output().unwrap())
+    fn edge(&self, arguments: &[&str]) -> (i32, String) {
+        edge_command().args(arguments).arg("--config").arg(&self.settings).outcome()
     }
 
     fn wait_for_status(&self, text: &str) {
@@ -70,16 +68,15 @@ impl Site {
 fn quiet_site_drains() {
     let site = Site::start();
     wait_until("the agent's checks have exceeded five announces per second", || {
-        let nodes: serde_json::Value =
-            serde_json::from_str(&http::get(site.tracker.admin, "/api/v1/nodes").text()).unwrap();
+        let nodes = http::get(site.tracker.admin, "/api/v1/nodes").json();
         let uptime = nodes["nodes"][0]["report"]["uptime_seconds"].as_f64().unwrap_or_default();
         let checks = site.tracker.metrics().sum("tidings_requests_total", &["action=\"other\"", "reason=\"served\""]);
         uptime > 6.0 && checks > 5.0 * uptime
     });
     let (code, text) = site.edge(&["drain", "--wait", "20s"]);
-    assert!(code == Some(0) && text.contains("PoP drained"), "{text}");
+    assert!(code == 0 && text.contains("PoP drained"), "{text}");
     let (code, text) = site.edge(&["status"]);
-    assert!(code == Some(1) && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
+    assert!(code == 1 && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
 }
 
 #[test]
@@ -87,7 +84,7 @@ fn quiet_site_drains() {
 fn only_unplanned_failures_are_damped() {
     let site = Site::start();
     site.wait_for_status("Routes:  preferred");
-    assert_eq!(site.edge(&["drain"]).0, Some(0));
+    assert_eq!(site.edge(&["drain"]).0, 0);
     for _ in 0..2 {
         site.interrupt_tracker();
         site.wait_for_status("Tracker: healthy");

@@ -1,4 +1,4 @@
-//! Client impact of anycast failover: site failures, drains and agent restarts.
+//! Announcer impact of anycast failover: site failures, drains and agent restarts.
 
 use std::fs;
 use std::thread::sleep;
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::traffic::Announcer;
 use tidings_testkit::wait::wait_until;
 
-use super::client::{Client, socket};
-use super::sites::{SITES, Site, Sites, exclusive};
+use super::sites::{SITES, Site, Sites, client, exclusive};
 
 const SERVICES: [&str; 2] = ["198.51.100.1", "2001:db8:5::1"];
 /// Maximum gap in responses after a tracker failure.
@@ -19,19 +19,22 @@ const MAX_BGP_FAILOVER: Duration = Duration::from_secs(1);
 /// Maximum time from a repair until traffic returns.
 const MAX_FAILBACK: Duration = Duration::from_secs(10);
 
+/// An announce without a response after this long counts as lost.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// Runs `event` and waits until site `chosen` serves both clients. Returns the longest gap and each start time.
 fn gap(
-    clients: &[Client; 2],
+    clients: &[Announcer; 2],
     sites: &mut Sites,
     chosen: usize,
     event: impl FnOnce(&mut Sites),
 ) -> (Duration, [Duration; 2]) {
-    let started = clients.each_ref().map(Client::now);
+    let started = clients.each_ref().map(Announcer::now);
     event(sites);
     for service in SERVICES {
         sites.wait_chosen(service, chosen);
     }
-    let switched = clients.each_ref().map(Client::now);
+    let switched = clients.each_ref().map(Announcer::now);
     for (client, switched) in clients.iter().zip(switched) {
         wait_until("the client is served", || client.is_served_since(switched));
     }
@@ -40,8 +43,9 @@ fn gap(
 }
 
 /// Counts the announces that both clients lost since the given times.
-fn lost(clients: &[Client; 2], since: [Duration; 2]) -> u64 {
-    clients.iter().zip(since).map(|(client, since)| client.lost_since(since) as u64).sum()
+fn lost(clients: &[Announcer; 2], since: [Duration; 2]) -> u64 {
+    let samples = clients.iter().zip(since).flat_map(|(client, since)| client.samples_since(since, RESPONSE_TIMEOUT));
+    samples.filter(|sample| sample.answered.is_none()).count() as u64
 }
 
 #[test]
@@ -53,16 +57,13 @@ fn clients_fail_over_and_back() {
     for service in SERVICES {
         sites.wait_chosen(service, 1);
     }
-    let clients = sites.router.enter(|| {
-        [("10.98.250.1:0", "198.51.100.1:6969"), ("[fd98:250::1]:0", "[2001:db8:5::1]:6969")]
-            .map(|(own, service)| Client::start(socket(own.parse().unwrap(), service.parse().unwrap())))
-    });
+    let clients = sites.router.enter(|| [client("10.98.250.1", SERVICES[0]), client("fd98:250::1", SERVICES[1])]);
     sleep(Duration::from_secs(2));
     let mut figures = Figures::default();
     let warmup = Duration::from_millis(500);
     let max_gap = Duration::from_millis(500);
     figures.within("longest gap, steady state", clients[0].gap_since(warmup), max_gap);
-    assert_eq!(lost(&clients, [warmup; 2]), 0, "{}", sites.logs());
+    assert_eq!(lost(&clients, [warmup; 2]), 0);
 
     let (elapsed, _) = gap(&clients, &mut sites, 2, |sites| sites.sites[0].tracker.signal(Signal::KILL));
     figures.within("longest gap, tracker killed", elapsed, MAX_TRACKER_FAILOVER);
@@ -104,9 +105,9 @@ fn clients_fail_over_and_back() {
             sleep(Duration::from_millis(30));
             SERVICES.iter().any(|service| sites.chosen(service) != Some(1))
         });
-        assert_eq!(moved.count(), 0, "an agent restart moved traffic: {}", sites.logs());
-        assert_eq!(count("site_unhealthy"), unhealthy, "false unhealthy verdict: {}", sites.logs());
-        assert_eq!(count("site_healthy"), healthy + 1, "the new agent reached no verdict: {}", sites.logs());
+        assert_eq!(moved.count(), 0, "an agent restart moved traffic");
+        assert_eq!(count("site_unhealthy"), unhealthy, "false unhealthy verdict");
+        assert_eq!(count("site_healthy"), healthy + 1, "the new agent reached no verdict");
     });
     figures.zero("announces lost when an agent restarts", lost(&clients, started));
     println!("longest gap: {elapsed:?}");

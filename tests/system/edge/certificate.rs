@@ -1,27 +1,26 @@
 //! ACME renewal, agent failover and key rotation against the Pebble test CA.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
+use tidings_testkit::http::{self, Connection};
 use tidings_testkit::network::Network;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::tls;
 use tidings_testkit::wait::{wait_for, wait_until};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::name_servers::{SECRET, Server, settings};
-use super::sites::Process;
 
 const NAME: &str = "announce.tracker.test";
 /// Certificate lifetime in the renewal test. Renewal starts after two thirds of it.
@@ -43,13 +42,10 @@ impl Authority {
     /// Starts a CA that validates challenges at `dns` and issues certificates for `valid` seconds. It skips the
     /// challenge of `reuse_percent` of an account's later orders.
     fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64, reuse_percent: u8) -> Self {
-        let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let dir = dir.join(format!("pebble{number}"));
         fs::create_dir(&dir).unwrap();
-        let roots = dir.join("pebble.pem");
-        let key = dir.join("pebble.key");
-        fs::write(&roots, own.cert.pem()).unwrap();
-        fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+        tls::self_signed(&dir, "localhost");
+        let [roots, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name));
         let [port, management] = [free_port(), free_port()];
         let config = serde_json::json!({ "pebble": {
             "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": format!("127.0.0.1:{management}"),
@@ -61,7 +57,7 @@ impl Authority {
         command.args(["--pdeathsig", "KILL", "pebble", "-strict", "-dnsserver", &dns.to_string(), "-config"]);
         command.arg(dir.join("pebble.json")).env("PEBBLE_VA_SLEEPTIME", "4");
         command.env("PEBBLE_AUTHZREUSE", reuse_percent.to_string());
-        let process = Process::spawn(command, &dir.join("pebble.log"));
+        let process = Process::logging_to(command, &dir.join("pebble.log"));
         wait_until("the authority listens", || TcpStream::connect(("127.0.0.1", management)).is_ok());
         Self { _process: process, directory: format!("https://localhost:{port}/dir"), roots, management }
     }
@@ -80,16 +76,14 @@ impl Authority {
 
     fn query(&self, path: &str) -> Vec<u8> {
         let url = format!("https://localhost:{}/{path}", self.management);
-        let output = Command::new("curl").args(["-sf", "--cacert"]).arg(&self.roots).arg(url).output().unwrap();
-        assert!(output.status.success());
-        output.stdout
+        Command::new("curl").args(["-sf", "--cacert"]).arg(&self.roots).arg(url).succeed().into()
     }
 }
 
 /// Returns the certificate that a node serves, or `None` if it fails verification against `roots`.
 fn served_certificate(cluster: &Cluster, node: &str, roots: &Path) -> Option<CertificateDer<'static>> {
-    let mut connection = connect(cluster, node, roots);
-    connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").ok()?;
+    let mut connection = connect(cluster, node, roots).stream;
+    connection.write_all(http::request("/", "").as_bytes()).ok()?;
     Some(connection.conn.peer_certificates()?.first()?.clone().into_owned())
 }
 
@@ -105,44 +99,14 @@ fn public_key(certificate: &CertificateDer<'_>) -> Vec<u8> {
     parsed.public_key().raw.to_vec()
 }
 
-type Connection = StreamOwned<ClientConnection, TcpStream>;
-
-fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection {
-    let mut store = RootCertStore::empty();
-    for root in CertificateDer::pem_file_iter(roots).unwrap() {
-        store.add(root.unwrap()).unwrap();
-    }
-    let config = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
-    let config =
-        config.with_safe_default_protocol_versions().unwrap().with_root_certificates(store).with_no_client_auth();
-    let session = ClientConnection::new(Arc::new(config), NAME.try_into().unwrap()).unwrap();
-    StreamOwned::new(session, TcpStream::connect(cluster.announce(node)).unwrap())
-}
-
-/// Completes one request on a keep-alive connection.
-fn query(connection: &mut Connection) {
-    connection.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
-    let mut response = Vec::new();
-    while !response.ends_with(b".\n") {
-        let mut buffer = [0; 1024];
-        let length = connection.read(&mut buffer).unwrap();
-        assert!(length > 0, "closed after {}", String::from_utf8_lossy(&response));
-        response.extend(&buffer[..length]);
-    }
-}
-
-fn data_dir(dir: &Path, node: &str) -> PathBuf {
-    dir.join(format!("{node}-data"))
+fn connect(cluster: &Cluster, node: &str, roots: &Path) -> Connection<tls::Stream> {
+    Connection::over(tls::connect(tls::trusting(roots), NAME, TcpStream::connect(cluster.announce(node)).unwrap()))
 }
 
 /// Starts nodes that share a certificate.
 fn start(nodes: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(Network::loopback(), &["tls.shared=true"]);
-    for node in nodes {
-        let dir = data_dir(cluster.dir.path(), node);
-        cluster.start_node_with(node, &[format!("node.data_dir={}", dir.display())]);
-    }
-    cluster.wait_ready();
+    cluster.launch_nodes(nodes);
     cluster
 }
 
@@ -157,7 +121,7 @@ fn agent_settings(cluster: &Cluster, node: &str, servers: &[Server], authority: 
         accounts(dir, node),
         authority.roots,
         cluster.announce(node).ip(),
-        data_dir(dir, node).join("admin-token"),
+        cluster.data_dir(node).join("admin-token"),
     );
     fs::write(&path, fs::read_to_string(&path).unwrap() + &section).unwrap();
     path
@@ -171,7 +135,7 @@ fn start_agent(settings: &Path, log: &Path) -> Process {
     let mut command = edge_command();
     command.args(["certificate", "run", "--interval", "1s", "--config"]).arg(settings);
     command.env("TIDINGS_LOG", "debug");
-    Process::spawn(command, log)
+    Process::logging_to(command, log)
 }
 
 #[test]
@@ -195,8 +159,7 @@ fn renewal_survives_agent_crashes() {
     };
     let log = |at: usize| fs::read_to_string(dir.join(format!("agent-{}.log", nodes[at]))).unwrap_or_default();
     let validity = || {
-        let report: serde_json::Value =
-            serde_json::from_str(&cluster.get(nodes[2], "/api/v1/certificate").unwrap()).unwrap();
+        let report = cluster.report(nodes[2], "/api/v1/certificate");
         report["not_after_unix_seconds"].as_i64().unwrap()
     };
     let mut figures = Figures::default();
@@ -224,7 +187,7 @@ fn renewal_survives_agent_crashes() {
 
     // Open connections survive a renewal.
     let mut open = connect(&cluster, nodes[0], &roots);
-    query(&mut open);
+    assert_eq!(open.get("/").status, 200);
     let mut before = validity();
     for _ in 0..choose(1, 5) {
         wait_until("the certificate is renewed", || validity() > before);
@@ -232,7 +195,7 @@ fn renewal_survives_agent_crashes() {
         before = validity();
         wait_until("all nodes serve the new one", || nodes.iter().all(|node| served(node) >= Some(before)));
         figures.within("propagation of a renewed certificate", changed.elapsed(), Duration::from_secs(10));
-        query(&mut open);
+        assert_eq!(open.get("/").status, 200);
     }
 
     if is_full_scale() {

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{scope, sleep};
@@ -13,19 +12,14 @@ use tidings_edge::dns::{ChangeSet, DnsError, DnsServer, DnsSettings};
 use tidings_edge::plans::{DesiredState, Plan, PopChange, SavedState};
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::process::Run;
+use tidings_testkit::traffic::SetOnDrop;
 use tidings_testkit::wait::wait_until;
 
 use super::name_servers::{A, AAAA, Lookup, SECRET, Server, settings};
 
-pub fn dns(settings: &Path, arguments: &[&str]) -> Output {
-    let mut command = edge_command();
-    command.arg("dns").args(arguments).arg("--config").arg(settings).stdin(Stdio::null());
-    command.output().unwrap()
-}
-
-/// Returns the exit code and the combined stdout and stderr.
-pub fn summarize(output: &Output) -> (Option<i32>, String) {
-    (output.status.code(), String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned())
+pub fn dns(settings: &Path, arguments: &[&str]) -> (i32, String) {
+    edge_command().arg("dns").args(arguments).arg("--config").arg(settings).outcome()
 }
 
 #[test]
@@ -42,12 +36,12 @@ fn updates_never_leave_name_without_address() {
     let all = make("all", &four, &six);
     let three = make("three", &four[1..], &six);
 
-    let (code, text) = summarize(&dns(&all, &["plan"]));
-    assert!(code == Some(0) && text.contains("+ 192.0.2.1") && servers[0].addresses() == Some(0), "{text}");
-    let (code, text) = summarize(&dns(&all, &["apply"]));
-    assert_eq!((code, text.matches(" updated:").count()), (Some(0), 4), "{text}");
+    let (code, text) = dns(&all, &["plan"]);
+    assert!(code == 0 && text.contains("+ 192.0.2.1") && servers[0].addresses() == Some(0), "{text}");
+    let (code, text) = dns(&all, &["apply"]);
+    assert_eq!((code, text.matches(" updated:").count()), (0, 4), "{text}");
     assert!(servers.iter().all(|server| (server.count(A), server.count(AAAA)) == (Some(4), Some(2))));
-    assert_eq!(summarize(&dns(&all, &["apply"])).1.matches("is up to date").count(), 4);
+    assert_eq!(dns(&all, &["apply"]).1.matches("is up to date").count(), 4);
 
     let mut figures = Figures::default();
     let stop = AtomicBool::new(false);
@@ -81,29 +75,29 @@ fn updates_never_leave_name_without_address() {
         }
         // Two operators apply different records at the same time.
         for round in 0..rounds {
-            let outputs = [&all, &three].map(|settings| threads.spawn(|| summarize(&dns(settings, &["apply"]))));
+            let outputs = [&all, &three].map(|settings| threads.spawn(|| dns(settings, &["apply"])));
             for output in outputs {
                 let (code, text) = output.join().unwrap();
-                assert_eq!(code, Some(0), "round {round}: {text}");
+                assert_eq!(code, 0, "round {round}: {text}");
             }
         }
-        assert_eq!(summarize(&dns(&all, &["apply"])).0, Some(0));
+        assert_eq!(dns(&all, &["apply"]).0, 0);
         assert_rejections(dir, &servers, &all);
         assert_stale_changes_conflict(&three, &all);
 
         // Each server is killed while its records change, and is repaired afterwards.
         for (at, server) in servers.iter().enumerate() {
             let other = if at % 2 == 0 { &three } else { &all };
-            let change = threads.spawn(|| summarize(&dns(other, &["apply"])));
+            let change = threads.spawn(|| dns(other, &["apply"]));
             sleep(Duration::from_millis(10 + 10 * at as u64));
             server.kill();
             let (code, text) = change.join().unwrap();
             println!("{} was killed: {code:?} {text}", server.addr);
             server.start();
             wait_until("the restarted server is updated", || {
-                let (code, text) = summarize(&dns(other, &["apply"]));
+                let (code, text) = dns(other, &["apply"]);
                 print!("{text}");
-                code == Some(0)
+                code == 0
             });
             assert!(same_records(other), "{at}");
         }
@@ -112,15 +106,6 @@ fn updates_never_leave_name_without_address() {
     assert!(queried.load(Relaxed) > rounds * 40);
     figures.zero("responses without an address", empty.load(Relaxed));
     figures.assert_passed();
-}
-
-/// Stops the query threads even if an assertion fails.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 /// Unsafe and unauthorized changes must be rejected with a specific reason.
@@ -133,26 +118,26 @@ fn assert_rejections(dir: &Path, servers: &[Server], all: &Path) {
         ("none", vec![], "at least one region address"),
         ("family", six.to_vec(), "without any A record"),
     ] {
-        let (found, text) = summarize(&dns(&make(name, &addresses), &["apply"]));
-        assert!(found == Some(2) && text.contains(reason), "{name}: {found:?} {text}");
+        let (found, text) = dns(&make(name, &addresses), &["apply"]);
+        assert!(found == 2 && text.contains(reason), "{name}: {found:?} {text}");
     }
     let wrong = settings(dir, "wrong", servers, &four[1..], "d3Jvbmc=", "us");
-    let (code, text) = summarize(&dns(&wrong, &["apply", "--max-remove", "100"]));
+    let (code, text) = dns(&wrong, &["apply", "--max-remove", "100"]);
     let refused = (text.matches("update rejected").count(), text.matches("API returned 401").count());
-    assert!(code == Some(1) && refused == (3, 1), "{text}");
+    assert!(code == 1 && refused == (3, 1), "{text}");
     let foreign = settings(dir, "foreign", servers, &four[1..], SECRET, "them");
-    let (code, text) = summarize(&dns(&foreign, &["apply"]));
-    assert!(code == Some(2) && text.contains("managed by us") && text.contains("--adopt"), "{text}");
+    let (code, text) = dns(&foreign, &["apply"]);
+    assert!(code == 2 && text.contains("managed by us") && text.contains("--adopt"), "{text}");
 
     // 4 of 13 addresses are 31 %.
     let many: Vec<String> = (1..=13).map(|number| format!("192.0.2.{number}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    let apply = |name: &str, addresses: &[&str]| summarize(&dns(&make(name, &[addresses, &six].concat()), &["apply"]));
-    assert_eq!(apply("thirteen", &many).0, Some(0));
+    let apply = |name: &str, addresses: &[&str]| dns(&make(name, &[addresses, &six].concat()), &["apply"]);
+    assert_eq!(apply("thirteen", &many).0, 0);
     let (code, text) = apply("nine", &many[4..]);
-    assert!(code == Some(2) && text.contains("would remove 4 of 13 addresses"), "{text}");
-    assert_eq!(apply("ten", &many[3..]).0, Some(0));
-    assert_eq!(summarize(&dns(all, &["apply", "--max-remove", "90"])).0, Some(0));
+    assert!(code == 2 && text.contains("would remove 4 of 13 addresses"), "{text}");
+    assert_eq!(apply("ten", &many[3..]).0, 0);
+    assert_eq!(dns(all, &["apply", "--max-remove", "90"]).0, 0);
 }
 
 /// Calls `call` with clients for the servers in a settings file.
@@ -164,7 +149,7 @@ fn with_servers<T>(file: &Path, call: impl AsyncFnOnce(&DnsSettings, &[Box<dyn D
 
 /// A change set must conflict once the records that it was computed from have changed.
 fn assert_stale_changes_conflict(from: &Path, to: &Path) {
-    assert_eq!(summarize(&dns(from, &["apply"])).0, Some(0));
+    assert_eq!(dns(from, &["apply"]).0, 0);
     with_servers(to, async |settings, servers| {
         let addresses: Vec<_> = settings.addresses().collect();
         for server in servers {
@@ -202,8 +187,8 @@ fn powerdns_splits_traffic_by_weight() {
     fs::write(dir.join("key"), SECRET).unwrap();
     let settings = two_regions(dir, &format!("powerdns = \"http://{}\"", server.api));
     let apply = || {
-        let (code, text) = summarize(&dns(&settings, &["apply"]));
-        assert_eq!(code, Some(0), "{text}");
+        let (code, text) = dns(&settings, &["apply"]);
+        assert_eq!(code, 0, "{text}");
         text
     };
     apply();

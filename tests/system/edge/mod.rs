@@ -3,7 +3,6 @@
 mod agent;
 mod anycast;
 mod certificate;
-mod client;
 mod dns;
 mod name_servers;
 mod outage;

@@ -1,7 +1,7 @@
 //! Knot, BIND and PowerDNS fixtures.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use tidings_testkit::binary::directory_of;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::Route;
 use tidings_testkit::wait::wait_until;
-
-use super::sites::Process;
 
 const ZONE: &str =
     "$ORIGIN tracker.test.\n$TTL 30\n@ IN SOA ns1 ops 1 60 30 3600 30\n@ IN NS ns1\nns1 IN A 127.0.0.1\n";
@@ -114,7 +114,7 @@ impl Server {
                 command.arg(format!("--config-dir={}", self.dir.display()))
             }
         };
-        *self.process.lock() = Some(Process::spawn(command, &self.dir.join("log")));
+        *self.process.lock() = Some(Process::logging_to(command, &self.dir.join("log")));
         let listens = |addr: SocketAddr| TcpStream::connect(addr).is_ok();
         let has_api = matches!(self.implementation, Implementation::PowerDns);
         wait_until(&format!("{} listens", self.addr), || listens(self.addr) && (!has_api || listens(self.api)));
@@ -154,10 +154,8 @@ impl Server {
 
     /// Queries the tracker's name and returns the raw response.
     pub fn query(&self, kind: u8) -> Option<Vec<u8>> {
-        let socket = UdpSocket::bind((RESOLVER, 0)).unwrap();
         // A connected socket fails immediately if the server is down.
-        socket.connect(self.addr).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let socket = Route::to(self.addr).source(RESOLVER).timeout(Duration::from_secs(10)).udp().unwrap();
         let question = b"\x12\x34\0\0\0\x01\0\0\0\0\0\0\x08announce\x07tracker\x04test\0";
         socket.send(&[&question[..], &[0, kind, 0, 1]].concat()).ok()?;
         let mut response = vec![0; 1500];
@@ -213,19 +211,15 @@ fn make_powerdns(dir: &Path, addr: SocketAddr, api: SocketAddr) {
         api.port()
     );
     fs::write(dir.join("pdns.conf"), conf).unwrap();
-    let run = |command: &mut Command| {
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    };
     let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(open(sys.argv[2]).read())";
-    run(Command::new("python3").args(["-c", script]).arg(dir.join("db")).arg(program.join("schema.sqlite3.sql")));
+    Command::new("python3").args(["-c", script]).arg(dir.join("db")).arg(program.join("schema.sqlite3.sql")).succeed();
     let zone = dir.join("zone");
     for arguments in [
         &["load-zone", "tracker.test", zone.to_str().unwrap()][..],
         &["import-tsig-key", "ddns", "hmac-sha256", SECRET],
         &["set-meta", "tracker.test", "TSIG-ALLOW-DNSUPDATE", "ddns"],
     ] {
-        run(Command::new("pdnsutil").arg(format!("--config-dir={path}")).args(arguments));
+        Command::new("pdnsutil").arg(format!("--config-dir={path}")).args(arguments).succeed();
     }
 }
 

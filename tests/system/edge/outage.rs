@@ -2,21 +2,21 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tidings_testkit::binary::{binary, command, edge_command};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::load_report::{MAX_LOAD_SECS, Report, end_after_scenario};
+use tidings_testkit::load::Load;
+use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
 
-use super::client::{Client, socket};
 use super::name_servers::{A, SECRET, Server, settings};
 use super::plans::Approvers;
-use super::sites::{Process, SITES, Sites, exclusive};
+use super::sites::{SITES, Sites, client, exclusive};
 
 const SERVICE: &str = "198.51.100.1";
 /// Duration of the load at full scale.
@@ -52,30 +52,18 @@ fn dns_settings(dir: &Path, servers: &[Server]) -> PathBuf {
     path
 }
 
-/// Starts a load on the anycast address, which ends by verifying its peers at every site.
-fn start_load(sites: &Sites) -> Child {
-    // A namespace command is killed with the test, even on failure.
-    let mut load = sites.router.command(&binary());
-    load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
-    load.args(["--rate", "500"]).args(["--timeout", "500ms", "--attempts", "3"]);
-    load.args(["--distribution", "uniform", "--swarms", "500"]);
-    load.args([
-        "--peers",
-        "5000",
-        "--sources",
-        "1",
-        "--window",
-        "4096",
-        "--verify-after",
-        "1s",
-        "--duration",
-        &format!("{}s", choose(MAX_LOAD_SECS, SCENARIO_SECS)),
-    ]);
-    for at in 1..=SITES {
-        load.args(["--verify-at", &format!("udp://10.98.{at}.1:6969")]);
-    }
-    load.args(["--verify-within", "0s"]);
-    load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+/// Starts a load on the anycast address, from the router.
+fn start_load(sites: &Sites, args: &str) -> Load {
+    let common = "--i-own-the-target --mode open --distribution uniform --sources 1 --window 4096";
+    Load::spawn(sites.router.command(&binary()), &format!("--target udp://{SERVICE}:6969 {common} {args}"))
+}
+
+/// Starts a load that retries, and verifies its peers at every site.
+fn start_verified_load(sites: &Sites) -> Load {
+    let seconds = choose(MAX_LOAD_SECS, SCENARIO_SECS);
+    let mut args = format!("--rate 500 --duration {seconds}s --timeout 500ms --attempts 3 --swarms 500 --peers 5000");
+    args.extend((1..=SITES).map(|at| format!(" --verify-at udp://10.98.{at}.1:6969")));
+    start_load(sites, &format!("{args} --verify-after 1s --verify-within 0s"))
 }
 
 fn run_scenario(sites: &mut Sites) {
@@ -85,23 +73,19 @@ fn run_scenario(sites: &mut Sites) {
     wait_until("the nodes are one cluster", || sites.sites.iter().all(|site| site.is_cluster_healthy()));
     let mut agent = edge_command();
     agent.args(["dns", "run", "--interval", "1s", "--config"]).arg(dns_settings(&dir, &servers));
-    let mut agent = Process::spawn(agent, &dir.join("dns.agent.log"));
+    let agent = Process::logging_to(agent, &dir.join("dns.agent.log"));
     let have = |count: u16| servers.iter().all(|server| server.addresses() == Some(count));
     wait_until("the name servers have the addresses", || have(3));
     sites.wait_preferred();
     sites.wait_chosen(SERVICE, 1);
 
-    let mut load = start_load(sites);
-    let client = Client::start(socket("10.98.250.1:0".parse().unwrap(), format!("{SERVICE}:6969").parse().unwrap()));
+    let load = start_verified_load(sites);
+    let client = client("10.98.250.1", SERVICE);
     let timeline = Timeline(Instant::now());
     timeline.add("site 1 serves the clients");
     sleep(Duration::from_secs(2));
     let node = || {
-        let mut probe = command(None);
-        probe.args(["probe", "--json", "--target", &format!("udp://{SERVICE}:6969")]);
-        let output = probe.output().unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success(), "{text}");
+        let text = command(None).args(["probe", "--json", "--target", &format!("udp://{SERVICE}:6969")]).succeed();
         (1..=SITES).find(|at| text.contains(&format!("site-{at}")))
     };
     assert_eq!(node(), Some(1));
@@ -143,9 +127,7 @@ fn run_scenario(sites: &mut Sites) {
     timeline.add("site 1 restored on all name servers");
     let lasted = timeline.0.elapsed() < Duration::from_secs(choose(MAX_LOAD_SECS, SCENARIO_SECS));
     assert!(lasted, "the load ended before the scenario");
-    end_after_scenario(&mut load);
-    let output = load.wait_with_output().unwrap();
-    Report::read(&output.stdout, &output.stderr).check(&mut figures, 0);
+    load.end().check(&mut figures, 0);
 
     // A control plane outage must not affect clients.
     for site in sites.sites.iter_mut() {
@@ -158,21 +140,8 @@ fn run_scenario(sites: &mut Sites) {
     for server in servers.iter() {
         server.kill();
     }
-    let mut load = command(None);
-    load.args(["load", "--json", "--i-own-the-target", "--target", &format!("udp://{SERVICE}:6969"), "--mode", "open"]);
-    load.args([
-        "--rate",
-        choose("500", "10000"),
-        "--duration",
-        choose("5s", "60s"),
-        "--sources",
-        "1",
-        "--window",
-        "4096",
-    ]);
-    load.args(["--distribution", "uniform", "--peers", "50000"]);
-    let output = load.args(["--timeout", "2s", "--attempts", "1"]).output().unwrap();
-    let report = Report::read(&output.stdout, &output.stderr);
+    let pace = choose("--rate 500 --duration 5s", "--rate 10000 --duration 60s");
+    let report = start_load(sites, &format!("{pace} --peers 50000 --timeout 2s --attempts 1")).finish();
     println!("{} responses during a control plane outage", report.responses());
     figures.zero("errors during a control plane outage", report.errors());
     figures.assert_passed();

@@ -7,11 +7,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidings_api::NodesReport;
-use tidings_api::{ApiClient, PlanRequest, Token};
+use tidings_api::{ApiClient, NodesReport, PlanRequest, Token};
 use tidings_edge::plans::{Plan, Submission};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::sites::{SITES, Site, Sites, exclusive};
@@ -29,7 +29,7 @@ impl Approvers {
         let key = |name: &str| {
             let mut command = Command::new("ssh-keygen");
             command.args(["-q", "-t", "ed25519", "-N", "", "-C", name, "-f"]).arg(approvers.0.join(name));
-            assert!(command.status().unwrap().success());
+            command.succeed();
             let key = fs::read_to_string(approvers.0.join(format!("{name}.pub"))).unwrap();
             key.split(' ').take(2).collect::<Vec<_>>().join(" ")
         };
@@ -147,7 +147,7 @@ fn sites_execute_only_approved_plans() {
         agent.restart_agent();
     }
     let (code, text, error) = run(approvers.execute(&sites.sites[0], &promote, &signatures));
-    assert_eq!(code, Some(0), "{text}{error}{}", sites.logs());
+    assert_eq!(code, Some(0), "{text}{error}");
     sites.wait_chosen(SERVICE, 2);
     wait_until("the admin API reports both depreferenced sites", || {
         let nodes = sites.sites[1].enter(|| http::get("127.0.0.1:7070".parse().unwrap(), "/api/v1/nodes"));

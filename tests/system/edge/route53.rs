@@ -6,10 +6,10 @@ use std::process::Command;
 
 use tempfile::TempDir;
 use tidings_testkit::binary::edge_command;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
 
-use super::dns::{set_weights, summarize, two_regions};
-use super::sites::Process;
+use super::dns::{set_weights, two_regions};
 
 const PRELUDE: &str = "import boto3, sys
 client = boto3.client('route53', endpoint_url=sys.argv[1], region_name='us-east-1',
@@ -43,7 +43,7 @@ fn route53_applies_weighted_records() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut server = Command::new("moto_server");
     server.args(["-H", "127.0.0.1", "-p", &port.to_string()]);
-    let _server = Process::spawn(server, &dir.join("log"));
+    let _server = Process::logging_to(server, &dir.join("log"));
     wait_until("moto listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let url = format!("http://127.0.0.1:{port}");
     let python = |script: &str, arguments: &[&str]| {
@@ -59,8 +59,8 @@ fn route53_applies_weighted_records() {
     let apply = || {
         let mut command = edge_command();
         command.args(["dns", "apply", "--config"]).arg(&settings).env("AWS_ENDPOINT_URL", &url);
-        let (code, text) = summarize(&command.output().unwrap());
-        assert_eq!(code, Some(0), "{text}");
+        let (code, text) = command.outcome();
+        assert_eq!(code, 0, "{text}");
         text
     };
     apply();
@@ -75,8 +75,8 @@ fn route53_applies_weighted_records() {
     set_weights(dir, [80, 20]);
     let mut adopt = edge_command();
     adopt.args(["dns", "apply", "--max-remove", "100", "--config"]).arg(&settings).env("AWS_ENDPOINT_URL", &url);
-    let (code, text) = summarize(&adopt.output().unwrap());
-    assert!(code == Some(0) && text.contains("- 192.0.2.9 (weight 7)"), "{text}");
+    let (code, text) = adopt.outcome();
+    assert!(code == 0 && text.contains("- 192.0.2.9 (weight 7)"), "{text}");
     assert_eq!(python(SHOW, &[&zone]), "['192.0.2.1'] 80\n['192.0.2.2'] 20");
     set_weights(dir, [100, 0]);
     apply();

@@ -1,47 +1,24 @@
 //! Three anycast sites and their upstream router, each in a network namespace, with the shipped configuration.
 
-use std::fs::{self, File};
+use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use parking_lot::{Mutex, MutexGuard};
-use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tidings_edge::EXAMPLE;
 use tidings_testkit::binary::{binary, edge_binary};
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::Route;
+use tidings_testkit::traffic::Announcer;
+use tidings_testkit::udp_client::leecher;
 use tidings_testkit::wait::wait_until;
 
 pub const SITES: usize = 3;
 const BIRD_CONF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/bird.conf");
-
-/// A process, killed when dropped.
-pub struct Process(Child);
-
-impl Process {
-    pub fn spawn(mut command: Command, log: &Path) -> Self {
-        let log = File::options().create(true).append(true).open(log).unwrap();
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap())
-    }
-
-    pub fn signal(&mut self, signal: Signal) {
-        if signal == Signal::KILL {
-            self.0.kill().unwrap();
-            self.0.wait().unwrap();
-        } else if self.0.try_wait().unwrap().is_none() {
-            kill_process(Pid::from_child(&self.0), signal).unwrap();
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Serializes the tests that run sites, because they measure sub-second failover times.
 pub fn exclusive() -> MutexGuard<'static, ()> {
@@ -78,8 +55,7 @@ impl Sites {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new(binary());
         command.args(["cluster", "keys", "init"]).arg(dir.path().join("keys")).arg("--node");
-        let output = command.args((1..=SITES).map(|number| format!("site-{number}"))).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        command.args((1..=SITES).map(|number| format!("site-{number}"))).succeed();
         Self::start_in(dir)
     }
 
@@ -88,14 +64,9 @@ impl Sites {
     }
 
     fn start_in(dir: TempDir) -> Self {
-        let router = Namespace::create();
-        for arguments in [
-            &["link", "set", "lo", "up"][..],
-            &["addr", "add", "10.98.250.1/32", "dev", "lo"],
-            &["addr", "add", "fd98:250::1/128", "dev", "lo"],
-        ] {
-            router.ip(arguments);
-        }
+        let router = Namespace::with_loopback();
+        router.ip(&["addr", "add", "10.98.250.1/32", "dev", "lo"]);
+        router.ip(&["addr", "add", "fd98:250::1/128", "dev", "lo"]);
         let namespaces: Vec<_> = (1..=SITES).map(|number| site_namespace(&router, number)).collect();
         // Keeps the IPv6 addresses of a link that goes down.
         let keep = "net.ipv6.conf.all.keep_addr_on_down=1";
@@ -123,29 +94,16 @@ impl Sites {
     /// Waits until all sites are preferred. Until then, the router may be using a fallback route.
     pub fn wait_preferred(&self) {
         let is_preferred = |site: &Site| {
-            let metrics = site.enter(|| http::send("127.0.0.1:7081".parse().unwrap(), "GET /metrics", ""));
+            let metrics = site.enter(|| http::try_get("127.0.0.1:7081".parse().unwrap(), "/metrics"));
             metrics.is_ok_and(|reply| reply.text().contains("\ntidings_edge_preferred 1"))
         };
         wait_until("the checks of all sites have passed", || self.sites.iter().all(is_preferred));
     }
-
-    /// Returns the last lines of every log.
-    pub fn logs(&self) -> String {
-        let logs = fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().path());
-        let logs = logs.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
-        let end = |path: PathBuf| {
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            let lines: Vec<_> = text.lines().collect();
-            format!("--- {}\n{}\n", path.display(), lines[lines.len().saturating_sub(15)..].join("\n"))
-        };
-        logs.map(end).collect()
-    }
 }
 
 fn site_namespace(router: &Namespace, number: usize) -> Namespace {
-    let site = Namespace::create();
+    let site = Namespace::with_loopback();
     let device = format!("s{number}");
-    site.ip(&["link", "set", "lo", "up"]);
     site.ip(&["link", "add", "up0", "type", "veth", "peer", "name", &device, "netns", router.name()]);
     for service in ["198.51.100.1/32", "2001:db8:5::1/128"] {
         site.ip(&["addr", "add", service, "dev", "lo"]);
@@ -188,7 +146,7 @@ fn router_conf() -> String {
 fn bird(namespace: &Namespace, conf: &Path) -> Process {
     let mut command = namespace.command(Path::new("bird"));
     command.arg("-f").arg("-c").arg(conf).arg("-s").arg(conf.with_extension("ctl"));
-    Process::spawn(command, &conf.with_extension("bird.log"))
+    Process::logging_to(command, &conf.with_extension("bird.log"))
 }
 
 impl Site {
@@ -239,7 +197,7 @@ impl Site {
     pub fn birdc(&self, arguments: &[&str]) {
         let mut command = Command::new("birdc");
         command.arg("-s").arg(self.dir.join(format!("site{}.ctl", self.number))).args(arguments);
-        assert!(command.output().unwrap().status.success());
+        command.succeed();
     }
 
     /// Creates or removes the drain file without waiting for traffic to move.
@@ -255,8 +213,7 @@ impl Site {
 
     /// Runs a `tidings-edge` subcommand with the site's settings and asserts success.
     pub fn edge(&self, action: &str) {
-        let output = self.edge_command(&[action]).output().unwrap();
-        assert!(output.status.success(), "{action}: {}", String::from_utf8_lossy(&output.stderr));
+        self.edge_command(&[action]).succeed();
     }
 
     pub fn edge_command(&self, arguments: &[&str]) -> Command {
@@ -293,14 +250,18 @@ fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     } else {
         vec![format!("cluster.secret_file={}", dir.join("secret").display())]
     };
-    for setting in cluster.iter() {
-        command.args(["--set", setting]);
-    }
-    Process::spawn(command, &dir.join(format!("site{number}.tracker.log")))
+    command.settings(cluster);
+    Process::logging_to(command, &dir.join(format!("site{number}.tracker.log")))
 }
 
 fn start_agent(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     let mut command = namespace.command(&edge_binary());
     command.args(["run", "--config"]).arg(dir.join(format!("site{number}.toml")));
-    Process::spawn(command, &dir.join(format!("site{number}.agent.log")))
+    Process::logging_to(command, &dir.join(format!("site{number}.agent.log")))
+}
+
+/// Starts a client at the address `source` of the router, which announces to `service` 500 times per second.
+pub fn client(source: &str, service: &str) -> Announcer {
+    let [source, service] = [source, service].map(|ip| ip.parse::<IpAddr>().unwrap());
+    Announcer::start([Route::to((service, 6969).into()).source(source)], 500, |_| leecher(7000))
 }

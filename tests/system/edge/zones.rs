@@ -17,8 +17,9 @@ use proptest::test_runner::TestRunner;
 use tempfile::TempDir;
 use tidings_edge::dns::EXAMPLE;
 use tidings_testkit::figures::choose;
+use tidings_testkit::process::Run;
 
-use super::dns::{dns, set_weights, summarize, two_regions};
+use super::dns::{dns, set_weights, two_regions};
 use super::name_servers::{A, SECRET, Server, settings};
 
 /// Records that may exist beside the tracker's. `@` is the tracker's name, and `^` its parent.
@@ -86,11 +87,11 @@ impl Case {
         self.records.iter().map(read).collect()
     }
 
-    fn apply(&self, dir: &Path, servers: &[Server], addresses: &[&str], service: &str) -> (Option<i32>, String) {
+    fn apply(&self, dir: &Path, servers: &[Server], addresses: &[&str], service: &str) -> (i32, String) {
         let path = settings(dir, "case", servers, addresses, SECRET, "us");
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("announce.tracker.test", &self.name).replace("UDP:6969", service)).unwrap();
-        summarize(&dns(&path, &["apply"]))
+        dns(&path, &["apply"])
     }
 }
 
@@ -122,7 +123,7 @@ fn foreign_records_never_change_and_name_resolves() {
         let before = foreign();
         for (addresses, service) in [(&["192.0.2.1", "192.0.2.2"][..], "UDP:6969"), (&["192.0.2.2"], "UDP:6970")] {
             let (code, text) = case.apply(dir.path(), &servers, addresses, service);
-            assert_eq!(code, Some(0), "{text}\n{:#?}", case.records);
+            assert_eq!(code, 0, "{text}\n{:#?}", case.records);
             assert_eq!(foreign(), before, "{:#?}", case.records);
             for server in &servers {
                 let found = query(server, &case.name, Rtype::A).into_iter().map(|(_, ip)| format!("192.0.2.{}", ip[3]));
@@ -149,7 +150,7 @@ fn cname_is_reported_and_kept() {
     let servers = start_servers(dir.path(), &cases);
     for case in &cases {
         let (code, text) = case.apply(dir.path(), &servers, &["192.0.2.1"], "UDP:6969");
-        assert!(code == Some(1) && text.matches(&format!("{} is a CNAME", case.name)).count() == 4, "{text}");
+        assert!(code == 1 && text.matches(&format!("{} is a CNAME", case.name)).count() == 4, "{text}");
         for server in servers.iter() {
             case.foreign_records(server);
         }
@@ -164,7 +165,7 @@ fn weights_without_lua_keep_addresses() {
     fs::write(dir.path().join("key"), SECRET).unwrap();
     let settings = two_regions(dir.path(), &format!("powerdns = \"http://{}\"", server.api));
     set_weights(dir.path(), [90, 10]);
-    assert_eq!(summarize(&dns(&settings, &["apply"])).0, Some(0));
+    assert_eq!(dns(&settings, &["apply"]).0, 0);
 
     server.kill();
     let conf = dir.path().join("server3/pdns.conf");
@@ -172,8 +173,8 @@ fn weights_without_lua_keep_addresses() {
     server.start();
     // First the LUA record exists already, and then it would have to be created.
     for _ in 0..2 {
-        let (code, text) = summarize(&dns(&settings, &["apply"]));
-        assert!(code == Some(1) && text.contains("enable-lua-records=yes"), "{text}");
+        let (code, text) = dns(&settings, &["apply"]);
+        assert!(code == 1 && text.contains("enable-lua-records=yes"), "{text}");
         assert_eq!(server.count(A), Some(2));
     }
 }
@@ -190,8 +191,8 @@ fn documented_configurations_are_valid() {
         let block = guide.split_once(heading).unwrap().1.split_once("```").unwrap().0;
         assert!(block.contains(&format!(" {zone}\n")) || block.contains(&format!("\"{zone}\"")), "not {zone}: {block}");
         fs::write(dir.path().join("conf"), block.replace('…', SECRET)).unwrap();
-        let (code, text) = summarize(&Command::new("sh").args(["-c", check]).current_dir(&dir).output().unwrap());
-        assert_eq!(code, Some(0), "{heading}{text}");
+        let (code, text) = Command::new("sh").args(["-c", check]).current_dir(&dir).outcome();
+        assert_eq!(code, 0, "{heading}{text}");
     }
 }
 
@@ -202,7 +203,7 @@ fn update_without_weights_leaves_lua_records_alone() {
     let dir = TempDir::new().unwrap();
     let server = Server::with_records(dir.path(), 3, "announce 60 LUA LOC \"latlonloc()\"\n");
     let path = settings(dir.path(), "plain", std::slice::from_ref(&server), &["192.0.2.1"], SECRET, "us");
-    let (code, text) = summarize(&dns(&path, &["apply"]));
+    let (code, text) = dns(&path, &["apply"]);
     assert_eq!((code, server.count(A)), (Some(0), Some(1)), "{text}");
     let zone = "/api/v1/servers/localhost/zones/tracker.test.";
     let zone = tidings_testkit::http::get_with(server.api, zone, &format!("X-API-Key: {SECRET}\r\n")).text();

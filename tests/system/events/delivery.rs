@@ -1,19 +1,18 @@
 //! From announces to files and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rustix::process::Signal;
 use tidings_testkit::binary::command;
 use tidings_testkit::broker::Broker;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::traffic;
 use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED};
 
 use super::*;
-use crate::private::{Site, passkey, target};
+use crate::private::{passkey, target};
 
 const NODES: [&str; 2] = ["eu-1", "eu-2"];
 
@@ -28,35 +27,24 @@ fn outage_and_restart_lose_no_event() {
     let mut figures = Figures::default();
     let mut cluster = start(Network::loopback(), &NODES, &[ENABLED, &broker.setting()]);
     let outage = choose(6, 120);
-    let is_done = AtomicBool::new(false);
-    let addr = cluster.announce("eu-1");
+    let mut client = cluster.client("eu-1");
+    let mut sent = 0;
     // Each announce has its own torrent. The client panics on an error or a missing reply.
     let load = || {
-        let mut client = Client::new(addr);
-        let mut sent = 0;
-        while !is_done.load(Relaxed) {
-            client.announce(&Announce { info_hash: hash(sent), ..leecher(6881) });
-            sent += 1;
-            if sent % 1000 == 0 {
-                client.connect();
-            }
-            sleep(Duration::from_micros(choose(2000, 500)));
+        client.announce(&Announce { info_hash: info_hash(sent), ..leecher(6881) });
+        sent += 1;
+        if sent % 1000 == 0 {
+            client.connect();
         }
-        sent
     };
-    let sent = scope(|scope| {
-        let load = scope.spawn(load);
-        let _stop = SetOnDrop(&is_done);
+    traffic::beside(Duration::from_micros(choose(2000, 500)), [load], || {
         wait_until("events arrive", || count(&cluster, &NODES, "delivered_total") > 100);
         broker.stop();
         sleep(Duration::from_secs(outage / 2));
-        cluster.signal("eu-2", Signal::TERM);
-        assert!(cluster.wait_for_exit("eu-2").success());
-        launch(&mut cluster, "eu-2", &[]);
+        cluster.stop("eu-2");
+        cluster.launch("eu-2", &[]);
         cluster.wait_ready();
         sleep(Duration::from_secs(outage / 2));
-        is_done.store(true, Relaxed);
-        load.join().unwrap()
     });
     figures.note("announces, all answered", sent);
     figures.note("backlog at the end of the outage", count(&cluster, &NODES, "backlog"));
@@ -66,7 +54,7 @@ fn outage_and_restart_lose_no_event() {
     sleep(Duration::from_secs(1));
     assert!(count(&cluster, &["eu-1"], "backlog") > 0);
     cluster.signal("eu-1", Signal::KILL);
-    launch(&mut cluster, "eu-1", &[]);
+    cluster.launch("eu-1", &[]);
     cluster.wait_ready();
     broker.resume();
     wait_for_export(&cluster, &NODES, 0);
@@ -76,20 +64,12 @@ fn outage_and_restart_lose_no_event() {
     for event in events.iter() {
         ids.entry(text(event, "info_hash")).or_default().insert(text(event, "id"));
     }
-    let missing = (0..sent).filter(|torrent| !ids.contains_key(&hex::encode(hash(*torrent)))).count();
+    let missing = (0..sent).filter(|torrent| !ids.contains_key(&hex::encode(info_hash(*torrent)))).count();
     figures.zero("announces without an event", missing as u64);
     let distinct = ids.values().flatten().collect::<BTreeSet<_>>().len();
     figures.check("distinct IDs", distinct, sent, distinct == sent as usize);
     figures.note("events sent twice", events.len() - distinct);
     figures.assert_passed();
-}
-
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 #[test]
@@ -102,7 +82,7 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
     let mut cluster = start(Network::loopback(), &["eu-1"], &settings);
     let client = Client::new(cluster.announce("eu-1"));
     for torrent in 0..total {
-        client.announce(&Announce { info_hash: hash(torrent), ..leecher(6881) });
+        client.announce(&Announce { info_hash: info_hash(torrent), ..leecher(6881) });
     }
     let sum = |metrics: [&str; 2]| metrics.map(|metric| count(&cluster, &["eu-1"], metric));
     wait_until("every event is dropped or waiting", || sum(["dropped_total", "backlog"]).iter().sum::<u64>() == 8000);
@@ -115,13 +95,13 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
     broker
         .as_mock()
         .request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED]);
-    launch(&mut cluster, "eu-1", &[]);
+    cluster.launch("eu-1", &[]);
     cluster.wait_ready();
     wait_for_export(&cluster, &["eu-1"], 0);
     assert!(cluster.log("eu-1").contains("Topic authorization failed"), "{}", cluster.log("eu-1"));
     let received: BTreeSet<_> = broker.events(&cluster.network).iter().map(|event| text(event, "info_hash")).collect();
     assert_eq!(received.len() as u64 + dropped, u64::from(total));
-    assert!(received == (dropped as u32..total).map(|torrent| hex::encode(hash(torrent))).collect());
+    assert!(received == (dropped as u32..total).map(|torrent| hex::encode(info_hash(torrent))).collect());
 }
 
 #[test]
@@ -129,11 +109,10 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
 fn forwarded_private_announces_match_the_schema() {
     let broker = Broker::mock();
     let settings = [ENABLED, RECOVERY, "telemetry.sample_ratio=1", &broker.setting()];
-    let mut site = Site::start(Network::loopback(), &["eu-1"], &settings);
+    let mut site = Cluster::private(Network::loopback(), &["eu-1"], &settings);
     site.populate("eu-1", 1, 1);
     site.launch("eu-2", &["cluster.weight=0".into()]);
-    let report = || serde_json::from_str::<Value>(&site.get("eu-2", "/readyz")?).ok();
-    wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
+    site.wait_for_readyz("eu-2");
     site.wait_for_access("eu-2", &passkey(1), 1);
     let announces =
         ["&event=started&left=9", "&event=paused&left=5&downloaded=4", "&event=completed", "&event=stopped"];
@@ -159,7 +138,7 @@ fn forwarded_private_announces_match_the_schema() {
     for (event, record) in events.iter().zip(dump.lines()) {
         assert_eq!(
             record,
-            format!("{} {} traceparent={}", hex::encode(hash(1)), event["time"], text(event, "traceparent"))
+            format!("{} {} traceparent={}", hex::encode(info_hash(1)), event["time"], text(event, "traceparent"))
         );
         assert!(!event.to_string().contains(&passkey(1)));
     }

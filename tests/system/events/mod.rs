@@ -16,13 +16,12 @@ use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
 
+use crate::private::info_hash;
+
 /// Starts a cluster whose nodes have data directories.
 fn start(network: Network, nodes: &[&str], settings: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(network, settings);
-    for node in nodes.iter() {
-        launch(&mut cluster, node, &[]);
-    }
-    cluster.wait_ready();
+    cluster.launch_nodes(nodes);
     cluster
 }
 
@@ -34,18 +33,11 @@ fn files(cluster: &Cluster, node: &str) -> String {
     paths.iter().map(|path| fs::read_to_string(path).unwrap_or_default()).collect()
 }
 
-fn hash(number: u32) -> [u8; 20] {
-    crate::private::info_hash(number)
-}
-
 /// Announces a leecher on port 6881 of this host.
 fn announce(cluster: &Cluster, node: &str, torrent: u32, event: u32) {
-    let addr = cluster.announce(node);
-    let announce = Announce { info_hash: hash(torrent), event, ..leecher(6881) };
-    cluster.network.enter(&node[..2], || Client::new(addr).announce(&announce));
+    cluster.client(node).announce(&Announce { info_hash: info_hash(torrent), event, ..leecher(6881) });
 }
 
 fn leechers(cluster: &Cluster, node: &str, torrent: u32) -> u32 {
-    let addr = cluster.announce(node);
-    cluster.network.enter(&node[..2], || Client::new(addr).scrape(&[hash(torrent)])[0][2])
+    cluster.at(node, |addr| Client::new(addr).scrape(&[info_hash(torrent)])[0][2])
 }

@@ -13,7 +13,7 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 213, 77, 191);
 const CANARY: Canary = Canary { address: std::net::IpAddr::V4(ADDRESS), peer_id: *b"-CA0001-canarycanary" };
 
 fn announce_canary(cluster: &Cluster, node: &str) {
-    let announce = Announce { info_hash: hash(1), peer_id: CANARY.peer_id, ..leecher(6881) };
+    let announce = Announce { info_hash: info_hash(1), peer_id: CANARY.peer_id, ..leecher(6881) };
     Client::from_address(cluster.announce(node), ADDRESS).announce(&announce);
 }
 
@@ -85,9 +85,10 @@ fn canary_stays_in_a_region_that_keeps_its_peers() {
         tidings_events::decode_record(local.events(&cluster.network)[0].to_string().as_bytes()).unwrap().unwrap();
     record.region = None;
     let token = tidings_api::Token::read(&cluster.dir.path().join("us-1/admin-token")).unwrap();
-    let client = tidings_api::ApiClient::new(&format!("{}:7070", cluster.network.ip("us-1")), Some(token));
+    let client = tidings_api::ApiClient::new(&cluster.admin("us-1").to_string(), Some(token));
     let request = tidings_api::ReplayRequest { records: vec![record], dry_run: false };
-    let report: Value = crate::private::block_on(client.post("/api/v1/replay", &request)).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let report: Value = runtime.block_on(client.post("/api/v1/replay", &request)).unwrap();
     assert_eq!(report["records"]["confined"], 1);
 
     std::thread::sleep(Duration::from_secs(1));

@@ -13,7 +13,7 @@ use tidings_testkit::broker::{Broker, MEMORY, TOPIC};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
-use tidings_testkit::load_report;
+use tidings_testkit::load::Load;
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED, leecher};
@@ -91,15 +91,10 @@ fn lost_cluster_is_restored_from_the_topic() {
     let mut figures = Figures::default();
     let peers = choose(5000, 1_000_000);
     let old = start(Network::loopback(), &NODES, &[ENABLED, RECOVERY, &broker.setting()]);
-    let mut load = command(None);
-    load.args(["load", "--json", "--fill", "--distribution", "uniform", "--stops", "0.4", "--completes", "0.2"]);
-    load.args(
-        format!("--peers {peers} --swarms {} --mode open --rate {} --duration 5s", peers / 25, peers / 25).split(' '),
-    );
-    for node in NODES {
-        load.args(["--target", &format!("udp://{}", old.announce(node))]);
-    }
-    load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut args = format!("--fill --peers {peers} --swarms {0} --mode open --rate {0} --duration 5s", peers / 25);
+    args += " --distribution uniform --stops 0.4 --completes 0.2";
+    args.extend(NODES.map(|node| format!(" --target udp://{}", old.announce(node))));
+    Load::spawn(command(None), &args).expect_success();
     wait_for_export(&old, &NODES, peers);
     figures.zero("events dropped", count(&old, &NODES, "dropped_total"));
     let stored = old.metrics("us-1").store_totals();
@@ -212,23 +207,20 @@ fn distant_broker_and_owner_lose_no_event() {
         let broker = Broker::tansu(network.ip("eu-3").into(), MEMORY);
         let mut figures = Figures::default();
         let mut cluster = start(network, &["us-1"], &[ENABLED, RECOVERY, &broker.setting()]);
-        let mut load = cluster.network.command("us", &binary());
+        let target = cluster.announce("us-1");
         // All peers share one address, so a large swarm would exceed `limits.max_swarm_peers_per_host`.
-        load.args(["load", "--distribution", "uniform"]);
-        load.args(["--json", "--fill", "--duration", "0s", "--peers", &peers.to_string(), "--target"]);
-        load.arg(format!("udp://{}", cluster.announce("us-1")));
+        let args = format!("--distribution uniform --fill --duration 0s --peers {peers} --target udp://{target}");
         let started = Instant::now();
-        load_report::finish(load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+        Load::spawn(cluster.network.command("us", &binary()), &args).expect_success();
         wait_for_export(&cluster, &["us-1"], peers);
         figures.note("time to export", format!("{:.1?}", started.elapsed()));
         cluster.signal("us-1", Signal::KILL);
 
         // The only holder is in the other region, so each record crosses the link twice.
-        launch(&mut cluster, "eu-1", &[]);
+        cluster.launch("eu-1", &[]);
         let seed = format!("cluster.seeds=['{}']", cluster.gossip("eu-1"));
         launch(&mut cluster, "us-2", &["cluster.weight=0", &seed]);
-        let report = || serde_json::from_str::<Value>(&cluster.get("us-2", "/readyz")?).ok();
-        wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
+        cluster.wait_for_readyz("us-2");
         let started = Instant::now();
         let result = summary(&replay(&cluster, "us-2", &format!("--brokers {}", broker.address)).output().unwrap());
         figures.note("time to replay", format!("{:.1?}", started.elapsed()));
@@ -247,7 +239,7 @@ fn sample_events() -> Vec<String> {
     for torrent in 1..=3 {
         announce(&cluster, "eu-1", torrent, STARTED);
     }
-    let completed = Announce { info_hash: hash(1), event: COMPLETED, left: 0, ..leecher(6881) };
+    let completed = Announce { info_hash: info_hash(1), event: COMPLETED, left: 0, ..leecher(6881) };
     Client::new(cluster.announce("eu-1")).announce(&completed);
     announce(&cluster, "eu-1", 2, STOPPED);
     wait_for_export(&cluster, &["eu-1"], 5);
@@ -256,7 +248,7 @@ fn sample_events() -> Vec<String> {
 
 fn shifted(event: &str, torrent: u32, millis: i64) -> String {
     let mut event: Value = serde_json::from_str(event).unwrap();
-    event["info_hash"] = hex::encode(hash(torrent)).into();
+    event["info_hash"] = hex::encode(info_hash(torrent)).into();
     event["time"] = (event["time"].as_i64().unwrap() + millis).into();
     let stamp = i64::from_str_radix(event["stamp"].as_str().unwrap(), 16).unwrap() + (millis << 20);
     event["stamp"] = format!("{stamp:016x}").into();
@@ -279,7 +271,7 @@ fn bad_old_and_reordered_events_do_no_harm() {
     ]);
     fs::write(cluster.dir.path().join("dump"), events.join("\n")).unwrap();
     let run = |cluster: &Cluster, arguments: &str| replay(cluster, "eu-1", arguments).output().unwrap();
-    let state = |cluster: &Cluster| Client::new(cluster.announce("eu-1")).scrape(&[1, 2, 3, 4, 5, 6].map(hash));
+    let state = |cluster: &Cluster| Client::new(cluster.announce("eu-1")).scrape(&[1, 2, 3, 4, 5, 6].map(info_hash));
 
     let output = run(&cluster, "dump --since 10m");
     assert_eq!(output.status.code(), Some(3));
@@ -299,7 +291,7 @@ fn bad_old_and_reordered_events_do_no_harm() {
     fs::write(cluster.dir.path().join("junk"), "junk").unwrap();
     assert!(errors(&run(&cluster, "junk")).contains("error: no event is readable"));
     assert!(errors(&run(&cluster, "dump --checkpoint dump")).contains("is not a checkpoint"));
-    let admin = SocketAddr::new(cluster.network.ip("eu-1").into(), 7070);
+    let admin = cluster.admin("eu-1");
     assert_eq!(tidings_testkit::http::send(admin, "POST /api/v1/replay", "").unwrap().status, 401);
 
     // A checkpoint does not apply to another file of the same name.
@@ -364,9 +356,9 @@ fn standalone_node_remembers_a_stop_that_precedes_the_replay() {
     let node = TrackerProcess::start(&[ENABLED.into(), format!("node.data_dir={}", dir.path().display())]);
     let peer = tidings_events::Event::decode(events[2].as_bytes()).unwrap().address.unwrap();
     let client = Client::from_address(node.udp[0], peer.ip());
-    client.announce(&Announce { info_hash: hash(3), event: STOPPED, ..leecher(6881) });
+    client.announce(&Announce { info_hash: info_hash(3), event: STOPPED, ..leecher(6881) });
     fs::write(dir.path().join("dump"), events.join("\n")).unwrap();
     let arguments = format!("events replay dump --json --token-file admin-token --admin {}", node.admin);
     summary(&command(None).args(arguments.split(' ')).current_dir(&dir).output().unwrap());
-    assert_eq!(client.scrape(&[hash(1), hash(3)]), [[1, 1, 0], [0; 3]]);
+    assert_eq!(client.scrape(&[info_hash(1), info_hash(3)]), [[1, 1, 0], [0; 3]]);
 }

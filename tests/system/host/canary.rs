@@ -1,6 +1,5 @@
 //! Privacy: a client's address and peer ID appear in no output other than snapshots.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -57,17 +56,15 @@ fn collector() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 
 /// Announces over HTTP from the client's address.
 fn announce_by_http(tracker: SocketAddr, client: &Canary) {
-    let target = http::announce_target(&HASH, 7001, "")
-        .replace("-TR4060-0123456789ab", str::from_utf8(&client.peer_id).unwrap());
-    let reply = http::get_from(client.address, tracker, &target);
-    assert!(reply.contains(b"interval"), "{}", reply.text());
+    let announce = Announce { info_hash: HASH, peer_id: client.peer_id, ..leecher(7001) };
+    let target = announce.target().replace(&http::escaped(&client.peer_id), str::from_utf8(&client.peer_id).unwrap());
+    assert!(http::get_from(client.address, tracker, &target).is_served());
 }
 
 #[test]
 #[ignore = "needs root, ip"]
 fn client_data_only_in_snapshots_until_expiry() {
-    let namespace = Namespace::create();
-    namespace.ip(&["link", "set", "lo", "up"]);
+    let namespace = Namespace::with_loopback();
     namespace.ip(&["addr", "add", &format!("{}/128", CLIENTS[1].address), "dev", "lo", "nodad"]);
     namespace.enter(canaries);
 }
@@ -105,8 +102,7 @@ fn canaries() {
         udp.socket.send(&announce.bytes(1, 7)).unwrap();
     }
 
-    let token = fs::read_to_string(dir.path().join("admin-token")).unwrap();
-    let authorization = format!("authorization: Bearer {}\r\n", token.trim());
+    let authorization = http::authorization(dir.path());
     let outputs = || {
         let hex = hex::encode(HASH);
         let mut outputs = Vec::new();
@@ -138,7 +134,7 @@ fn canaries() {
             outputs.push((path, reply.body));
         }
         let traces = http::get_with(tracker.admin, "/api/v1/traces", &authorization);
-        let traces: serde_json::Value = serde_json::from_slice(&traces.body).unwrap();
+        let traces = traces.json();
         assert!(!traces["traces"].as_array().unwrap().is_empty(), "no traces to inspect");
         for trace in traces["traces"].as_array().unwrap() {
             let path = format!("/api/v1/traces/{}", trace["id"].as_str().unwrap());

@@ -6,11 +6,12 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_until;
 
-use super::{Process, set, shell_command, unique_address};
+use super::{shell_command, unique_address};
 
 /// Enough datagrams to keep a socket readable for many consecutive batches.
 const BURST_SIZE: usize = 20_000;
@@ -59,12 +60,9 @@ fn limited(ulimit: &str, udp: SocketAddr) -> Process {
     let mut command = shell_command(ulimit);
     let http = format!("announce.http_listen=[\"{}\"]", addr(1));
     let admin = format!("admin.listen={}", addr(2));
-    set(command.arg("serve"), &[&format!("announce.udp_listen=[\"{udp}\"]"), &http, &admin, "announce.threads=1"]);
+    command.arg("serve").settings([&format!("announce.udp_listen=[\"{udp}\"]"), &http, &admin, "announce.threads=1"]);
     let tracker = Process::spawn(command);
-    wait_until("the tracker is ready", || {
-        assert!(tracker.is_alive(), "{}", tracker.log());
-        http::send(addr(2), "GET /readyz", "").is_ok_and(|reply| reply.status == 200)
-    });
+    tracker.wait_until("the tracker is ready", || http::is_ok(addr(2), "/readyz"));
     tracker
 }
 

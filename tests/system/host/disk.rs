@@ -6,9 +6,11 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
+use tidings_testkit::process::Run;
+use tidings_testkit::tls;
 use tidings_testkit::tracker::TrackerProcess;
 
-use super::{EPHEMERAL_PORTS, code_and_stderr, set, shell_command};
+use super::{EPHEMERAL_PORTS, code_and_stderr, shell_command};
 
 /// Files can be created, but nothing can be written to them.
 const FULL_DISK: &str = "trap '' XFSZ; ulimit -f 0";
@@ -27,7 +29,7 @@ fn first_start_recovers_from_full_disk() {
     let data = format!("node.data_dir={}", dir.path().display());
     let mut full = shell_command(FULL_DISK);
     let (code, errors) = code_and_stderr(
-        &set(set(full.arg("serve"), &EPHEMERAL_PORTS), &[&data, "node.startup_timeout=0s"]).output().unwrap(),
+        &full.arg("serve").settings(EPHEMERAL_PORTS).settings([&data, "node.startup_timeout=0s"]).output().unwrap(),
     );
     assert!(code == Some(1) && errors.contains("cannot write a new secret"), "{code:?}: {errors}");
     assert!(!names(dir.path()).iter().any(|name| name.starts_with("secret")), "{:?}", names(dir.path()));
@@ -47,7 +49,7 @@ fn metadata_recovers_from_full_disk() {
     let mut shell = std::process::Command::new("unshare");
     shell.args(["--mount", "sh", "-c", script, "sh"]).arg(tidings_testkit::binary::binary()).env("DIR", dir.path());
     let settings = ["node.data_dir=.", "node.startup_timeout=0s"];
-    let output = set(set(shell.arg("serve"), &EPHEMERAL_PORTS), &settings).output().unwrap();
+    let output = shell.arg("serve").settings(EPHEMERAL_PORTS).settings(settings).output().unwrap();
     let (_, errors) = code_and_stderr(&output);
     assert!(!errors.contains("damage"), "{errors}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("Tidings is running"), "{errors}");
@@ -64,7 +66,7 @@ fn key_commands_recover_from_full_disk() {
     let (code, errors) = code_and_stderr(&shell_command(FULL_DISK).args(init).output().unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
     assert_eq!(names(dir.path()), [""; 0]);
-    assert!(command(None).args(init).output().unwrap().status.success());
+    command(None).args(init).succeed();
     let made = ["a", "b", "ca.key", "ca.pem", "issued"];
     assert_eq!(names(dir.path()), made);
 
@@ -73,7 +75,7 @@ fn key_commands_recover_from_full_disk() {
     let (code, errors) = code_and_stderr(&shell_command(FULL_DISK).args(rotate).output().unwrap());
     assert!(code == Some(1) && errors.starts_with("error: cannot write"), "{code:?}: {errors}");
     assert_eq!(keys(), before);
-    assert!(command(None).args(rotate).output().unwrap().status.success());
+    command(None).args(rotate).succeed();
     let [a, b] = keys();
     assert!(a == b && a.len() > before[0].len(), "{a}");
     assert_eq!(names(dir.path()), made);
@@ -85,9 +87,7 @@ fn key_commands_recover_from_full_disk() {
 fn warns_about_world_accessible_secrets() {
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name);
-    let pair = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
-    fs::write(path("cert.pem"), pair.cert.pem()).unwrap();
-    fs::write(path("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+    tls::self_signed(dir.path(), "localhost");
     fs::write(path("secret"), "5a".repeat(32)).unwrap();
     let of = |key: &str, name: &str| format!("{key}={}", path(name).display());
     let settings =

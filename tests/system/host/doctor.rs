@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::{binary, command};
 use tidings_testkit::cluster::{Cluster, NO_HEDGING};
@@ -59,11 +58,8 @@ fn new_entries(network: &Network) -> u64 {
 #[ignore = "needs root, ip, iptables, nft"]
 fn finds_exactly_the_injected_faults() {
     // On a busy machine, doctor would rightly find slow links.
-    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &[NO_HEDGING]);
-    for node in ["eu-1", "eu-2"] {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    let mut cluster =
+        Cluster::start_on(Network::Namespaces(Namespaces::new(&["eu", "us", "ap"])), &["eu-1", "eu-2"], &[NO_HEDGING]);
     let doctor = |cluster: &Cluster| {
         let mut command = cluster.network.command("eu", &binary());
         command.arg("doctor").arg("--config").arg(cluster.config("eu-1"));
@@ -73,7 +69,7 @@ fn finds_exactly_the_injected_faults() {
     assert_eq!((code, found(&report)), (Some(0), vec![]), "{report:#}");
 
     let ip = cluster.network.ip("eu-1");
-    let Network::Namespaces(namespaces) = &cluster.network else { unreachable!() };
+    let namespaces = cluster.network.namespaces();
     let finds_and_fixes = |check: &str| {
         let (code, report) = doctor(&cluster);
         assert_eq!((code, found(&report)), (Some(0), vec![check]), "{report:#}");
@@ -106,8 +102,7 @@ fn finds_exactly_the_injected_faults() {
 
     // A stopped node is an error, and the host is still inspected.
     eu.ip(&["link", "set", "up0", "mtu", "1200"]);
-    cluster.signal("eu-1", Signal::TERM);
-    cluster.wait_for_exit("eu-1");
+    cluster.stop("eu-1");
     let (code, report) = doctor(&cluster);
     assert_eq!((code, found(&report)), (Some(1), vec!["mtu"]), "{report:#}");
 }

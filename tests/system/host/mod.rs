@@ -14,19 +14,15 @@ mod restart;
 mod startup_retry;
 mod systemd;
 
-use std::cell::RefCell;
-use std::fs::{self, File};
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-use tempfile::TempDir;
 use tidings_testkit::binary::binary;
 use tidings_testkit::namespace::Namespace;
-use tidings_testkit::udp_client::CONNECT_MAGIC;
-use tidings_testkit::wait::wait_for;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::Client;
 
 /// Settings that avoid port conflicts between concurrent trackers.
 const EPHEMERAL_PORTS: [&str; 3] =
@@ -44,11 +40,6 @@ fn without_environment(command: &mut Command) {
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).stdin(Stdio::null());
 }
 
-/// Adds a `--set` flag for each setting.
-fn set<'c>(command: &'c mut Command, settings: &[&str]) -> &'c mut Command {
-    settings.iter().fold(command, |command, setting| command.args(["--set", setting]))
-}
-
 fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
@@ -59,72 +50,14 @@ fn unique_address(port: u16) -> SocketAddr {
     (Ipv4Addr::new(127, 87, a, b), port).into()
 }
 
-/// Connects a UDP socket, letting the kernel choose the source address.
-fn connected(tracker: SocketAddr) -> io::Result<UdpSocket> {
-    let everywhere: IpAddr =
-        if tracker.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((everywhere, 0))?;
-    socket.connect(tracker)?;
-    Ok(socket)
-}
-
 /// Whether the tracker responds to a UDP connect request.
 fn responds(tracker: SocketAddr) -> bool {
-    let connect = || {
-        let socket = connected(tracker)?;
-        socket.set_read_timeout(Some(Duration::from_millis(200)))?;
-        socket.send(&[&CONNECT_MAGIC.to_be_bytes()[..], &[0; 8]].concat())?;
-        socket.recv(&mut [0; 16])
-    };
-    connect().is_ok()
+    Client::over(Route::to(tracker).timeout(Duration::from_millis(200))).is_some()
 }
 
-/// A child process that, unlike `TrackerProcess`, need not start successfully. Killed on drop.
-struct Process {
-    child: RefCell<Child>,
-    /// Holds the standard error log.
-    dir: TempDir,
-}
-
-impl Process {
-    fn spawn(mut command: Command) -> Self {
-        let dir = TempDir::new().unwrap();
-        let log = File::create(dir.path().join("log")).unwrap();
-        Self::from_child(command.stdout(Stdio::null()).stderr(log).spawn().unwrap(), dir)
-    }
-
-    fn from_child(child: Child, dir: TempDir) -> Self {
-        Self { child: RefCell::new(child), dir }
-    }
-
-    fn in_namespace(namespace: &Namespace, settings: &[&str]) -> Self {
-        let mut command = namespace.command(&binary());
-        without_environment(&mut command);
-        set(command.arg("serve"), settings);
-        Self::spawn(command)
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("log")).unwrap()
-    }
-
-    fn is_alive(&self) -> bool {
-        self.child.borrow_mut().try_wait().unwrap().is_none()
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child.borrow()), signal).unwrap();
-    }
-
-    fn wait(&mut self) -> ExitStatus {
-        wait_for("the process ends", || self.child.get_mut().try_wait().unwrap())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.get_mut().kill();
-        let _ = self.child.get_mut().wait();
-    }
+/// Starts a tracker in a namespace.
+fn serve_in(namespace: &Namespace, settings: &[&str]) -> Process {
+    let mut command = namespace.command(&binary());
+    without_environment(command.arg("serve").settings(settings));
+    Process::spawn(command)
 }

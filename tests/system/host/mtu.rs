@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_testkit::route::Route;
 use tidings_testkit::routed_path::RoutedPath;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
-use tidings_testkit::wait::wait_until;
 
-use super::{Process, connected, responds};
+use super::{responds, serve_in};
 
 const PEERS: u16 = 200;
 /// Number of replies that must arrive without a retry.
@@ -15,16 +15,11 @@ const REPLIES: u32 = 6;
 
 /// Announces many peers, and returns the sizes of the replies that list them.
 fn replies(path: &RoutedPath, addr: &str, settings: &[&str]) -> Vec<usize> {
-    let tracker = Process::in_namespace(&path.tracker, &[&["admin.listen=off"], settings].concat());
+    let tracker = serve_in(&path.tracker, &[&["admin.listen=off"], settings].concat());
     let addr: SocketAddr = addr.parse().unwrap();
-    wait_until("the tracker responds", || {
-        assert!(tracker.is_alive(), "{}", tracker.log());
-        path.client.enter(|| responds(addr))
-    });
+    tracker.wait_until("the tracker responds", || path.client.enter(|| responds(addr)));
     path.client.enter(|| {
-        let mut client = Client { socket: connected(addr).unwrap(), id: 0 };
-        client.socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        client.connect();
+        let client = Client::over(Route::to(addr).timeout(Duration::from_secs(20))).unwrap();
         for port in 1..=PEERS {
             client.announce(&Announce { num_want: 0, ..leecher(port) });
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::wait::wait_until;
 
-use super::{EPHEMERAL_PORTS, Process, responds};
+use super::{EPHEMERAL_PORTS, responds, serve_in};
 
 /// Longer than the interval at which the node checks its interfaces.
 const CHECK_TIME: Duration = Duration::from_secs(3);
@@ -15,8 +15,7 @@ const CHECK_TIME: Duration = Duration::from_secs(3);
 #[test]
 #[ignore = "needs root, ip"]
 fn exits_only_when_the_last_interface_is_removed() {
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
+    let host = Namespace::with_loopback();
     for (name, network) in [("first", "192.0.2"), ("second", "198.51.100")] {
         let peer = format!("{name}-peer");
         host.ip(&["link", "add", name, "type", "veth", "peer", "name", &peer]);
@@ -25,8 +24,8 @@ fn exits_only_when_the_last_interface_is_removed() {
         host.ip(&["link", "set", &peer, "up"]);
         host.enter(|| UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"", format!("{network}.2:9")).unwrap());
     }
-    let mut node = Process::in_namespace(&host, &[]);
-    let local = Process::in_namespace(&host, &EPHEMERAL_PORTS);
+    let node = serve_in(&host, &[]);
+    let local = serve_in(&host, &EPHEMERAL_PORTS);
     wait_until("the node serves", || host.enter(|| responds("127.0.0.1:6969".parse().unwrap())));
 
     host.ip(&["link", "delete", "first"]);

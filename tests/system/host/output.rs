@@ -5,37 +5,33 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
-use tempfile::TempDir;
 use tidings_testkit::binary::command;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
-use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::wait::wait_for;
 
-use super::{Process, responds, set, unique_address};
+use super::{responds, unique_address};
 
 /// Builds a tracker command with debug logging.
 fn serve(udp: SocketAddr) -> Command {
     let mut command = command(None);
     command.arg("serve").env("TIDINGS_LOG", "debug");
     let udp = format!("announce.udp_listen=[\"{udp}\"]");
-    set(&mut command, &[&udp, "announce.http_listen=[]", "admin.listen=off"]);
+    command.settings([&udp, "announce.http_listen=[]", "admin.listen=off"]);
     command
 }
 
 /// Announces, reloads, announces and stops.
 #[track_caller]
 fn assert_serves(child: Child, udp: SocketAddr) {
-    let mut tracker = Process::from_child(child, TempDir::new().unwrap());
-    wait_until("the tracker responds", || {
-        assert!(tracker.is_alive());
-        responds(udp)
-    });
+    let tracker = Process::adopt("the tracker", child, tempfile::tempfile().unwrap());
+    tracker.wait_until("the tracker responds", || responds(udp));
     assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
     tracker.signal(Signal::HUP);
     assert_eq!(Client::new(udp).announce(&leecher(2)).leechers, 2);
     assert!(tracker.is_alive());
-    tracker.signal(Signal::TERM);
-    assert_eq!(tracker.wait().code(), Some(0));
+    tracker.shut_down();
 }
 
 #[test]
@@ -80,7 +76,7 @@ fn unwritable_stdout_fails_command() {
 #[test]
 #[ignore = "slow"]
 fn ignores_unused_signals() {
-    let mut tracker = TrackerProcess::start(&[]);
+    let tracker = TrackerProcess::start(&[]);
     for signal in [
         Signal::USR1,
         Signal::USR2,

@@ -1,31 +1,18 @@
 //! With the default per-host limits, one client cannot exhaust a node's peer capacity or memory.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
-use socket2::{Domain, Socket, Type};
-use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::load::Load;
+use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
-use tidings_testkit::wait::WAIT_TIMEOUT;
 
 const ATTACKER: [u8; 4] = [127, 77, 0, 1];
 
 fn start(setting: &str) -> TrackerProcess {
     TrackerProcess::start(&["announce.threads=1", setting].map(String::from))
-}
-
-/// Sends `bytes` on a new connection from the attacker's address, with a small receive buffer.
-fn send(tracker: &TrackerProcess, bytes: &[u8]) -> TcpStream {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::from((ATTACKER, 0)).into()).unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    socket.connect(&tracker.http[0].into()).unwrap();
-    let mut stream = TcpStream::from(socket);
-    // The node may have closed it already.
-    let _ = stream.write_all(bytes);
-    stream
 }
 
 #[test]
@@ -47,15 +34,15 @@ fn one_host_cannot_fill_the_store() {
 fn unread_full_scrapes_use_bounded_memory() {
     let tracker = start("announce.full_scrape=true");
     // Each swarm list takes 2 MB, and the response does not fit in the socket buffers.
-    let fill = format!("load --target udp://{} --fill --duration 0s --swarms 100000 --peers 100000", tracker.udp[0]);
-    let output = command(None).args(fill.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    Load::udp(None, tracker.udp[0], "--fill --duration 0s --swarms 100000 --peers 100000").expect_success();
     let (before, _) = tracker.memory();
 
     let mut unread = Vec::new();
     let mut begun = 0;
     for _ in 0..100 {
-        let mut stream = send(&tracker, b"GET /scrape HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
+        let mut stream = Route::to(tracker.http[0]).source(ATTACKER).slow_reader().unwrap();
+        // The node may have closed it already.
+        let _ = stream.write_all(http::request("/scrape", "connection: close\r\n").as_bytes());
         // Receiving 1 KiB proves that the list was allocated; a rejection is shorter.
         begun += u32::from(stream.read_exact(&mut [0; 1024]).is_ok());
         unread.push(stream);

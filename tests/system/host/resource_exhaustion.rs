@@ -1,61 +1,31 @@
 //! Simultaneous exhaustion of file descriptors, socket memory and disk space.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{scope, sleep};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::path::Path;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
+use rand::RngExt;
 use tempfile::TempDir;
 use tidings_testkit::binary::{binary, env_number};
+use tidings_testkit::disk::Disk;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::http;
+use tidings_testkit::hostile::Forge;
+use tidings_testkit::hostile::http::malformed_request;
 use tidings_testkit::namespace::Namespace;
-use tidings_testkit::udp_client::{Announce, CONNECT_MAGIC, Client, head, leecher};
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, head, leecher};
 use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, traffic};
 
-use super::{Process, responds, set, without_environment};
+use super::{responds, without_environment};
 
 /// Maximum time that `/readyz` may disagree with the node's ability to serve.
 const MAX_READINESS_MISMATCH: Duration = Duration::from_secs(5);
 /// Number of client threads.
 const CLIENTS: u64 = 4;
-
-/// A file system of 2 MiB.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    fn mount() -> Self {
-        let dir = TempDir::new().unwrap();
-        let status = Command::new("mount").args(["-t", "tmpfs", "-o", "size=2m", "tmpfs"]).arg(dir.path()).status();
-        assert!(status.unwrap().success(), "cannot mount a tmpfs");
-        Self(dir)
-    }
-
-    fn fill(&self) {
-        let mut file = std::fs::File::create(self.filler()).unwrap();
-        while file.write_all(&[0; 4096]).is_ok() {}
-    }
-
-    fn empty(&self) {
-        std::fs::remove_file(self.filler()).unwrap();
-    }
-
-    fn filler(&self) -> PathBuf {
-        self.0.path().join("filler")
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
-    }
-}
 
 /// Starts a tracker with 4 KiB TCP buffers and 256 file descriptors.
 fn tracker(host: &Namespace, data: &Path) -> Process {
@@ -66,43 +36,33 @@ fn tracker(host: &Namespace, data: &Path) -> Process {
     command.args(["-c", "ulimit -n 256; exec \"$0\" \"$@\""]).arg(binary());
     without_environment(&mut command);
     let data = format!("node.data_dir={}", data.display());
-    set(command.arg("serve"), &[&data, "node.snapshot_interval=1s", "limits.http_idle_timeout=5s"]);
+    command.arg("serve").settings([&data, "node.snapshot_interval=1s", "limits.http_idle_timeout=5s"]);
     Process::spawn(command)
 }
 
 /// Performs one random client action, valid or not.
-fn act(random: &mut StdRng, udp: SocketAddr, http: SocketAddr, open: &mut Vec<TcpStream>) {
-    let announce = Announce { info_hash: [random.random_range(0..50); 20], ..leecher(random.random_range(1..2000)) };
-    match random.random_range(0..6) {
+fn act(forge: &mut Forge, addr: SocketAddr, open: &mut Vec<TcpStream>) {
+    let route = Route::to(addr).timeout(Duration::from_secs(1));
+    match forge.rng.random_range(0..6) {
         0 => {
-            let socket = UdpSocket::bind((udp.ip(), 0)).unwrap();
-            for _ in 0..random.random_range(1..2000) {
+            let socket = route.udp().unwrap();
+            for _ in 0..forge.rng.random_range(1..2000) {
                 // Drops are expected.
-                let _ = socket.send_to(&head(CONNECT_MAGIC, 0, 1), udp);
+                let _ = socket.send(&head(CONNECT_MAGIC, CONNECT, 1));
             }
         }
-        1 => {
-            let mut noise = vec![0; random.random_range(0..1500)];
-            random.fill(&mut noise[..]);
-            let _ = UdpSocket::bind((udp.ip(), 0)).unwrap().send_to(&noise, udp);
-        }
-        2 => {
-            let socket = UdpSocket::bind((udp.ip(), 0)).unwrap();
-            let _ = socket.send_to(&announce.bytes(random.random(), 1), udp);
-        }
-        3 => open.extend(TcpStream::connect_timeout(&http, Duration::from_secs(1))),
+        1 | 2 => _ = route.udp().unwrap().send(&forge.datagram(0)),
+        3 => open.extend(route.tcp()),
         4 => {
-            if let Ok(mut stream) = TcpStream::connect_timeout(&http, Duration::from_secs(1)) {
-                let _ =
-                    stream.write_all(&b"GET /announce?info_hash=%00 HTTP/1.1\r\n\r\n"[..random.random_range(1..40)]);
+            if let Ok(mut stream) = route.tcp() {
+                let _ = stream.write_all(&malformed_request(forge));
                 let _ = stream.shutdown(Shutdown::Write);
-                stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
                 let _ = stream.read(&mut [0; 64]);
             }
         }
-        _ => _ = announced(http, announce.port),
+        _ => _ = announced(addr, forge.rng.random_range(1..2000)),
     }
-    if open.len() > 200 || random.random_bool(0.01) {
+    if open.len() > 200 || forge.rng.random_bool(0.01) {
         open.clear();
     }
 }
@@ -110,7 +70,7 @@ fn act(random: &mut StdRng, udp: SocketAddr, http: SocketAddr, open: &mut Vec<Tc
 /// Whether an HTTP announce succeeds.
 fn announced(http: SocketAddr, port: u16) -> bool {
     let target = http::announce_target(&[9; 20], port, "");
-    http::send(http, &format!("GET {target}"), "").is_ok_and(|reply| reply.contains(b"8:interval"))
+    http::try_get(http, &target).is_ok_and(|reply| reply.contains(b"8:interval"))
 }
 
 /// Whether every address serves both UDP and HTTP.
@@ -122,41 +82,27 @@ fn serves(addrs: &[SocketAddr]) -> bool {
 #[ignore = "needs root, ip, mount"]
 fn readiness_stays_accurate_under_exhaustion() {
     let time = Duration::from_secs(env_number("EXHAUSTION_SECONDS", choose(12, 1800)));
-    let disk = SmallDisk::mount();
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
-    let tracker = tracker(&host, disk.0.path());
+    let dir = TempDir::new().unwrap();
+    let disk = Disk::tmpfs(dir.path().join("data"), 2 << 20);
+    let host = Namespace::with_loopback();
+    let tracker = tracker(&host, disk.path());
     let addrs: Vec<SocketAddr> = ["127.0.0.1:6969", "[::1]:6969"].map(|addr| addr.parse().unwrap()).into();
     let admin = SocketAddr::from(([127, 0, 0, 1], 7070));
-    let is_ready = || http::send(admin, "GET /readyz", "").is_ok_and(|reply| reply.status == 200);
-    wait_until("the tracker is ready", || {
-        assert!(tracker.is_alive(), "{}", tracker.log());
-        host.enter(is_ready)
-    });
+    let is_ready = || http::is_ok(admin, "/readyz");
+    tracker.wait_until("the tracker is ready", || host.enter(is_ready));
 
-    let done = AtomicBool::new(false);
     let began = Instant::now();
     let mut longest = Duration::ZERO;
     let mut samples = 0u64;
     let mut disk_fills = 0;
-    scope(|scope| {
-        for seed in 0..CLIENTS {
-            let host = &host;
-            let addrs = &addrs;
-            let done = &done;
-            scope.spawn(move || {
-                host.enter(|| {
-                    let mut random = StdRng::seed_from_u64(seed);
-                    let mut open = Vec::new();
-                    while !done.load(Relaxed) {
-                        let addr = addrs[random.random_range(0..2)];
-                        act(&mut random, addr, addr, &mut open);
-                        sleep(Duration::from_millis(random.random_range(0..20)));
-                    }
-                });
-            });
-        }
-        host.enter(|| {
+    let client = |seed| {
+        let mut forge = Forge::new(seed);
+        let mut open = Vec::new();
+        let addr = addrs[seed as usize % addrs.len()];
+        move || act(&mut forge, addr, &mut open)
+    };
+    host.enter(|| {
+        traffic::beside(Duration::from_millis(10), (0..CLIENTS).map(client), || {
             let mut wrong_since = None;
             let mut full = false;
             while began.elapsed() < time {
@@ -169,7 +115,7 @@ fn readiness_stays_accurate_under_exhaustion() {
                         disk_fills += 1;
                         disk.fill()
                     } else {
-                        disk.empty()
+                        disk.free()
                     }
                     full = half;
                 }
@@ -183,7 +129,6 @@ fn readiness_stays_accurate_under_exhaustion() {
                 sleep(Duration::from_millis(100));
             }
         });
-        done.store(true, Relaxed);
     });
 
     assert!(samples > 0 && disk_fills > 0, "the disk was never full while sampling");

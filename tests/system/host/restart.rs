@@ -1,26 +1,26 @@
 //! Restarts with sockets preserved in systemd's file descriptor store.
 
+use std::fs::File;
 use std::io::{ErrorKind, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use rustix::fs::fstat;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_testkit::binary::command;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
-use tidings_testkit::load_report::Report;
+use tidings_testkit::load::Load;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::udp_client::{Client, HASH, leecher};
 use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
 
-use super::{Process, set, shell_command, unique_address};
+use super::{shell_command, unique_address};
 
 /// A mock service manager with a file descriptor store.
 struct Manager {
@@ -43,21 +43,18 @@ impl Manager {
         assert!(self.kept.len() <= 3);
         let stream =
             |at: usize| self.kept.get(at).map_or_else(Stdio::null, |(_, socket)| socket.try_clone().unwrap().into());
-        let dir = TempDir::new().unwrap();
-        let log = dir.path().join("log");
-        fs::write(&log, "").unwrap();
+        let log = tempfile::NamedTempFile::new_in(&self.dir).unwrap().keep().unwrap().1;
         // `exec` keeps the process id of the shell.
         let mut command = shell_command("exec 3<&0 4<&1 5<&2 </dev/null >/dev/null 2>\"$LOG\"; export LISTEN_PID=$$");
-        command.stdin(stream(0)).stdout(stream(1)).stderr(stream(2)).env("LOG", log);
+        command.stdin(stream(0)).stdout(stream(1)).stderr(stream(2)).env("LOG", &log);
         command.env("LISTEN_FDS", self.kept.len().to_string()).env("NOTIFY_SOCKET", self.dir.path().join("notify"));
-        set(command.arg("serve"), &["announce.http_listen=[]", "announce.threads=1", "admin.listen=off"]);
-        Process::from_child(set(&mut command, settings).spawn().unwrap(), dir)
+        command.arg("serve").settings(["announce.http_listen=[]", "announce.threads=1", "admin.listen=off"]);
+        Process::adopt("the tracker", command.settings(settings).spawn().unwrap(), File::open(log).unwrap())
     }
 
     /// Handles notifications until `READY=1`.
     fn wait_until_ready(&mut self, tracker: &Process) {
-        wait_until("the tracker is ready", || {
-            assert!(tracker.is_alive(), "{}", tracker.log());
+        tracker.wait_until("the tracker is ready", || {
             std::iter::from_fn(|| self.receive()).any(|state| state.contains("READY=1"))
         });
     }
@@ -97,11 +94,6 @@ fn listen(udp: &[SocketAddr]) -> String {
     format!("announce.udp_listen={udp:?}")
 }
 
-fn stop(mut tracker: Process) {
-    tracker.signal(Signal::TERM);
-    assert_eq!(tracker.wait().code(), Some(0), "{}", tracker.log());
-}
-
 #[test]
 #[ignore = "slow"]
 fn restart_loses_no_datagrams() {
@@ -115,20 +107,16 @@ fn restart_loses_no_datagrams() {
 
     // Requests are not retried, so the kernel must queue everything that arrives during the restart.
     let (rate, peers) = choose((300, 10_000), (20_000, 200_000));
-    let mut load = command(None);
-    load.args(["load", "--json", "--mode", "open", "--duration", "12s", "--timeout", "10s", "--scrapes", "0"]);
-    load.args(["--rate", &rate.to_string(), "--peers", &peers.to_string(), "--target", &format!("udp://{udp}")]);
-    let mut load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let args = format!("--mode open --duration 12s --timeout 10s --scrapes 0 --rate {rate} --peers {peers}");
+    let mut load = Load::udp(None, udp, &args);
     thread::sleep(Duration::from_secs(5));
-    stop(first);
+    first.shut_down();
     let second = manager.start(&settings);
     manager.wait_until_ready(&second);
     assert_eq!(manager.addresses(), [udp; 2]);
-    assert!(load.try_wait().unwrap().is_none(), "the load ended before the restart completed");
+    assert!(load.is_running(), "the load ended before the restart completed");
 
-    let output = load.wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report = Report::read(&output.stdout, &output.stderr);
+    let report = load.expect_success();
     println!("{} responses; p99 of each second, in ms: {}", report.responses(), report.p99_timeline());
     let mut figures = Figures::default();
     figures.zero("datagrams lost by a restart", report.errors());
@@ -141,7 +129,7 @@ fn start_and_stop(settings: &[&str]) -> Manager {
     let mut manager = Manager::new();
     let tracker = manager.start(settings);
     manager.wait_until_ready(&tracker);
-    stop(tracker);
+    tracker.shut_down();
     manager
 }
 
@@ -200,7 +188,7 @@ fn cluster_node_drops_announces_queued_during_restart() {
     manager.wait_until_ready(&tracker);
     let [udp, tcp] = manager.addresses()[..] else { panic!("two sockets are kept") };
     let client = Client::new(udp);
-    stop(tracker);
+    tracker.shut_down();
     client.socket.send(&leecher(1).bytes(client.id, 7)).unwrap();
     let mut waiting = TcpStream::connect(tcp).unwrap();
     waiting.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();

@@ -4,17 +4,17 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_cluster::key_dir::{CA, CERT, GOSSIP_KEYS, KEY, SECRET};
 use tidings_cluster::node_verifier::node_name;
 use tidings_testkit::binary::command;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_until;
 
-use super::{EPHEMERAL_PORTS, Process, code_and_stderr, responds, set, unique_address};
+use super::{EPHEMERAL_PORTS, code_and_stderr, responds, serve_in, unique_address};
 
 const ADDRESS: &str = "192.0.2.7";
 /// Longer than any test timeout, so the node never gives up.
@@ -23,36 +23,30 @@ const LONG_STARTUP_TIMEOUT: &str = "node.startup_timeout=600s";
 #[test]
 #[ignore = "needs root, ip"]
 fn waits_for_listen_address() {
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
+    let host = Namespace::with_loopback();
     let udp = format!("announce.udp_listen=[\"{ADDRESS}:6969\"]");
     let settings = |timeout| [udp.as_str(), "announce.http_listen=[]", timeout];
 
-    let mut given_up = Process::in_namespace(&host, &settings("node.startup_timeout=0s"));
+    let given_up = serve_in(&host, &settings("node.startup_timeout=0s"));
     assert_eq!(given_up.wait().code(), Some(1), "{}", given_up.log());
     let message =
         "error: cannot listen on UDP 192.0.2.7:6969: this host has no such address; change announce.udp_listen\n";
     assert_eq!(given_up.log(), message);
 
     let waits = || {
-        let started = Process::in_namespace(&host, &settings(LONG_STARTUP_TIMEOUT));
+        let started = serve_in(&host, &settings(LONG_STARTUP_TIMEOUT));
         wait_until("the tracker waits", || started.log().contains("cannot start yet; retrying for up to 600s"));
         started
     };
-    let mut stopped = waits();
-    stopped.signal(Signal::TERM);
-    assert_eq!(stopped.wait().code(), Some(0), "{}", stopped.log());
+    let stopped = waits();
+    stopped.shut_down();
 
-    let mut tracker = waits();
+    let tracker = waits();
     host.ip(&["addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"]);
     let addr = format!("{ADDRESS}:6969").parse().unwrap();
-    wait_until("the tracker listens", || {
-        assert!(tracker.is_alive(), "{}", tracker.log());
-        host.enter(|| responds(addr))
-    });
+    tracker.wait_until("the tracker listens", || host.enter(|| responds(addr)));
     assert_eq!(host.enter(|| Client::new(addr).announce(&leecher(1))).leechers, 1);
-    tracker.signal(Signal::TERM);
-    assert_eq!(tracker.wait().code(), Some(0), "{}", tracker.log());
+    tracker.shut_down();
 }
 
 #[test]
@@ -66,7 +60,7 @@ fn unresolvable_name_is_a_runtime_error() {
     fs::write(&secret, format!("{}\n", "5a".repeat(32))).unwrap();
     let secret = format!("cluster.secret_file={}", secret.display());
     let rest = ["cluster.advertise_host=tidings-1.invalid", "node.startup_timeout=0s", &secret];
-    let mut started = Process::in_namespace(&host, &[&cluster[..], &rest].concat());
+    let started = serve_in(&host, &[&cluster[..], &rest].concat());
     assert_eq!(started.wait().code(), Some(1), "{}", started.log());
     assert!(started.log().contains("cannot resolve cluster.advertise_host"), "{}", started.log());
 }
@@ -75,8 +69,7 @@ fn unresolvable_name_is_a_runtime_error() {
 #[test]
 #[ignore = "needs root, ip"]
 fn startup_timeout_exits_with_1() {
-    let host = Namespace::create();
-    host.ip(&["link", "set", "lo", "up"]);
+    let host = Namespace::with_loopback();
     let dir = TempDir::new().unwrap();
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let _first = TrackerProcess::start(std::slice::from_ref(&data));
@@ -88,9 +81,8 @@ fn startup_timeout_exits_with_1() {
     let name = [&cluster[..], &["cluster.advertise_host=tidings-1.invalid", &secret]].concat();
 
     let obstacles = [vec![data.as_str()], vec![udp.as_str()], name];
-    let mut started =
-        obstacles.map(|settings| Process::in_namespace(&host, &[&EPHEMERAL_PORTS[..], &settings].concat()));
-    let codes = started.each_mut().map(|it| it.wait().code());
+    let started = obstacles.map(|settings| serve_in(&host, &[&EPHEMERAL_PORTS[..], &settings].concat()));
+    let codes = started.each_ref().map(|it| it.wait().code());
     let logs = started.each_ref().map(Process::log);
     assert_eq!(codes, [Some(1); 3], "{logs:#?}");
     assert!(logs.iter().all(|log| log.contains("cannot start yet")), "{logs:#?}");
@@ -106,23 +98,20 @@ fn waits_for_data_directory_and_port() {
 
     for taken in [&data, &udp] {
         let mut command = command(None);
-        let output = set(set(command.arg("serve"), &EPHEMERAL_PORTS), &[taken, "node.startup_timeout=0s"]).output();
+        let output =
+            command.arg("serve").settings(EPHEMERAL_PORTS).settings([taken, "node.startup_timeout=0s"]).output();
         let (code, errors) = code_and_stderr(&output.unwrap());
         assert!(code == Some(1) && errors.contains(" in use") && errors.lines().count() == 1, "{code:?}: {errors}");
     }
 
     let addr = first.udp[0];
     let mut second = command(None);
-    set(set(second.arg("serve"), &EPHEMERAL_PORTS), &[&data, &udp, LONG_STARTUP_TIMEOUT]);
-    let mut second = Process::spawn(second);
+    second.arg("serve").settings(EPHEMERAL_PORTS).settings([&data, &udp, LONG_STARTUP_TIMEOUT]);
+    let second = Process::spawn(second);
     wait_until("the second waits", || second.log().contains("cannot start yet"));
     assert_eq!(first.terminate().code(), Some(0));
-    wait_until("the second listens", || {
-        assert!(second.is_alive(), "{}", second.log());
-        responds(addr)
-    });
-    second.signal(Signal::TERM);
-    assert_eq!(second.wait().code(), Some(0), "{}", second.log());
+    second.wait_until("the second listens", || responds(addr));
+    second.shut_down();
 }
 
 /// A host without a battery-backed clock boots in the past. A certificate from the future simulates this, and
@@ -153,7 +142,7 @@ fn waits_for_clock_to_be_set() {
 
     let keys = format!("cluster.keys_dir={}", dir.path().display());
     let mut given_up = command(None);
-    let output = set(set(given_up.arg("serve"), &EPHEMERAL_PORTS), &[&keys, "node.startup_timeout=0s"]).output();
+    let output = given_up.arg("serve").settings(EPHEMERAL_PORTS).settings([&keys, "node.startup_timeout=0s"]).output();
     let (code, errors) = code_and_stderr(&output.unwrap());
     let found = ["error: the clock of this host is behind", "3000-01-01T00:00:00Z"].map(|part| errors.contains(part));
     assert_eq!((code, found), (Some(1), [true; 2]), "{errors}");
@@ -161,14 +150,10 @@ fn waits_for_clock_to_be_set() {
     let addr = unique_address(6973);
     let udp = format!("announce.udp_listen=[\"{addr}\"]");
     let mut waiting = command(None);
-    set(set(waiting.arg("serve"), &EPHEMERAL_PORTS), &[&keys, &udp, LONG_STARTUP_TIMEOUT]);
-    let mut tracker = Process::spawn(waiting);
+    waiting.arg("serve").settings(EPHEMERAL_PORTS).settings([&keys, &udp, LONG_STARTUP_TIMEOUT]);
+    let tracker = Process::spawn(waiting);
     wait_until("the tracker waits", || tracker.log().contains("cannot start yet"));
     write(CERT, &valid_from(2000));
-    wait_until("the tracker listens", || {
-        assert!(tracker.is_alive(), "{}", tracker.log());
-        responds(addr)
-    });
-    tracker.signal(Signal::TERM);
-    assert_eq!(tracker.wait().code(), Some(0), "{}", tracker.log());
+    tracker.wait_until("the tracker listens", || responds(addr));
+    tracker.shut_down();
 }

@@ -8,9 +8,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
 
-use super::{Process, responds, set, unique_address};
+use super::{responds, unique_address};
 
 const UNIT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/systemd/tidings.service");
 
@@ -34,8 +35,8 @@ fn notifies_start_reload_and_stop() {
     command.arg("serve").env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", "900000");
     let [listen, blocked_setting] =
         [format!("announce.udp_listen=[\"{udp}\"]"), format!("acl.blocked_networks_file={}", blocked.display())];
-    set(&mut command, &[&listen, &blocked_setting, "announce.http_listen=[]", "admin.listen=off"]);
-    let mut tracker = Process::from_child(command.spawn().unwrap(), TempDir::new().unwrap());
+    command.settings([&listen, &blocked_setting, "announce.http_listen=[]", "admin.listen=off"]);
+    let tracker = Process::adopt("the tracker", command.spawn().unwrap(), tempfile::tempfile().unwrap());
     assert!(notification().contains("FDSTORE=1\n"), "sockets must be stored first");
     let started = notification();
     assert!(started.contains("READY=1\n") && started.contains("STATUS=serving clients"), "{started}");

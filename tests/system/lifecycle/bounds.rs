@@ -1,27 +1,23 @@
 //! Memory, disk and idle traffic follow the live data, not the history.
 
-use std::cell::Cell;
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-use tidings_protocol::client::parse_head;
 use tidings_testkit::delay_line::Wan;
+use tidings_testkit::disk::Disk;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::http::Session;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
+use tidings_testkit::route::Route;
+use tidings_testkit::traffic;
 use tidings_testkit::wait::wait_until;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::{MB, assert_totals, cluster};
 use crate::hosts::{Host, wait_for_cluster};
-use crate::private::{block_on, passkey, target, text_field};
+use crate::private::{passkey, target};
 
 /// Lets one address announce for all users.
 pub(super) const PROXY: &str = "--set announce.trusted_proxies=[\"127.0.0.0/8\",\"10.0.0.0/8\"]";
@@ -46,7 +42,7 @@ impl Population {
         self.accounts() * self.runs * RUN_ANNOUNCES
     }
 
-    fn request(&self, account: u64, round: u64) -> String {
+    fn send(&self, session: &mut Session, account: u64, round: u64) {
         // Scattered, as real announces are.
         let account = account * 2_654_435_761 % self.accounts();
         let user = 1 + (account % u64::from(self.users)) as u32;
@@ -59,78 +55,34 @@ impl Population {
         };
         let target = target(&passkey(user), torrent, &format!("&uploaded={}&event={event}&numwant=0", step * MB));
         let [_, a, b, c] = user.to_be_bytes();
-        format!("GET {target} HTTP/1.1\r\nhost: t\r\nx-forwarded-for: 11.{a}.{b}.{c}\r\n\r\n")
+        let header = format!("x-forwarded-for: 11.{a}.{b}.{c}\r\n");
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            match session.get(&target, &header).map(|reply| reply.text()) {
+                Ok(reply) if reply.contains("10:tracker id") => return,
+                other => assert!(Instant::now() < deadline, "an announce is refused for good: {other:?}"),
+            }
+            sleep(Duration::from_millis(200));
+        }
     }
 
     /// Sends all announces, each to any of `hosts` and until it is recorded. Returns the uploaded bytes.
     pub(super) fn announce(&self, hosts: &[&Host<'_>]) -> u64 {
-        let addrs: Vec<_> = hosts.iter().map(|host| host.addr(6969)).collect();
-        let all = async || {
-            let mut streams: Vec<_> = addrs.iter().cycle().take(CONNECTIONS).map(|addr| (*addr, None)).collect();
-            for round in 0..self.runs * RUN_ANNOUNCES {
-                let next = Cell::new(0);
-                let send = async |(addr, stream): &mut (SocketAddr, Option<TcpStream>)| {
-                    while next.get() < self.accounts() {
-                        let request = self.request(next.replace(next.get() + 1), round);
-                        let deadline = Instant::now() + Duration::from_secs(30);
-                        while let Err(reply) = exchange(*addr, stream, &request).await {
-                            assert!(Instant::now() < deadline, "an announce is refused for good: {reply}");
-                            tokio::time::sleep(Duration::from_millis(200)).await;
-                        }
-                    }
-                };
-                join_all(streams.iter_mut().map(send)).await;
-            }
-        };
-        hosts[0].network.enter(&hosts[0].id[..2], || block_on(all()));
+        let routes = hosts.iter().map(|host| Route::to(host.addr(6969)));
+        let mut sessions: Vec<_> = routes.cycle().take(CONNECTIONS).map(Session::new).collect();
+        for round in 0..self.runs * RUN_ANNOUNCES {
+            let send = |(session, first): (&mut Session, u64)| {
+                for account in (first..self.accounts()).step_by(CONNECTIONS) {
+                    self.send(session, account, round);
+                }
+            };
+            hosts[0].network.enter(&hosts[0].id[..2], || traffic::concurrently(sessions.iter_mut().zip(0..), send));
+        }
         self.accounts() * self.runs * (RUN_ANNOUNCES - 1) * MB
     }
 }
 
-/// Succeeds if the reply has a `tracker id`, which shows that the announce was recorded.
-async fn exchange(addr: SocketAddr, open: &mut Option<TcpStream>, request: &str) -> Result<(), String> {
-    let mut stream = match open.take() {
-        Some(stream) => stream,
-        None => TcpStream::connect(addr).await.map_err(|error| error.to_string())?,
-    };
-    stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-    let mut reply = Vec::with_capacity(1024);
-    while parse_head(&reply).unwrap().and_then(|head| head.total).is_none_or(|total| reply.len() < total) {
-        if stream.read_buf(&mut reply).await.map_err(|error| error.to_string())? == 0 {
-            return Err("the connection was closed".into());
-        }
-    }
-    *open = Some(stream);
-    text_field(&reply, "tracker id").map(drop).ok_or_else(|| reply.escape_ascii().to_string())
-}
-
-/// A small file system for a host's data directory, which is unmounted on drop.
-struct Disk(PathBuf);
-
-impl Disk {
-    fn mount(host: &Host<'_>, bytes: u64) -> Self {
-        let disk = Self(host.path("data"));
-        fs::create_dir(&disk.0).unwrap();
-        let size = format!("size={bytes},mode=700");
-        assert!(
-            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&disk.0).status().unwrap().success()
-        );
-        disk
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
 impl Host<'_> {
-    fn peak_memory(&self) -> u64 {
-        let process = procfs::process::Process::new(self.node.as_ref().unwrap().id().cast_signed()).unwrap();
-        process.status().unwrap().vmhwm.unwrap() * 1024
-    }
-
     fn ledger_bytes(&self) -> u64 {
         let files = ["data/accounts", "data/journal"].into_iter().flat_map(|dir| fs::read_dir(self.path(dir)).unwrap());
         // A checkpoint may remove a file meanwhile.
@@ -146,7 +98,7 @@ impl Host<'_> {
 fn run_with_absent_node(population: &Population, disk_bytes: u64) {
     let network = Network::loopback();
     let [mut eu, mut us, mut ap] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
-    let _disks = [&eu, &us, &ap].map(|host| Disk::mount(host, disk_bytes));
+    let _disks = [&eu, &us, &ap].map(|host| Disk::tmpfs(host.path("data"), disk_bytes));
     let token = eu.init(&format!("--set private.enabled=true {PROXY}"));
     for host in [&mut us, &mut ap] {
         host.join(&format!("{token} {PROXY}"));
@@ -171,7 +123,7 @@ fn run_with_absent_node(population: &Population, disk_bytes: u64) {
         let Host { id, .. } = host;
         let uploaded = host.uploaded();
         figures.check(&format!("{id}: uploaded"), format!("{uploaded:?}"), total, uploaded == Ok(total));
-        let memory = host.peak_memory() / MIB;
+        let memory = host.node.as_ref().unwrap().memory().1 / MIB;
         figures.check(&format!("{id}: peak memory in MiB"), memory, "< 256", memory < 256);
         figures.note(
             &format!("{id}: ledger files in MiB"),

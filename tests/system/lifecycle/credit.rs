@@ -9,7 +9,7 @@ use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, TORRENTS, USERS, assert_totals, cluster};
+use super::{MB, TORRENTS, USERS, assert_totals, cluster, form};
 use crate::hosts::{Host, wait_for_cluster};
 use crate::private::{passkey, target, text_field};
 
@@ -48,17 +48,9 @@ fn total(host: &Host<'_>, user: u32, name: &str) -> u64 {
 }
 
 fn single_node<'a>(network: &'a Network, setting: &str) -> Host<'a> {
-    let mut host = Host::new(network, "eu-1");
-    host.init(&format!("--set private.enabled=true --set {setting}"));
-    wait_for_cluster(&[&host]);
+    let [host] = form(network, ["eu-1"], &format!("--set private.enabled=true --set {setting}"));
     host.import(USERS, TORRENTS);
     host
-}
-
-fn restart_with_clock(host: &mut Host<'_>, clock: Option<&'static str>) {
-    host.clock = clock;
-    host.restart();
-    host.wait_until_ready();
 }
 
 #[test]
@@ -149,10 +141,10 @@ fn corrected_clock_adds_no_seed_time() {
     let first = announce(&eu, 2, "&event=started");
     // Unlike a `started`, this is answered only once it is on disk, with all announces before it.
     assert_eq!(eu.announce(5, 1, ""), None);
-    restart_with_clock(&mut eu, Some("+2h"));
+    eu.reboot_with_clock(Some("+2h"));
     sleep(Duration::from_secs(choose(4, 22)));
     announce(&eu, 1, "");
-    restart_with_clock(&mut eu, None);
+    eu.reboot_with_clock(None);
     sleep(Duration::from_secs(choose(4, 22)));
     let last = announce(&eu, 2, "");
 
@@ -173,14 +165,14 @@ fn checkpoint_under_a_wrong_clock_forgets_no_client() {
     announce_both(&eu, &mut client, "&event=started");
     announce_both(&eu, &mut client, &format!("&uploaded={}", 20 * MB));
 
-    restart_with_clock(&mut eu, Some("+30d"));
+    eu.reboot_with_clock(Some("+30d"));
     // The second checkpoint is certain to have begun after the node was complete.
     for _ in 0..2 {
         assert_eq!(eu.announce(3, 1, ""), None);
         let metrics = || Metrics::parse(&eu.admin_get("/metrics").text());
         wait_until("a checkpoint is written", || metrics().sum("tidings_accounting_unsettled_announces", &[]) == 0.0);
     }
-    restart_with_clock(&mut eu, None);
+    eu.reboot_with_clock(None);
     announce_both(&eu, &mut client, &format!("&uploaded={}", 2020 * MB));
     assert_eq!([1, 2].map(|user| total(&eu, user, "uploaded")), [2020 * MB; 2]);
 }
@@ -190,9 +182,9 @@ fn checkpoint_under_a_wrong_clock_forgets_no_client() {
 fn corrected_clock_does_not_reorder_the_announces_of_a_later_cut() {
     let network = Network::loopback();
     let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
-    restart_with_clock(&mut eu, Some("+2h"));
+    eu.reboot_with_clock(Some("+2h"));
     eu.upload(2..=2, MB);
-    restart_with_clock(&mut eu, None);
+    eu.reboot_with_clock(None);
     wait_for_cluster(&[&eu, &us]);
     assert_eq!(eu.announce(1, 1, "&event=started"), None);
     assert_eq!(eu.announce(1, 1, &format!("&uploaded={}", 100 * MB)), None);

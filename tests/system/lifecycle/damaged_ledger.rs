@@ -5,9 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, TORRENTS, USERS, assert_totals, cluster};
+use super::{MB, TORRENTS, USERS, assert_totals, cluster, form};
 use crate::hosts::{Host, wait_for_cluster};
 
 const TOTAL: u64 = USERS as u64 * MB;
@@ -43,12 +44,7 @@ impl Host<'_> {
 
 /// Creates a cluster whose accounts, with [`TOTAL`] bytes, are all in the checkpoint.
 fn settled_cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> [Host<'a>; N] {
-    let mut hosts = ids.map(|id| Host::new(network, id));
-    let token = hosts[0].init(&format!("--set private.enabled=true {CHECKPOINTS}"));
-    for host in &mut hosts[1..] {
-        host.join(&token);
-    }
-    wait_for_cluster(&hosts.each_ref());
+    let hosts = form(network, ids, &format!("--set private.enabled=true {CHECKPOINTS}"));
     hosts[0].import(USERS, TORRENTS);
     hosts[0].upload(1..=USERS, MB);
     assert_totals(&hosts.each_ref(), TOTAL);

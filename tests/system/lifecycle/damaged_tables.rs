@@ -5,10 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
-use super::{USERS, cluster, token_in};
-use crate::hosts::{Host, wait_for_cluster};
+use super::{USERS, cluster};
+use crate::hosts::{Host, token_in, wait_for_cluster};
 
 impl Host<'_> {
     /// Flips a bit in the last occurrence of `text` in a directory of the data, and returns the name of the file.

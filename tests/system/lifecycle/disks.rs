@@ -6,10 +6,11 @@ use std::{fs, thread};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::choose;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, USERS, assert_totals, bounds, cluster, token_in};
-use crate::hosts::{Host, wait_for_cluster};
+use super::{MB, USERS, assert_totals, bounds, cluster};
+use crate::hosts::{Host, token_in, wait_for_cluster};
 
 const TOTAL: u64 = USERS as u64 * MB;
 

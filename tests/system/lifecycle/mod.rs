@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
@@ -32,24 +32,25 @@ const MB: u64 = 1_000_000;
 const USERS: u32 = 20;
 const TORRENTS: u32 = 3;
 
-/// Creates a private cluster with `tidings cluster init` and `join`, and imports users and torrents.
-fn cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> [Host<'a>; N] {
+/// Runs `tidings cluster init FLAGS` on the first host, joins the others, and waits until all are up.
+fn form<'a, const N: usize>(network: &'a Network, ids: [&'static str; N], flags: &str) -> [Host<'a>; N] {
     let mut hosts = ids.map(|id| Host::new(network, id));
-    let token = hosts[0].init("--set private.enabled=true");
+    let token = hosts[0].init(flags);
     for host in &mut hosts[1..] {
         host.join(&token);
     }
     wait_for_cluster(&hosts.each_ref());
+    hosts
+}
+
+/// Creates a private cluster with `tidings cluster init` and `join`, and imports users and torrents.
+fn cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> [Host<'a>; N] {
+    let hosts = form(network, ids, "--set private.enabled=true");
     hosts[0].import(USERS, TORRENTS);
     for host in &hosts {
         wait_until("the users have arrived", || host.run(&format!("private user show {USERS}")).0 == 0);
     }
     hosts
-}
-
-/// Returns the join token in the output of a command.
-fn token_in(text: &str) -> &str {
-    text.split_whitespace().find(|word| word.starts_with("tidings1-")).unwrap()
 }
 
 impl Host<'_> {
@@ -71,7 +72,7 @@ impl Host<'_> {
     /// Sends a request to the announce port. Like a client, it asks again if the node was starting and has not read it.
     fn request(&self, target: &str) -> http::Reply {
         let addr = self.addr(6969);
-        self.network.enter(&self.id[..2], || match http::send(addr, &format!("GET {target}"), "") {
+        self.network.enter(&self.id[..2], || match http::try_get(addr, target) {
             Ok(reply) => reply,
             Err(error) if error.kind() == ErrorKind::ConnectionReset => {
                 // A connection made at once would join the queue that the node is still emptying.
@@ -122,13 +123,11 @@ impl Host<'_> {
     }
 
     fn wait_for_exit(&mut self) {
-        wait_until("the node has stopped", || self.node.as_mut().unwrap().try_wait().unwrap().is_some());
-        self.node = None;
+        self.node.take().unwrap().wait();
     }
 
     fn terminate(&mut self) {
-        kill_process(Pid::from_child(self.node.as_ref().unwrap()), Signal::TERM).unwrap();
-        self.wait_for_exit();
+        self.node.take().unwrap().stop(Signal::TERM);
     }
 
     /// Kills the node and empties its data directory. The settings are on another disk.
@@ -136,6 +135,12 @@ impl Host<'_> {
         self.kill();
         fs::remove_dir_all(self.path("data")).unwrap();
         fs::create_dir(self.path("data")).unwrap();
+    }
+
+    fn reboot_with_clock(&mut self, clock: Option<&'static str>) {
+        self.clock = clock;
+        self.restart();
+        self.wait_until_ready();
     }
 
     fn restart(&mut self) {

@@ -3,24 +3,22 @@
 //! It starts its torrents one after the other. At shutdown it pipelines every `stopped`. It closes a connection as soon as
 //! it has written the 1,000th request, and waits five seconds only on the last one. Here it reads no reply on that one.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::thread;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::ClientConfig;
 use serde_json::Value;
-use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
-use tidings_protocol::client::{parse_head, read_announce};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, is_full_scale};
-use tidings_testkit::http::{self, escaped};
+use tidings_testkit::http::{self, Connection, Stream, escaped};
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::{WAIT_TIMEOUT, assert_converges, wait_until};
+use tidings_testkit::route::Route;
+use tidings_testkit::wait::{assert_converges, wait_until};
+use tidings_testkit::{tls, traffic};
 
 use crate::hosts::{Host, wait_for_cluster};
 use crate::private::{info_hash, passkey};
@@ -58,10 +56,6 @@ struct Origin {
 
 const LOCAL: Origin = Origin { region: "eu", ip: Ipv4Addr::UNSPECIFIED };
 
-trait Stream: Read + Write {}
-
-impl<S: Read + Write> Stream for S {}
-
 /// A cluster whose first node gets all announces.
 struct Site<'a> {
     mode: Mode,
@@ -86,25 +80,15 @@ impl Mode {
 
     fn request(self, torrent: u32, run: u64, uploaded: u64, event: &str) -> String {
         let target = self.target(MEMBER, torrent, run, uploaded, event);
-        format!(
-            "GET {target} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: libtorrent/2.2.0.0\r\nAccept-Encoding: gzip\r\n\r\n"
-        )
+        http::request(&target, "User-Agent: libtorrent/2.2.0.0\r\nAccept-Encoding: gzip\r\n")
     }
 }
 
 impl<'a> Site<'a> {
     fn start(network: &'a Network, ids: &[&'static str], mode: Mode) -> Self {
         let certificate = TempDir::new().unwrap();
-        let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        fs::write(certificate.path().join("cert.pem"), pair.cert.pem()).unwrap();
-        fs::write(certificate.path().join("key.pem"), pair.signing_key.serialize_pem()).unwrap();
-        let mut roots = RootCertStore::empty();
-        roots.add(pair.cert.der().clone()).unwrap();
-        let tls = ClientConfig::builder_with_provider(tidings_common::tls::client_provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        tls::self_signed(certificate.path(), "localhost");
+        let tls = tls::trusting(&certificate.path().join("cert.pem"));
 
         let dir = certificate.path().display();
         let files = format!("--set tls.cert_file={dir}/cert.pem --set tls.key_file={dir}/key.pem");
@@ -127,38 +111,29 @@ impl<'a> Site<'a> {
 
     /// Opens a connection, and returns it with its socket.
     fn connect(&self, scheme: Scheme, origin: Origin) -> (Box<dyn Stream>, TcpStream) {
-        let create = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        let socket = self.hosts[0].network.enter(origin.region, create);
-        socket.bind(&SocketAddr::from((origin.ip, 0)).into()).unwrap();
-        socket.connect(&self.addr().into()).unwrap();
-        socket.set_tcp_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        let socket = TcpStream::from(socket);
+        let route = Route::to(self.addr()).source(origin.ip);
+        let socket = self.hosts[0].network.enter(origin.region, || route.tcp().unwrap());
         let stream = socket.try_clone().unwrap();
         let stream: Box<dyn Stream> = match scheme {
             Scheme::Http => Box::new(stream),
-            Scheme::Https => {
-                let connection = ClientConnection::new(self.tls.clone(), "localhost".try_into().unwrap()).unwrap();
-                Box::new(StreamOwned::new(connection, stream))
-            }
+            Scheme::Https => Box::new(tls::connect(self.tls.clone(), "localhost", stream)),
         };
         (stream, socket)
     }
 
-    /// Announces for another user, who keeps uploading, until the sender of `stop` is dropped.
-    fn announce_beside(&self, user: u32, stop: &Receiver<()>) {
-        let addr = self.addr();
-        let mut wait = OTHERS_INTERVAL * user / OTHERS;
+    /// Returns another member's client, which announces one torrent each time that it is called.
+    fn other_member(&self, user: u32) -> impl FnMut() + Send {
         let mut uploaded = 0;
-        while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
-            let began = Instant::now();
+        move || {
             let event = if uploaded == 0 { "started" } else { "" };
+            // Spreads the members over the interval.
+            if uploaded == 0 {
+                sleep(OTHERS_INTERVAL * user / OTHERS);
+            }
             let target = self.mode.target(user, TORRENTS + 1, 0, uploaded, event);
-            let reply = self.hosts[0].network.enter(LOCAL.region, || http::get(addr, &target));
-            assert!(read_announce(&reply.body).is_ok(), "{}", reply.text());
+            let reply = self.hosts[0].network.enter(LOCAL.region, || http::get(self.addr(), &target));
+            assert!(reply.is_served(), "{}", reply.text());
             uploaded += 1000;
-            wait = OTHERS_INTERVAL.saturating_sub(began.elapsed());
         }
     }
 
@@ -166,11 +141,11 @@ impl<'a> Site<'a> {
     fn start_torrents(&self, scheme: Scheme, origin: Origin, run: u64) -> f64 {
         let began = Instant::now();
         for first in (1..=TORRENTS).step_by(REQUESTS_PER_CONNECTION as usize) {
-            let (mut stream, _) = self.connect(scheme, origin);
+            let mut connection = Connection::over(self.connect(scheme, origin).0);
             for torrent in first..first + REQUESTS_PER_CONNECTION {
-                stream.write_all(self.mode.request(torrent, run, 0, "started").as_bytes()).unwrap();
-                let body = read_body(&mut stream);
-                assert!(read_announce(&body).is_ok(), "{}", body.escape_ascii());
+                connection.send(self.mode.request(torrent, run, 0, "started"));
+                let reply = connection.reply();
+                assert!(reply.is_served(), "{}", reply.text());
             }
         }
         f64::from(TORRENTS) / began.elapsed().as_secs_f64()
@@ -218,13 +193,8 @@ impl<'a> Site<'a> {
     /// Starts and stops the member's client once for each scheme, beside the other users.
     fn replay(&self, starts_from: Origin, stops_from: Origin) {
         let mut figures = Figures::default();
-        thread::scope(|scope| {
-            let mut others = Vec::new();
-            for user in MEMBER + 1..=MEMBER + OTHERS {
-                let (running, stop) = mpsc::channel();
-                others.push(running);
-                scope.spawn(move || self.announce_beside(user, &stop));
-            }
+        let others = (MEMBER + 1..=MEMBER + OTHERS).map(|user| self.other_member(user));
+        traffic::beside(OTHERS_INTERVAL, others, || {
             for (run, scheme) in [(1, Scheme::Http), (2, Scheme::Https)] {
                 let name = format!("{:?}, {} nodes, {scheme:?}", self.mode, self.hosts.len());
                 let rate = self.start_torrents(scheme, starts_from, run);
@@ -243,21 +213,6 @@ impl<'a> Site<'a> {
             }
         });
         figures.assert_passed();
-    }
-}
-
-fn read_body(stream: &mut impl Read) -> Vec<u8> {
-    let mut reply = Vec::new();
-    loop {
-        let mut chunk = [0; 2048];
-        let length = stream.read(&mut chunk).unwrap();
-        assert_ne!(length, 0, "the connection was closed");
-        reply.extend_from_slice(&chunk[..length]);
-        if let Some(head) = parse_head(&reply).unwrap()
-            && head.total == Some(reply.len())
-        {
-            return reply.split_off(head.body);
-        }
     }
 }
 

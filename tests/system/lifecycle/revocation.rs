@@ -5,10 +5,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
-use super::{cluster, token_in};
-use crate::hosts::{Host, wait_for_cluster};
+use super::cluster;
+use crate::hosts::{Host, token_in, wait_for_cluster};
 
 #[test]
 #[ignore = "slow"]

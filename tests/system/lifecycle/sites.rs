@@ -6,11 +6,12 @@ use std::process::Stdio;
 
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, TORRENTS, USERS, assert_totals, cluster, token_in};
+use super::{MB, TORRENTS, USERS, assert_totals, cluster};
 use crate::files::read_tree;
-use crate::hosts::{Host, wait_for_cluster};
+use crate::hosts::{Host, token_in, wait_for_cluster};
 use crate::private::info_hash;
 
 const TOTAL: u64 = USERS as u64 * MB;
@@ -59,11 +60,9 @@ impl Host<'_> {
     /// Returns the message of a node that does not start.
     #[track_caller]
     fn start_failure(&mut self) -> String {
-        let log = self.path("refusal");
-        let mut command = self.command("serve");
-        self.node = Some(command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
-        self.wait_for_exit();
-        fs::read_to_string(log).unwrap()
+        let node = Process::spawn(self.command("serve"));
+        node.wait();
+        node.log()
     }
 
     #[track_caller]

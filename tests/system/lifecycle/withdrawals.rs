@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster;
@@ -13,12 +14,6 @@ use crate::hosts::{Host, wait_for_cluster};
 use crate::private::{info_hash, passkey, target, text_field};
 
 impl Host<'_> {
-    fn reboot_with_clock(&mut self, clock: Option<&'static str>) {
-        self.clock = clock;
-        self.restart();
-        self.wait_until_ready();
-    }
-
     /// Returns a text field from the JSON output of a command.
     fn printed(&self, command: &str, field: &str) -> String {
         let output: Value = serde_json::from_str(&self.succeed(&format!("{command} --json"))).unwrap();

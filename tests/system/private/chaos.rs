@@ -20,7 +20,6 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::load::{Accounts, Load, totals_of, totals_on};
-use super::{Site, passkey};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 const TORRENTS: u32 = 100;
@@ -71,28 +70,24 @@ impl CommitTrap {
     }
 }
 
-fn restart(site: &mut Site, node: &str, down: Duration) {
+fn restart(site: &mut Cluster, node: &str, down: Duration) {
     sleep(down);
     site.launch(node, &[]);
     site.wait_ready();
 }
 
 /// Returns the time until all nodes have the accounts that changed during a network partition.
-fn wait_for_repair(site: &Site) -> Duration {
+fn wait_for_repair(site: &Cluster) -> Duration {
     let start = Instant::now();
-    Cluster::wait_ready(site);
-    let is_loading = |node: &&str| {
-        let status = site.status(node);
-        status["conditions"].as_array().unwrap().iter().any(|condition| condition["name"] == "loading")
-    };
-    while let Some(node) = NODES.into_iter().find(is_loading) {
+    site.wait_ready_at(&NODES);
+    while let Some(node) = NODES.into_iter().find(|node| site.has_condition(node, "loading")) {
         assert!(start.elapsed() < REPAIR_TIMEOUT, "{node} has not caught up after {REPAIR_TIMEOUT:?}");
         sleep(Duration::from_millis(250));
     }
     start.elapsed()
 }
 
-fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap, figures: &Figures) {
+fn inject_faults(site: &mut Cluster, db: &mut Database, trap: &CommitTrap, figures: &Figures) {
     let seconds = |quick, full| Duration::from_secs(choose(quick, full));
     for reaches_database in [false, true] {
         *trap.armed.lock() = Some(reaches_database);
@@ -122,8 +117,7 @@ fn inject_faults(site: &mut Site, db: &mut Database, trap: &CommitTrap, figures:
     sleep(seconds(0, 300).saturating_sub(outage.elapsed()));
     db.start(&site.network);
     for node in NODES {
-        site.signal(node, Signal::TERM);
-        assert!(site.wait_for_exit(node).success());
+        site.stop(node);
         restart(site, node, Duration::ZERO);
     }
 }
@@ -143,15 +137,10 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     });
     let [url, key] = db.settings(relay_addr);
     let settings = [&url, &key, "private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
-    let mut site = Site::start(network, &[], &settings);
+    let mut site = Cluster::private(network, &[], &settings);
     site.environment.extend(is_planted.then_some((DOUBLE_COUNT_VAR, "1")));
-    for node in NODES {
-        site.launch(node, &[]);
-    }
-    site.wait_ready();
-    for node in NODES {
-        site.wait_for_access(node, &passkey(users), TORRENTS);
-    }
+    site.launch_nodes(&NODES);
+    site.wait_for_user(users, TORRENTS);
 
     let load = Load::start(&site, &NODES, users, 1..=TORRENTS);
     if is_planted {
@@ -163,7 +152,7 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     count_wrong_totals(&site, &db, &load.finish(figures))
 }
 
-fn count_wrong_totals(site: &Site, db: &Database, accounts: &Accounts) -> [u64; 2] {
+fn count_wrong_totals(site: &Cluster, db: &Database, accounts: &Accounts) -> [u64; 2] {
     let totals_on = |node: &str| totals_on(site, node).join("\n");
     let totals_in_database = || db.sql("SELECT id, uploaded, downloaded FROM users ORDER BY id");
     wait_until("all announces are on all nodes, and written", || {

@@ -2,34 +2,34 @@
 
 use std::fs;
 use std::process::Command;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{CertificateParams, DnType, KeyPair};
 use ring::hmac;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidings_protocol::client::url_data;
 use tidings_testkit::binary::command;
-use tidings_testkit::cleaners;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http::{self, escaped};
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Run;
 use tidings_testkit::udp_client::{self, Client};
 use tidings_testkit::wait::{wait_for, wait_until};
+use tidings_testkit::{cleaners, tls, traffic};
 
-use super::{Site, info_hash, passkey, query, target, text_field};
+use super::{info_hash, passkey, query, target, text_field};
 use crate::files::read_tree;
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 
-fn single(settings: &[&str]) -> Site {
-    let site = Site::start(Network::loopback(), &["eu-1"], settings);
+fn single(settings: &[&str]) -> Cluster {
+    let site = Cluster::private(Network::loopback(), &["eu-1"], settings);
     site.populate("eu-1", 3, 2);
     site
 }
@@ -38,7 +38,7 @@ fn string(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-fn wait_until_counted(site: &Site, node: &str, reasons: &[&str]) {
+fn wait_until_counted(site: &Cluster, node: &str, reasons: &[&str]) {
     for reason in reasons {
         let label = format!("reason=\"{reason}\"");
         wait_until(&format!("{reason} is counted"), || site.metric(node, "tidings_requests_total", &[&label]) > 0.0);
@@ -46,7 +46,7 @@ fn wait_until_counted(site: &Site, node: &str, reasons: &[&str]) {
 }
 
 #[track_caller]
-fn assert_refused(site: &Site, target: &str, reason: &str) {
+fn assert_refused(site: &Cluster, target: &str, reason: &str) {
     let reply = site.request("eu-1", target);
     assert!(
         text_field(&reply.body, "failure reason").is_some_and(|it| it.contains(reason)),
@@ -81,8 +81,7 @@ fn udp_announce(client: &Client, url: &str, uploaded: u64) -> Vec<u8> {
 fn every_url_form_works_and_nothing_is_public() {
     let mut site = single(&[]);
     site.launch("eu-2", &["cluster.weight=0".into()]);
-    let report = || serde_json::from_str::<serde_json::Value>(&site.get("eu-2", "/readyz")?).ok();
-    wait_until("the gateway is ready", || report().is_some_and(|it| it["ready"] == true));
+    site.wait_for_readyz("eu-2");
     let key = passkey(1);
     let hash = escaped(&info_hash(1));
     for (bytes, url) in
@@ -101,8 +100,7 @@ fn every_url_form_works_and_nothing_is_public() {
     assert!(site.get("eu-1", "/console/users").unwrap().contains("43 B"));
     for scheme in ["udp", "http"] {
         let probe = ["probe", "--health", "--target", &format!("{scheme}://{}", site.announce("eu-2"))];
-        let output = command(None).args(probe).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        command(None).args(probe).succeed();
     }
 
     for nodes in [&["eu-1", "eu-2"][..], &["eu-2"]] {
@@ -171,7 +169,7 @@ fn no_mistake_in_a_request_looks_like_a_removed_torrent() {
 #[test]
 #[ignore = "slow"]
 fn public_node_cannot_join() {
-    let mut site = Site::start(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let mut site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
     let (status, log) = site.run_until_exit("eu-3", &["private.enabled=false".into()]);
     assert!(!status.success() && log.contains("set private.enabled to the same value"), "{log}");
 }
@@ -285,7 +283,7 @@ fn failures_never_refuse_a_valid_credential() {
 #[ignore = "slow"]
 fn tls_can_be_required_behind_a_proxy() {
     let mut site = single(&["private.require_tls=true"]);
-    let failure = |site: &Site, header: &str| {
+    let failure = |site: &Cluster, header: &str| {
         let headers = format!("x-forwarded-for: 192.0.2.1\r\n{header}");
         let reply = http::get_with(site.announce("eu-1"), &target(&passkey(1), 1, ""), &headers);
         text_field(&reply.body, "failure reason").unwrap_or_default()
@@ -307,15 +305,16 @@ fn tls_can_be_required_behind_a_proxy() {
 #[test]
 #[ignore = "slow"]
 fn only_a_node_in_contact_with_all_calls_a_torrent_unregistered() {
-    let mut site = Site::start(Network::loopback(), &["eu-1", "us-1"], &[]);
+    let mut site = Cluster::private(Network::loopback(), &["eu-1", "us-1"], &[]);
     site.populate("eu-1", 1, 1);
     site.wait_for_access("us-1", &passkey(1), 1);
-    let is_told_to_retry = |site: &Site, user, torrent| {
+    let is_told_to_retry = |site: &Cluster, user, torrent| {
         let reply = site.request("us-1", &target(&passkey(user), torrent, ""));
         reply.contains(b"try again later") && reply.contains(b"8:intervali")
     };
-    let is_final =
-        |site: &Site| site.failure("us-1", &target(&passkey(1), 1, "")).is_some_and(|it| it == "unregistered torrent");
+    let is_final = |site: &Cluster| {
+        site.failure("us-1", &target(&passkey(1), 1, "")).is_some_and(|it| it == "unregistered torrent")
+    };
     assert!(is_told_to_retry(&site, 1, 2), "the torrent may be about to be registered");
     assert!(is_told_to_retry(&site, 2, 1), "the user may be about to be added");
     site.json("eu-1", &format!("private torrent remove {}", hex::encode(info_hash(1))));
@@ -336,13 +335,8 @@ fn only_a_node_in_contact_with_all_calls_a_torrent_unregistered() {
 fn client_certificates_identify_users() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let authority = || {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
-    };
-    let ours = authority();
-    let other = authority();
+    let [ours, _] = tls::authorities();
+    let [other, _] = tls::authorities();
     fs::write(path("ca"), ours.pem()).unwrap();
     for (file, name, issuer) in
         [("server", "server", &ours), ("ann", "1", &ours), ("nobody", "ann", &ours), ("foreign", "1", &other)]
@@ -359,7 +353,7 @@ fn client_certificates_identify_users() {
         path("server"),
         path("ca")
     );
-    let site = Site::start(network, &["eu-1"], &Vec::from_iter(settings.split(' ')));
+    let site = Cluster::private(network, &["eu-1"], &Vec::from_iter(settings.split(' ')));
     site.populate("eu-1", 1, 1);
     let curl = |scheme: &str, certificate: Option<&str>, target: &str| {
         let mut curl = Command::new("curl");
@@ -385,33 +379,23 @@ fn client_certificates_identify_users() {
 #[test]
 #[ignore = "slow"]
 fn rotation_causes_no_error_and_revocation_is_prompt() {
-    let site = Site::start(Network::loopback(), &NODES, &["private.token_key_rotation=2s"]);
+    let site = Cluster::private(Network::loopback(), &NODES, &["private.token_key_rotation=2s"]);
     site.populate("eu-1", 2, 1);
     let token =
         || mint(&site.json("eu-1", "private token key"), &json!({ "sub": "2", "iat": now(), "exp": now() + 600 }));
     let credentials = Mutex::new(vec![passkey(1), token()]);
-    let is_done = AtomicBool::new(false);
     for node in NODES {
         site.wait_for_access(node, &credentials.lock()[1], 1);
     }
     let mut figures = Figures::default();
-    thread::scope(|scope| {
-        let load = |node| {
-            let mut sent = 0;
-            let mut errors = 0;
-            while !is_done.load(Relaxed) {
-                let current = credentials.lock().clone();
-                // The oldest and the newest, which the site has only just signed.
-                for credential in [&current[0], &current[1], current.last().unwrap()] {
-                    errors += u64::from(
-                        site.failure(node, &target(credential, 1, "")).inspect(|it| println!("{it}")).is_some(),
-                    );
-                    sent += 1;
-                }
-            }
-            [sent, errors]
-        };
-        let clients = NODES.map(|node| scope.spawn(move || load(node)));
+    let announce = &|node| {
+        let current = credentials.lock().clone();
+        // The oldest and the newest, which the site has only just signed.
+        for credential in [&current[0], &current[1], current.last().unwrap()] {
+            assert_eq!(site.failure(node, &target(credential, 1, "")), None, "during the rotation");
+        }
+    };
+    traffic::beside(Duration::ZERO, NODES.map(|node| move || announce(node)), || {
         for round in 0..24 {
             if round % 8 == 1 {
                 site.json("eu-1", "private token rotate");
@@ -421,15 +405,6 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
             credentials.lock().push(token);
             sleep(Duration::from_millis(500));
         }
-        is_done.store(true, Relaxed);
-        let [sent, errors] =
-            clients.map(|it| it.join().unwrap()).iter().fold([0; 2], |a, b| [a[0] + b[0], a[1] + b[1]]);
-        figures.check(
-            "errors during key and passkey rotation",
-            format!("{errors} of {sent}"),
-            0,
-            errors == 0 && sent > 0,
-        );
     });
 
     let began = Instant::now();
@@ -447,12 +422,9 @@ fn credentials_appear_in_no_output() {
     const CANARY: &str = "canary0passkey0must0not0leak0000";
     const NAME: &str = "nightingale";
     let mut site =
-        Site::start(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
+        Cluster::private(Network::loopback(), &[], &["telemetry.sample_ratio=1.0", "private.checkpoint_interval=1s"]);
     site.environment.push(("TIDINGS_LOG", "trace"));
-    for node in ["eu-1", "eu-2"] {
-        site.launch(node, &[]);
-    }
-    site.wait_ready();
+    site.launch_nodes(&["eu-1", "eu-2"]);
     site.populate("eu-1", 0, 1);
     site.try_run(
         "eu-1",
@@ -478,7 +450,7 @@ fn credentials_appear_in_no_output() {
         wait_until("the announces are settled", || {
             site.metric(node, "tidings_accounting_unsettled_announces", &[]) == 0.0
         });
-        let traces: Value = serde_json::from_str(&site.get(node, "/api/v1/traces").unwrap()).unwrap();
+        let traces = site.report(node, "/api/v1/traces");
         let traces: Vec<_> = traces["traces"]
             .as_array()
             .unwrap()

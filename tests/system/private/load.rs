@@ -9,17 +9,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rand::seq::IndexedMutRandom;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::namespace;
-use tidings_testkit::network::Network;
+use tidings_testkit::http::{Session, text_field};
+use tidings_testkit::route::Route;
 use tidings_testkit::transfers::Transfers;
 use tidings_testkit::wait::wait_until;
-use tokio::time::timeout;
 
-use super::{Site, block_on, passkey, target, tracker_id};
+use super::{passkey, target};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -47,23 +46,19 @@ pub struct Load {
 
 impl Load {
     /// Starts a peer for each of the users `1..=users` in each torrent. `nodes` must be grouped by region.
-    pub fn start(site: &Site, nodes: &[&str], users: u32, torrents: RangeInclusive<u32>) -> Arc<Self> {
+    pub fn start(site: &Cluster, nodes: &[&str], users: u32, torrents: RangeInclusive<u32>) -> Arc<Self> {
         let peer = |user, torrent| Peer { user, torrent, transfers: Transfers::default(), tracker_id: String::new() };
         let idle: VecDeque<_> = torrents.flat_map(|torrent| (1..=users).map(move |user| peer(user, torrent))).collect();
         let load = Arc::new(Self { peers: idle.len(), idle: Mutex::new(idle), ..Self::default() });
         for region in nodes.chunk_by(|a, b| a[..2] == b[..2]) {
             let addrs: Vec<_> = region.iter().map(|node| site.announce(node)).collect();
-            let load = load.clone();
-            let clients = async move {
-                join_all((0..choose(8, 100)).map(|_| load.run(&addrs))).await;
-            };
-            match &site.network {
-                Network::Loopback(_) => thread::spawn(move || block_on(clients)),
-                Network::Namespaces(namespaces) => {
-                    let file = namespaces.region(&region[0][..2]).file();
-                    thread::spawn(move || namespace::enter(&file, || block_on(clients)))
+            site.network.enter(&region[0][..2], || {
+                for _ in 0..choose(8, 100) {
+                    let load = load.clone();
+                    let addrs = addrs.clone();
+                    thread::spawn(move || load.run(&addrs));
                 }
-            };
+            });
         }
         load
     }
@@ -85,16 +80,12 @@ impl Load {
     }
 
     /// Announces for the next peer, at a random node of one region. A peer that fails is retried in any region.
-    async fn run(&self, nodes: &[SocketAddr]) {
-        let connect = |addr| {
-            let mut client = super::client(addr);
-            client.add_header("user-agent", "Deluge");
-            (addr, client)
-        };
-        let mut clients: Vec<_> = nodes.iter().copied().map(connect).collect();
+    fn run(&self, nodes: &[SocketAddr]) {
+        let mut clients: Vec<_> =
+            nodes.iter().map(|addr| Session::new(Route::to(*addr).timeout(REQUEST_TIMEOUT))).collect();
         while !self.is_over.load(Relaxed) {
             let must_finish = self.must_finish.load(Relaxed);
-            tokio::time::sleep(if must_finish { Duration::from_millis(1) } else { PAUSE }).await;
+            thread::sleep(if must_finish { Duration::from_millis(1) } else { PAUSE });
             let Some(mut peer) = self.idle.lock().pop_front() else { continue };
             let Transfers { event, uploaded, downloaded, left, .. } = peer.transfers;
             let rest = format!(
@@ -105,15 +96,15 @@ impl Load {
             );
             let client = clients.choose_mut(&mut rand::rng()).unwrap();
             let request = target(&passkey(peer.user), peer.torrent, &rest);
-            if let Ok(Ok(id)) = timeout(REQUEST_TIMEOUT, tracker_id(&mut client.1, &request)).await {
-                peer.tracker_id = id.unwrap_or(peer.tracker_id);
+            if let Ok(reply) = client.get(&request, "user-agent: Deluge\r\n")
+                && reply.is_served()
+            {
+                peer.tracker_id = text_field(&reply.body, "tracker id").unwrap_or(peer.tracker_id);
                 self.answered.fetch_add(1, Relaxed);
                 if !peer.transfers.advance(&mut rand::rng(), must_finish) {
                     self.finished.lock().insert((peer.user, peer.torrent), peer.transfers.totals);
                     continue;
                 }
-            } else {
-                *client = connect(client.0);
             }
             // Half of the peers come back at once, so that their runs straddle each fault.
             if rand::random() { self.idle.lock().push_front(peer) } else { self.idle.lock().push_back(peer) }
@@ -132,7 +123,7 @@ pub fn totals_of(accounts: &Accounts) -> Vec<String> {
 }
 
 /// Returns the same lines as [`totals_of`] for each user that a node knows.
-pub fn totals_on(site: &Site, node: &str) -> Vec<String> {
+pub fn totals_on(site: &Cluster, node: &str) -> Vec<String> {
     let line =
         |it: &serde_json::Value| format!("{} {} {}", it["id"], it["totals"]["uploaded"], it["totals"]["downloaded"]);
     site.json(node, "private user list").as_array().unwrap().iter().map(line).collect()

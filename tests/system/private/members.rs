@@ -11,13 +11,13 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
-use tidings_testkit::cluster::NO_HEDGING;
+use tidings_testkit::cluster::{Cluster, NO_HEDGING};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http::{self, Reply, compact_peers, escaped};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::{Site, info_hash, number_field, passkey, target, text_field};
+use super::{info_hash, passkey, target, text_field};
 
 const NODES: [&str; 2] = ["eu-1", "eu-2"];
 const SHARED: &str = "203.0.113.1";
@@ -26,13 +26,14 @@ const GIB: u64 = 1 << 30;
 /// The user who looks at swarms.
 const OBSERVER: u32 = 1;
 
-fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Site {
-    let site =
-        Site::start(Network::loopback(), nodes, &[&["announce.trusted_proxies=['127.0.0.0/8']"], settings].concat());
+fn start(nodes: &[&str], users: u32, torrents: u32, settings: &[&str]) -> Cluster {
+    let site = Cluster::private(
+        Network::loopback(),
+        nodes,
+        &[&["announce.trusted_proxies=['127.0.0.0/8']"], settings].concat(),
+    );
     site.populate(nodes[0], users, torrents);
-    for node in nodes {
-        site.wait_for_access(node, &passkey(users), torrents);
-    }
+    site.wait_for_user(users, torrents);
     site
 }
 
@@ -48,7 +49,7 @@ trait Members {
     fn total(&self, user: u32, name: &str) -> u64;
 }
 
-impl Members for Site {
+impl Members for Cluster {
     #[track_caller]
     fn announce_as(&self, user: u32, client: &str, torrent: u32, rest: &str) -> Reply {
         let reply = self.request_from(client, "eu-1", &target(&passkey(user), torrent, rest));
@@ -97,7 +98,7 @@ fn server_and_leechers_share_one_passkey() {
 #[ignore = "slow"]
 fn trap_41_client_of_a_member_counts_once_on_every_node() {
     let site = start(&NODES, 3, 1, &[]);
-    let counts = |reply: Reply| ["complete", "downloaded", "incomplete"].map(|key| number_field(&reply.body, key));
+    let counts = |reply: Reply| ["complete", "downloaded", "incomplete"].map(|key| reply.int(key) as u32);
     let scrape = format!("/scrape/{}?info_hash={}", passkey(OBSERVER), escaped(&info_hash(1)));
     for (user, client, address, rest, expected) in [
         (2, 0, SHARED, "&port=5000", [1, 0, 0]),
@@ -113,7 +114,7 @@ fn trap_41_client_of_a_member_counts_once_on_every_node() {
         assert_eq!(counts(reply), expected, "{user} {address} {rest}");
         for (node, asker) in NODES.into_iter().flat_map(|node| [(node, SHARED), (node, SHARED_IPV6)]) {
             assert_converges(&format!("a scrape at {node}"), expected, || {
-                counts(site.request_from(asker, node, &scrape))
+                http::scraped(&site.request_from(asker, node, &scrape), &info_hash(1))
             });
         }
     }
@@ -138,16 +139,15 @@ fn trap_40_members_announce_by_post() {
     let site = start(&NODES[..1], 3, 1, &[]);
     let headers = format!("user-agent: Deluge\r\nx-forwarded-for: {SHARED}\r\n");
     let post = |target: &str, headers: &str, body: &str| {
-        let headers = format!("{headers}content-length: {}\r\n", body.len());
-        http::send_with_body(site.announce("eu-1"), &format!("POST {target}"), &headers, body.as_bytes()).unwrap()
+        http::submit(site.announce("eu-1"), &format!("POST {target}"), headers, body)
     };
     let in_url = post(&target(&passkey(2), 1, "&port=5000"), &headers, "");
-    assert_eq!(number_field(&in_url.body, "complete"), 1);
+    assert_eq!(in_url.int("complete"), 1);
 
     let headers = headers + "content-type: application/x-www-form-urlencoded\r\n";
     let announce = target(&passkey(3), 1, "&port=5001");
     let (path, query) = announce.split_once('?').unwrap();
-    assert_eq!(number_field(&post(path, &headers, query).body, "complete"), 2);
+    assert_eq!(post(path, &headers, query).int("complete"), 2);
     assert!(
         text_field(&post("/announce", &headers, query).body, "failure reason").is_some_and(|it| it.contains("passkey"))
     );
@@ -160,7 +160,7 @@ fn banned_seeder_leaves_the_replies_of_all_nodes() {
     for user in 2..=4 {
         site.announce_as(user, &format!("203.0.113.{user}"), 1, &format!("&port={}", 5000 + user));
     }
-    let expect_ports = |site: &Site, node: &str, expected: &[u16]| {
+    let expect_ports = |site: &Cluster, node: &str, expected: &[u16]| {
         let ports = || site.peers(node, 1).iter().map(SocketAddr::port).collect::<Vec<_>>();
         assert_converges(&format!("the seeders at {node}"), expected.to_vec(), ports);
     };
@@ -196,7 +196,7 @@ fn peer_belongs_to_its_user_on_every_node() {
         [(3, "&event=stopped"), (4, "&event=stopped"), (3, "&left=9"), (3, "&left=9&event=stopped")]
     {
         let reply = site.announce_as(neighbour, SHARED, 1, &format!("&port=5000{rest}"));
-        assert!(neighbour == 4 || number_field(&reply.body, "complete") == 1, "{rest}");
+        assert!(neighbour == 4 || reply.int("complete") == 1, "{rest}");
     }
     assert_eq!(site.ports(1), [5000]);
 
@@ -217,7 +217,7 @@ fn peer_belongs_to_its_user_on_every_node() {
     for number in 0..100 {
         site.announce_as(3, SHARED, 3, &format!("&port={}{}", 7000 + number, peer_id(number)));
     }
-    let seeders = number_field(&site.announce_as(2, SHARED, 3, "&port=5000").body, "complete");
+    let seeders = site.announce_as(2, SHARED, 3, "&port=5000").int("complete");
     assert_eq!(seeders, 1 + 64, "a user has 64 records");
     // Each reply has any three of them.
     let flooded = vec![5000, 7000, 7000, 7000];
@@ -227,11 +227,7 @@ fn peer_belongs_to_its_user_on_every_node() {
     site.announce_as(2, SHARED, 4, "&port=5000");
     site.announce_as(2, SHARED_IPV6, 4, "&port=5000");
     let reply = site.announce_as(3, SHARED_IPV6, 4, "&port=5001&left=1");
-    assert_eq!(
-        (compact_peers(&reply).len(), number_field(&reply.body, "complete")),
-        (1, 1),
-        "one client in both families"
-    );
+    assert_eq!((compact_peers(&reply).len(), reply.int("complete")), (1, 1), "one client in both families");
 
     // Replicas, snapshots and pulls all keep the users.
     let expected = [vec![5000], vec![], flooded];
@@ -286,11 +282,11 @@ fn completed_count_outlives_the_swarm() {
         site.get("eu-1", &swarm).is_none_or(|it| it.contains("no recent announces"))
     });
     let scrape = format!("/scrape/{}?info_hash={}", passkey(2), escaped(&info_hash(1)));
-    assert_converges("only the download counts", 1, || number_field(&site.request("eu-1", &scrape).body, "downloaded"));
+    assert_converges("only the download counts", 1, || http::scraped(&site.request("eu-1", &scrape), &info_hash(1))[1]);
     site.signal("eu-1", Signal::KILL);
     site.launch("eu-1", &[]);
     site.wait_ready();
-    assert_eq!(number_field(&site.announce_as(3, SHARED, 1, "").body, "downloaded"), 1);
+    assert_eq!(site.announce_as(3, SHARED, 1, "").int("downloaded"), 1);
 }
 
 /// A seeder that follows the protocol, with a VPN whose port may change.
@@ -305,7 +301,7 @@ struct Honest {
 }
 
 impl Honest {
-    fn step(&mut self, site: &Site, torrent: u32, random: &mut StdRng) {
+    fn step(&mut self, site: &Cluster, torrent: u32, random: &mut StdRng) {
         let event = match self.is_running {
             false => "started",
             true if random.random_bool(0.2) => "stopped",
@@ -326,7 +322,7 @@ impl Honest {
 }
 
 /// Sends anything, mostly with the address, port or peer ID of `victim`.
-fn attack(site: &Site, user: u32, torrent: u32, victim: &Honest, random: &mut StdRng) {
+fn attack(site: &Cluster, user: u32, torrent: u32, victim: &Honest, random: &mut StdRng) {
     let ip = *[victim.ip, victim.ip, SHARED, SHARED_IPV6].choose(random).unwrap();
     let port = if random.random_bool(0.7) { victim.port } else { random.random() };
     let peer_id = peer_id(if random.random_bool(0.5) { victim.user } else { random.random() });

@@ -6,35 +6,32 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::{API_KEY, Database, PEER_COLUMNS};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http::{self, compact_peers, escaped};
 use tidings_testkit::network::Network;
+use tidings_testkit::traffic;
 use tidings_testkit::wait::assert_converges;
 
-use super::{Site, info_hash, number_field, passkey, target, text_field};
+use super::{info_hash, passkey, target, text_field};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 /// The site's rows tell times only to the second.
 const SWITCH_DELAY: Duration = Duration::from_millis(1100);
 
 /// Starts the nodes, of which only the first can reach the database.
-fn start(network: Network, db: &Database) -> Site {
+fn start(network: Network, db: &Database) -> Cluster {
     let mut site =
-        Site::start(network, &[], &["announce.trusted_proxies=['127.0.0.0/8']", "unit3d.flush_interval=300ms"]);
+        Cluster::private(network, &[], &["announce.trusted_proxies=['127.0.0.0/8']", "unit3d.flush_interval=300ms"]);
     site.launch(NODES[0], &db.settings(db.addr));
     site.wait_ready();
-    for node in &NODES[1..] {
-        site.launch(node, &[]);
-    }
-    site.wait_ready();
-    for node in NODES {
-        site.wait_for_access(node, &passkey(1), 1);
-    }
+    site.launch_nodes(&NODES[1..]);
+    site.wait_for_user(1, 1);
     site
 }
 
-fn post(site: &Site, path: &str) -> http::Reply {
+fn post(site: &Cluster, path: &str) -> http::Reply {
     http::send(site.announce(NODES[0]), &format!("POST /announce/{API_KEY}/{path}"), "content-length: 0\r\n").unwrap()
 }
 
@@ -69,7 +66,7 @@ impl Client {
         self.event = if self.random.random_bool(0.2) { "stopped" } else { "" };
     }
 
-    fn announce_to(&mut self, site: &Site) {
+    fn announce_to(&mut self, site: &Cluster) {
         let Self { user, peer_id, tracker_id, event, uploaded, .. } = &self;
         let rest = format!(
             "&peer_id={peer_id}&port={}&uploaded={uploaded}&downloaded={}&left=1&event={event}&trackerid={tracker_id}",
@@ -167,16 +164,12 @@ fn move_back_and_forth(time_zone: &str) {
         }
         newcomer("stopped");
 
-        scope(|threads| {
-            for clients in clients.chunks_mut(4 * torrents as usize) {
-                threads.spawn(|| {
-                    for _ in 0..ROUNDS {
-                        for client in &mut *clients {
-                            client.advance();
-                            client.announce_to(&site);
-                        }
-                    }
-                });
+        traffic::concurrently(clients.chunks_mut(4 * torrents as usize), |clients| {
+            for _ in 0..ROUNDS {
+                for client in &mut *clients {
+                    client.advance();
+                    client.announce_to(&site);
+                }
             }
         });
         let totals = clients.chunks(torrents as usize).map(|own| own.iter().map(|client| client.total).sum::<u64>());
@@ -224,9 +217,9 @@ fn rules_of_the_site_hold_across_nodes() {
     db.wait_for("SELECT SUM(leechers) FROM torrents", "2");
     let leechers = |torrent| {
         let scrape = format!("/scrape/{}?info_hash={}", passkey(2), escaped(&info_hash(torrent)));
-        number_field(&site.request("eu-1", &scrape).body, "incomplete")
+        http::scraped(&site.request("eu-1", &scrape), &info_hash(torrent))[2]
     };
-    assert_converges("the swarms have two leechers", 2, || (1..=TORRENTS).map(leechers).sum::<u64>());
+    assert_converges("the swarms have two leechers", 2, || (1..=TORRENTS).map(leechers).sum::<u32>());
     let next = (1..=TORRENTS).find(|it| it % 3 == downloads[0] % 3 && !downloads.contains(it)).unwrap();
     has_slot(downloads[0], "&downloaded=9");
     assert!(has_slot(next, "&left=9"), "a download begins just after another has finished");

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 
-use futures_util::future::join_all;
 use rand::seq::IndexedRandom;
 use serde_json::Value;
-use tidings_protocol::client::HttpClient;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
-use tidings_testkit::http::escaped;
+use tidings_testkit::http::{Connection, escaped};
 use tidings_testkit::network::Network;
+use tidings_testkit::traffic;
 use tidings_testkit::wait::wait_until;
 
-use super::{Site, block_on, info_hash, passkey, target, tracker_id};
+use super::{info_hash, passkey, target, text_field};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 
-async fn replay(nodes: &[SocketAddr], user: u32, lines: &[Value]) {
+fn replay(nodes: &[SocketAddr], user: u32, lines: &[Value]) {
     let mut tracker_ids = BTreeMap::new();
     for line in lines.iter().filter(|line| line["n"].is_u64() && line["reply"] != "unreached") {
         let text = |name: &str| line[name].as_str().unwrap();
@@ -29,11 +29,13 @@ async fn replay(nodes: &[SocketAddr], user: u32, lines: &[Value]) {
         if let Some(id) = tracker_ids.get(&line["echo"].as_u64()) {
             rest += &format!("&trackerid={id}");
         }
-        let mut client =
-            HttpClient::new(*nodes.choose(&mut rand::rng()).unwrap(), &format!("{}.test", text("url")), None);
+        let mut client = Connection::open(*nodes.choose(&mut rand::rng()).unwrap());
         let torrent = if text("hash") == "v1" { 1 } else { 2 };
-        let id = tracker_id(&mut client, &target(&passkey(user), torrent, &rest)).await.unwrap();
-        tracker_ids.insert(line["n"].as_u64(), id.unwrap());
+        let target = target(&passkey(user), torrent, &rest);
+        // The host tells the URLs of one client apart.
+        let reply = client.exchange(format!("GET {target} HTTP/1.1\r\nhost: {}.test\r\n\r\n", text("url")));
+        assert!(reply.is_served(), "{}", reply.text());
+        tracker_ids.insert(line["n"].as_u64(), text_field(&reply.body, "tracker id").unwrap());
     }
 }
 
@@ -49,16 +51,14 @@ fn totals_equal_what_the_clients_reported() {
     let users = recordings.len() as u32;
     assert!(users > 0);
 
-    let site = Site::start(Network::loopback(), &NODES, &["private.checkpoint_interval=1s"]);
+    let site = Cluster::private(Network::loopback(), &NODES, &["private.checkpoint_interval=1s"]);
     let [v1, v2] = [1, 2].map(|number| hex::encode(info_hash(number)));
     site.try_run("eu-1", "private torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#))
         .unwrap();
     site.populate("eu-1", users, 0);
-    for node in NODES {
-        site.wait_for_access(node, &passkey(users), 2);
-    }
+    site.wait_for_user(users, 2);
     let nodes = NODES.map(|node| site.announce(node));
-    block_on(join_all((1..).zip(&recordings).map(|(user, lines)| replay(&nodes, user, lines))));
+    traffic::concurrently((1..).zip(&recordings), |(user, lines)| replay(&nodes, user, lines));
 
     let mut figures = Figures::default();
     let exact = || recordings.iter().map(|lines| &lines[0]).enumerate().filter(|(_, head)| head["inexact"].is_null());

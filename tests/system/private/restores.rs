@@ -1,8 +1,6 @@
 //! A UNIT3D site whose database goes back in time, fails, or meets a second cluster.
 
 use std::process::Command;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -10,15 +8,16 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::{API_KEY, Database, Dump, PEER_COLUMNS};
 use tidings_testkit::figures::choose;
-use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{wait_for, wait_for_ok, wait_until};
+use tidings_testkit::{http, traffic};
 
-use super::{Site, info_hash, passkey, target, text_field};
+use super::{info_hash, passkey, target, text_field};
 
 const NODES: [&str; 2] = ["eu-1", "eu-2"];
 const USERS: u32 = 6;
@@ -33,7 +32,7 @@ fn flush_interval() -> Duration {
 
 /// Each user runs each torrent, and downloads half as much as they upload.
 struct Fixture {
-    site: Site,
+    site: Cluster,
     db: Database,
     before_migration: Dump,
     /// What each client has uploaded, and its `tracker id`.
@@ -44,18 +43,16 @@ fn accounts() -> impl Iterator<Item = (u32, u32)> {
     (1..=USERS).flat_map(|user| (1..=TORRENTS).map(move |torrent| (user, torrent)))
 }
 
-fn start_cluster(network: Network, db: &Database, nodes: &[&str]) -> Site {
+fn start_cluster(network: Network, db: &Database, nodes: &[&str]) -> Cluster {
     let [url, key] = db.settings(db.addr);
     let flush_interval = format!("unit3d.flush_interval={}ms", flush_interval().as_millis());
-    let site = Site::start(network, nodes, &[&url, &key, &flush_interval]);
-    for node in nodes {
-        site.wait_for_access(node, &passkey(USERS), TORRENTS);
-    }
+    let site = Cluster::private(network, nodes, &[&url, &key, &flush_interval]);
+    site.wait_for_user(USERS, TORRENTS);
     site
 }
 
 /// Runs the guide's command, and returns what it prints.
-fn try_reconcile(site: &Site, node: &str) -> Result<String, String> {
+fn try_reconcile(site: &Cluster, node: &str) -> Result<String, String> {
     let line = GUIDE.lines().find(|line| line.starts_with("$ curl") && line.ends_with("/reconcile")).unwrap();
     let command =
         line[2..].replace("TRACKER_HOST:6969", &site.announce(node).to_string()).replace("TRACKER_KEY", API_KEY);
@@ -65,7 +62,7 @@ fn try_reconcile(site: &Site, node: &str) -> Result<String, String> {
 
 /// Waits until `tidings status` fails with this condition, and returns its cause.
 #[track_caller]
-fn wait_for_error(site: &Site, name: &str, part: &str) -> String {
+fn wait_for_error(site: &Cluster, name: &str, part: &str) -> String {
     let cause = wait_for_ok(name, || {
         // Only the node that has tried to write knows why it cannot.
         let mut conditions = Vec::new();
@@ -82,7 +79,7 @@ fn wait_for_error(site: &Site, name: &str, part: &str) -> String {
 }
 
 #[track_caller]
-fn wait_until_credit_flows(site: &Site) {
+fn wait_until_credit_flows(site: &Cluster) {
     wait_for_ok("no condition is about credit", || {
         let status = site.get(NODES[0], "/api/v1/cluster").unwrap();
         if status.contains("credit_held") || status.contains("credit_delayed") { Err(status) } else { Ok(()) }
@@ -114,7 +111,7 @@ impl Fixture {
     }
 
     /// Lets each client transfer some bytes, and announce them.
-    fn transfer_at(&self, site: &Site, nodes: &[&str]) {
+    fn transfer_at(&self, site: &Cluster, nodes: &[&str]) {
         let mut clients = self.clients.lock();
         for ((user, torrent), (uploaded, tracker_id)) in accounts().zip(clients.iter_mut()) {
             *uploaded += u64::from(2 * (100 * user + torrent));
@@ -132,23 +129,7 @@ impl Fixture {
     }
 
     fn under_load<T>(&self, action: impl FnOnce() -> T) -> T {
-        struct Stop<'a>(&'a AtomicBool);
-        impl Drop for Stop<'_> {
-            fn drop(&mut self) {
-                self.0.store(true, Relaxed);
-            }
-        }
-        let is_over = AtomicBool::new(false);
-        scope(|threads| {
-            let _stop = Stop(&is_over);
-            threads.spawn(|| {
-                while !is_over.load(Relaxed) {
-                    self.transfer();
-                    sleep(Duration::from_millis(300));
-                }
-            });
-            action()
-        })
+        traffic::beside(Duration::from_millis(300), [|| self.transfer()], action)
     }
 
     /// Returns a dump that lacks some credit by the time it is returned.
@@ -209,10 +190,8 @@ impl Fixture {
     /// Calls the API as the site does.
     #[track_caller]
     fn put(&self, resource: &str, body: &Value) {
-        let body = body.to_string();
         let request = format!("PUT /announce/{API_KEY}/{resource}");
-        let length = format!("content-length: {}\r\n", body.len());
-        let reply = http::send_with_body(self.site.announce(NODES[0]), &request, &length, body.as_bytes()).unwrap();
+        let reply = http::submit(self.site.announce(NODES[0]), &request, "", &body.to_string());
         assert_eq!(reply.status, 200, "{}", reply.text());
     }
 }
@@ -306,14 +285,10 @@ fn restore_while_the_nodes_are_stopped_is_noticed() {
         it.site.metric(NODES[0], "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0
     });
     for node in NODES {
-        it.site.signal(node, Signal::TERM);
-        it.site.wait_for_exit(node);
+        it.site.stop(node);
     }
     it.db.restore(&dump, &dump.tables(), || {});
-    for node in NODES {
-        it.site.launch(node, &[]);
-    }
-    it.site.wait_ready();
+    it.site.launch_nodes(&NODES);
     it.reconcile();
     it.wait_until_exact();
 }
@@ -430,10 +405,10 @@ fn second_cluster_writes_only_after_the_first_has_stopped() {
 }
 
 /// The old cluster is only frozen, and comes back.
-fn hand_over(it: &Fixture, [old, new]: [&Site; 2], [old_nodes, new_nodes]: [&[&str]; 2]) {
+fn hand_over(it: &Fixture, [old, new]: [&Cluster; 2], [old_nodes, new_nodes]: [&[&str]; 2]) {
     let signal_old = |signal| {
         for node in old_nodes {
-            kill_process(Pid::from_raw(old.pid(node).cast_signed()).unwrap(), signal).unwrap();
+            kill_process(old.pid(node), signal).unwrap();
         }
     };
     signal_old(Signal::STOP);
@@ -486,9 +461,7 @@ fn status_fails_while_credit_does_not_reach_the_site() {
     wait_until_credit_flows(&it.site);
 
     for node in NODES {
-        it.site.signal(node, Signal::TERM);
-        it.site.wait_for_exit(node);
-        it.site.launch(node, &["unit3d.database_url_file=".into(), "unit3d.api_key_file=".into()]);
+        it.site.relaunch(node, &["unit3d.database_url_file=".into(), "unit3d.api_key_file=".into()]);
         it.site.wait_ready();
     }
     wait_for_error(&it.site, "credit_delayed", "no node is keeping");
@@ -564,9 +537,7 @@ fn times_in_the_future_hold_the_writer_until_the_zone_is_named() {
     let url = std::fs::read_to_string(path).unwrap();
     std::fs::write(path, format!("{}&{}", url.trim(), advice.split(' ').next().unwrap())).unwrap();
     for node in NODES {
-        it.site.signal(node, Signal::TERM);
-        it.site.wait_for_exit(node);
-        it.site.launch(node, &[]);
+        it.site.relaunch(node, &[]);
         it.site.wait_ready();
     }
     it.reconcile();

@@ -4,15 +4,16 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::{API_KEY, Database, PASSWORD};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::{Site, info_hash, passkey, target, text_field};
+use super::{info_hash, passkey, target, text_field};
 
 struct Fixture {
-    site: Site,
+    site: Cluster,
     db: Database,
 }
 
@@ -23,7 +24,8 @@ impl Fixture {
         let db = Database::create(&network, 9, 9);
         db.sql(sql);
         let [url, key] = db.settings(db.addr);
-        let site = Site::start(network, &["eu-1"], &[&[&url, &key, "unit3d.flush_interval=200ms"], settings].concat());
+        let site =
+            Cluster::private(network, &["eu-1"], &[&[&url, &key, "unit3d.flush_interval=200ms"], settings].concat());
         site.wait_for_access("eu-1", &passkey(1), 1);
         Self { site, db }
     }
@@ -31,9 +33,8 @@ impl Fixture {
     fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let line = format!("{method} /announce/{API_KEY}/{path}");
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let length = format!("content-length: {}\r\n", body.len());
-        let reply = http::send_with_body(self.site.announce("eu-1"), &line, &length, body.as_bytes()).unwrap();
-        (reply.status, serde_json::from_slice(&reply.body).unwrap())
+        let reply = http::submit(self.site.announce("eu-1"), &line, "", &body);
+        (reply.status, reply.json())
     }
 
     /// Returns the failure reason or the warning, if any.
@@ -276,12 +277,12 @@ fn node_is_starting_until_it_has_read_the_database() {
     let mut db = Database::create(&network, 1, 1);
     db.kill();
     let [url, key] = db.settings(db.addr);
-    let mut site = Site::start(network, &[], &[&url, &key]);
+    let mut site = Cluster::private(network, &[], &[&url, &key]);
     site.launch("eu-1", &[]);
     wait_until("the node names the cause", || {
         site.get("eu-1", "/api/v1/cluster").is_some_and(|it| it.contains("from the UNIT3D database"))
     });
-    let report: Value = serde_json::from_str(&site.get("eu-1", "/readyz").unwrap()).unwrap();
+    let report = site.report("eu-1", "/readyz");
     assert_eq!(report["ready"], false);
     assert!(site.failure("eu-1", &target(&passkey(1), 1, "")).unwrap().contains("the tracker is starting"));
     db.start(&site.network);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::torrent_clients::{aria2_options, rpc_port, transmission_settings};
-
-use super::process::{Process, wait_until};
+use tidings_testkit::wait::wait_until;
 
 /// Debian's Python, which finds Debian's libtorrent.
 pub const PYTHON: &str = "/usr/bin/python3";
@@ -26,12 +26,12 @@ pub enum Client {
 
 impl Client {
     /// Makes the client leave the swarm gracefully. Its `stopped` announce may arrive after this returns.
-    pub fn stop(self, host: &Namespace, process: &mut Process, port: u16) {
+    pub fn stop(self, host: &Namespace, process: &Process, port: u16) {
         if self == Self::Transmission {
             // On a signal, Transmission may exit before sending its `stopped` announce.
             let mut remote = host.command(Path::new("transmission-remote"));
             remote.arg(rpc_port(port).to_string()).args(["--torrent", "all", "--stop"]);
-            assert!(remote.output().unwrap().status.success());
+            remote.succeed();
             return;
         }
         // On SIGTERM, aria2 and rtorrent exit without a `stopped` announce.
@@ -62,7 +62,7 @@ impl Client {
         if matches!(self, Self::Transmission | Self::Transmission4) {
             let mut remote = host.command(Path::new("transmission-remote"));
             remote.arg(rpc_port(address.1).to_string()).args(["--add", link]);
-            wait_until("Transmission has the link", || remote.output().unwrap().status.success(), &[&process]);
+            wait_until("Transmission has the link", || remote.output().unwrap().status.success());
         }
         process
     }
@@ -107,7 +107,7 @@ impl Client {
                 ("rtorrent", command)
             }
         };
-        Process::start(&format!("{name}-{port}"), command, directory)
+        Process::start(&format!("{name}-{port}"), command)
     }
 }
 

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use tidings_testkit::http;
+use tidings_testkit::process::Process;
 use tidings_testkit::torrent::{self, Torrent};
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::wait::wait_until;
 
 use super::client::PYTHON;
 use super::namespace::{Host, IPV4, IPV6};
-use super::process::{Process, wait_until};
 use super::tracker::{Scheme, Tracker};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients");
@@ -30,18 +31,18 @@ fn dual_stack_libtorrent_is_one_seeder() {
     let mut command = host.command(Path::new(PYTHON));
     command.arg(Path::new(SCRIPTS).join("libtorrent_client.py")).arg(directory.join("it.torrent")).arg(directory);
     command.arg(format!("{}:6881,[{}]:6881", IPV4.0, IPV6.0));
-    let seeder = Process::start("libtorrent", command, directory);
+    let _seeder = Process::start("libtorrent", command);
 
     // The observer is a dual-stack leecher.
     let announce = |scheme: Scheme| host.enter(|| http::announce(scheme.address(), &torrent.info_hash, 9, ""));
     for (scheme, one_peer) in [(Scheme::Http4, &b"5:peers6:"[..]), (Scheme::Http6, &b"6:peers618:"[..])] {
-        wait_until("the seeder has announced", || announce(scheme).contains(one_peer), &[&seeder]);
+        wait_until("the seeder has announced", || announce(scheme).contains(one_peer));
     }
     for scheme in [Scheme::Http4, Scheme::Http6] {
         let reply = announce(scheme);
         assert!(reply.contains(b"8:completei1e") && reply.contains(b"10:incompletei1e"), "{}", reply.text());
     }
-    tracker.wait_for(&torrent, "a scrape agrees", 1, 1, &[&seeder]);
+    tracker.wait_for(&torrent, "a scrape agrees", 1, 1);
 }
 
 #[test]

@@ -8,10 +8,10 @@ use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http::{self, escaped};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::torrent::{self, Torrent};
+use tidings_testkit::wait::wait_until;
 
 use super::client::Client::{self, Aria2, Libtorrent, Transmission};
 use super::has_content;
-use super::process::wait_until;
 
 #[test]
 #[ignore = "needs root, ip, libtorrent, aria2c"]
@@ -32,10 +32,7 @@ fn other_clients_and_transports() {
 fn download(client: Client, scheme: &str) {
     let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu"])), &[]);
     let nodes = ["eu-1", "eu-2"];
-    for node in nodes {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    cluster.start_nodes(&nodes);
     let host = cluster.network.namespaces().region("eu");
     let directory = cluster.dir.path();
     let [seeds, downloads] = ["seeds", "downloads"].map(|name| directory.join(name));
@@ -47,13 +44,13 @@ fn download(client: Client, scheme: &str) {
     let torrent = Torrent::new(&format!("{scheme}://{first}/announce"), false);
     torrent.write(&directory.join("it.torrent"));
     fs::write(seeds.join(torrent::NAME), &torrent.content).unwrap();
-    let seeder = Libtorrent.start(host, directory, &seeds, (first.ip(), 6881));
+    let _seeder = Libtorrent.start(host, directory, &seeds, (first.ip(), 6881));
     let seeders = || host.enter(|| http::scrape(second, &[torrent.info_hash]))[0][0];
-    wait_until("the seeder has announced", || seeders() == 1, &[&seeder]);
+    wait_until("the seeder has announced", || seeders() == 1);
 
     let hash = escaped(&torrent.info_hash).replace('%', "");
     let link = format!("magnet:?xt=urn:btih:{hash}&tr={scheme}%3A%2F%2F{}%3A6969%2Fannounce", second.ip());
-    let leecher = client.open_magnet(host, directory, &downloads, (second.ip(), 6882), &link);
+    let _leecher = client.open_magnet(host, directory, &downloads, (second.ip(), 6882), &link);
     let is_complete = || has_content(&downloads.join(torrent::NAME), &torrent.content);
-    wait_until(&format!("{client:?} has downloaded over {scheme}"), is_complete, &[&seeder, &leecher]);
+    wait_until(&format!("{client:?} has downloaded over {scheme}"), is_complete);
 }

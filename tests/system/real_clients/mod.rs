@@ -10,7 +10,6 @@ mod magnet;
 mod namespace;
 mod paths;
 mod private;
-pub mod process;
 mod seedbox;
 mod tracker;
 mod verdicts;
@@ -22,6 +21,7 @@ use client::Client::{self, Aria2, Libtorrent, Transmission};
 use namespace::Host;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::torrent::{self, Torrent};
+use tidings_testkit::wait::wait_until;
 use tracker::{Scheme, Tracker};
 
 #[test]
@@ -114,18 +114,18 @@ fn exchange(
     torrent.write(&directory.join("it.torrent"));
     std::fs::write(seeds.join(torrent::NAME), &torrent.content).unwrap();
 
-    let mut seeding = seeder.start(host, directory, &seeds, (ip, 6881));
-    tracker.wait_for(torrent, "the seeder has announced", 1 + others, 0, &[&seeding]);
-    let mut leeching = leecher.start(host, directory, &downloads, (ip, 6882));
+    let seeding = seeder.start(host, directory, &seeds, (ip, 6881));
+    tracker.wait_for(torrent, "the seeder has announced", 1 + others, 0);
+    let leeching = leecher.start(host, directory, &downloads, (ip, 6882));
     let complete = || has_content(&downloads.join(torrent::NAME), &torrent.content);
-    process::wait_until("the download is complete", complete, &[&seeding, &leeching]);
-    tracker.wait_for(torrent, "the leecher has become a seeder", 2 + others, 0, &[&seeding, &leeching]);
+    wait_until("the download is complete", complete);
+    tracker.wait_for(torrent, "the leecher has become a seeder", 2 + others, 0);
     while_seeding(tracker);
 
-    leecher.stop(host, &mut leeching, 6882);
-    tracker.wait_for(torrent, "the leecher is gone", 1 + others, 0, &[&seeding, &leeching]);
-    seeder.stop(host, &mut seeding, 6881);
-    tracker.wait_for(torrent, "the seeder is gone", others, 0, &[&seeding]);
+    leecher.stop(host, &leeching, 6882);
+    tracker.wait_for(torrent, "the leecher is gone", 1 + others, 0);
+    seeder.stop(host, &seeding, 6881);
+    tracker.wait_for(torrent, "the seeder is gone", others, 0);
 }
 
 fn has_content(path: &Path, content: &[u8]) -> bool {

@@ -17,8 +17,7 @@ pub struct Host(Namespace);
 
 impl Host {
     pub fn new() -> Self {
-        let namespace = Namespace::create();
-        namespace.ip(&["link", "set", "lo", "up"]);
+        let namespace = Namespace::with_loopback();
         namespace.ip(&["addr", "add", IPV4.0, "dev", "lo"]);
         namespace.ip(&["addr", "add", IPV6.0, "dev", "lo", "nodad"]);
         namespace.ip(&["route", "add", PROBED_BY_TRANSMISSION, "dev", "lo"]);

@@ -4,14 +4,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use tidings_testkit::http;
+use tidings_testkit::process::Process;
+use tidings_testkit::route::Route;
 use tidings_testkit::routed_path::RoutedPath;
 use tidings_testkit::torrent::Torrent;
 use tidings_testkit::udp_client::{self, Announce, STARTED};
+use tidings_testkit::wait::wait_until;
 
 use super::client::Client::{self, Aria2, Libtorrent, Transmission};
 use super::exchange;
 use super::namespace::{Host, IPV4};
-use super::process::{Process, wait_until};
 use super::tracker::{Scheme, Tracker};
 
 /// The address from which proxies connect to the tracker.
@@ -96,7 +98,7 @@ impl Proxy {
             }
         };
         std::fs::write(config, text).unwrap();
-        Process::start(self.program(), command, directory)
+        Process::start(self.program(), command)
     }
 }
 
@@ -109,11 +111,11 @@ fn transfer_via_proxy(proxy: Proxy, seeder: Client, leecher: Client) {
         format!("announce.proxy_header={}", proxy.header()),
         format!("announce.proxy_protocol={}", matches!(proxy, Proxy::HaproxyTcp { .. })),
     ];
-    let tracker = Tracker::start_with(&host, Scheme::Http4.address(), &settings, directory.path());
-    let running = proxy.start(&host, directory.path());
+    let tracker = Tracker::start_with(&host, Scheme::Http4.address(), &settings);
+    let _running = proxy.start(&host, directory.path());
     let front: SocketAddr = format!("{}:{PORT}", IPV4.0).parse().unwrap();
-    let scrape = || host.enter(|| http::send(front, "GET /scrape?info_hash=aaaaaaaaaaaaaaaaaaaa", ""));
-    wait_until("the proxy forwards requests", || scrape().is_ok_and(|reply| reply.status == 200), &[&running]);
+    let scrape = || host.enter(|| http::try_get(front, "/scrape?info_hash=aaaaaaaaaaaaaaaaaaaa"));
+    wait_until("the proxy forwards requests", || scrape().is_ok_and(|reply| reply.status == 200));
 
     let torrent = Torrent::new(&format!("http://{}:{PORT}/announce", IPV4.1), true);
     let ip: IpAddr = IPV4.0.parse().unwrap();
@@ -167,14 +169,10 @@ fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
     let directory = tempfile::tempdir().unwrap();
     let path = RoutedPath::new("1200");
     let [client, tracker_addr] = ["10.9.1.2:0", "10.9.2.2:6969"].map(|addr| addr.parse::<SocketAddr>().unwrap());
-    let tracker = Tracker::start_with(&path.tracker, tracker_addr, &[], directory.path());
+    let tracker = Tracker::start_with(&path.tracker, tracker_addr, &[]);
     let torrent = Torrent::new("udp://10.9.2.2:6969/announce", false);
     path.client.enter(|| {
-        let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
-        socket.connect(tracker_addr).unwrap();
-        socket.set_read_timeout(Some(tidings_testkit::wait::WAIT_TIMEOUT)).unwrap();
-        let mut others = udp_client::Client { socket, id: 0 };
-        others.connect();
+        let others = udp_client::Client::over(Route::to(tracker_addr)).unwrap();
         for port in 1..=OTHERS {
             // These ports are closed, so connection attempts fail immediately.
             let info_hash = torrent.info_hash;

@@ -10,6 +10,7 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use rustix::process::Signal;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::Database;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::network::{Namespaces, Network};
@@ -18,8 +19,8 @@ use tidings_testkit::wait::wait_until;
 use tidings_testkit::{http, namespace};
 
 use super::client::Client::{self, Aria2, Libtorrent, Rtorrent, Transmission};
-use super::{has_content, process};
-use crate::private::{Site, passkey};
+use super::has_content;
+use crate::private::passkey;
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
 
@@ -56,10 +57,8 @@ fn transfer(pairs: &[[Client; 2]]) {
     let [url, key] = db.settings(db.addr);
     let settings =
         [&url, &key, "announce.trusted_proxies=['10.77.1.0/24']", "announce.interval=10s", "announce.min_interval=5s"];
-    let mut site = Site::start(network, &NODES, &settings);
-    for node in NODES {
-        site.wait_for_access(node, &passkey(1), 1);
-    }
+    let mut site = Cluster::private(network, &NODES, &settings);
+    site.wait_for_user(1, 1);
 
     let proxy = SocketAddr::new(db.addr.ip(), 6969);
     let reported = Arc::<Reported>::default();
@@ -77,10 +76,10 @@ fn transfer(pairs: &[[Client; 2]]) {
 
     let mut victims = NODES.into_iter().cycle();
     let mut figures = Figures::default();
-    let mut kill_next = |site: &mut Site| {
+    let mut kill_next = |site: &mut Cluster| {
         let victim = victims.next().unwrap();
         site.signal(victim, Signal::KILL);
-        move |site: &mut Site| {
+        move |site: &mut Cluster| {
             site.launch(victim, &[]);
             site.wait_ready();
         }
@@ -90,23 +89,23 @@ fn transfer(pairs: &[[Client; 2]]) {
         let users = [seeder, seeder + 1];
         let ports = [50_000 + seeder as u16, 50_001 + seeder as u16];
         fs::write(dirs[0].path().join(torrent::NAME), &torrent.content).unwrap();
-        let start = |site: &Site, at: usize| {
+        let start = |site: &Cluster, at: usize| {
             let dir = dirs[at].path();
             let ip = IpAddr::from(site.network.ip("us-1"));
             torrent.write_for(&format!("http://{proxy}/announce/{}", passkey(users[at])), &dir.join("it.torrent"));
             clients[at].start(site.network.namespaces().region("us"), dir, dir, (ip, ports[at]))
         };
         let seeding = start(&site, 0);
-        process::wait_until("the seeder has announced", || reported.lock().contains_key(&seeder), &[&seeding]);
+        wait_until("the seeder has announced", || reported.lock().contains_key(&seeder));
         let restart = kill_next(&mut site);
         let leeching = start(&site, 1);
         let is_complete = || has_content(&dirs[1].path().join(torrent::NAME), &torrent.content);
-        process::wait_until("the download is complete", is_complete, &[&seeding, &leeching]);
+        wait_until("the download is complete", is_complete);
         restart(&mut site);
         let restart = kill_next(&mut site);
-        for (at, mut process) in [(1, leeching), (0, seeding)] {
-            clients[at].stop(site.network.namespaces().region("us"), &mut process, ports[at]);
-            process::wait_until("the client has stopped", || reported.lock()[&users[at]].1, &[&process]);
+        for (at, process) in [(1, leeching), (0, seeding)] {
+            clients[at].stop(site.network.namespaces().region("us"), &process, ports[at]);
+            wait_until("the client has stopped", || reported.lock()[&users[at]].1);
         }
         restart(&mut site);
         for (user, client) in users.into_iter().zip(clients) {

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tidings_testkit::binary::binary;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::assert_converges;
+use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::client::PYTHON;
-use super::process::{Process, wait_until};
 
 const TORRENTS: u32 = 5_000;
 const TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -51,13 +51,13 @@ fn over_udp_with_default_buffer_leaves_only_unacknowledged_peers() {
     let directory = tempfile::tempdir().unwrap();
     let tracker = TrackerProcess::start(&["rate_limit.exempt_networks=[]".into()]);
     let url = format!("udp://{}/announce", tracker.udp[0]);
-    let client = Process::start("seedbox", seedbox(PYTHON_LIBTORRENT_2_1, &url, directory.path()), directory.path());
+    let client = Process::start("seedbox", seedbox(PYTHON_LIBTORRENT_2_1, &url, directory.path()));
     let mut figures = Figures::default();
     check_peers(&mut figures, &tracker, "peers after the start", TORRENTS);
 
     client.signal(Signal::TERM);
-    let count = || client.output().lines().find_map(|line| line.strip_prefix("paused with ")?.parse::<u32>().ok());
-    wait_until("the client is paused", || count().is_some(), &[&client]);
+    let count = || client.log().lines().find_map(|line| line.strip_prefix("paused with ")?.parse::<u32>().ok());
+    wait_until("the client is paused", || count().is_some());
     let acknowledged = count().unwrap();
     figures.check("replies that the client received", acknowledged, "> 0", acknowledged > 0);
     check_peers(&mut figures, &tracker, "peers after the stop", TORRENTS - acknowledged);
@@ -82,13 +82,13 @@ fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
     let address = if scheme == "udp" { tracker.udp[0] } else { tracker.http[0] };
     let mut command = seedbox(python, &format!("{scheme}://{address}/announce"), directory.path());
     command.arg(LARGE_RECEIVE_BUFFER.to_string());
-    let client = Process::start("seedbox", command, directory.path());
+    let client = Process::start("seedbox", command);
 
     let mut figures = Figures::default();
     check_peers(&mut figures, &tracker, "peers after the start", TORRENTS);
-    let has_all_replies = || client.output().contains(&format!("acknowledged {TORRENTS}\n"));
-    wait_until("the client has all replies; UDP needs net.core.rmem_max of 4 MiB", has_all_replies, &[&client]);
-    figures.note("client", client.output().lines().next().unwrap());
+    let has_all_replies = || client.log().contains(&format!("acknowledged {TORRENTS}\n"));
+    wait_until("the client has all replies; UDP needs net.core.rmem_max of 4 MiB", has_all_replies);
+    figures.note("client", client.log().lines().next().unwrap());
     client.signal(Signal::TERM);
     check_peers(&mut figures, &tracker, "peers after the stop", 0);
     figures.assert_passed();
@@ -96,18 +96,8 @@ fn start_and_stop(python: &str, scheme: &str, emergency: bool) {
 
 fn start_emergency_mode(tracker: &TrackerProcess, token: &Path) {
     let mut command = Command::new(binary());
-    command.args([
-        "cluster",
-        "emergency",
-        "start",
-        "--for",
-        "10m",
-        "--reason",
-        "a test",
-        "--admin",
-        &tracker.admin.to_string(),
-    ]);
-    assert!(command.arg("--token-file").arg(token).output().unwrap().status.success());
+    command.args(format!("cluster emergency start --for 10m --reason test --admin {}", tracker.admin).split(' '));
+    command.arg("--token-file").arg(token).succeed();
     assert_eq!(tracker.metrics().sum("tidings_emergency_mode", &[]), 1.0);
 }
 

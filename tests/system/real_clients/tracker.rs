@@ -3,14 +3,15 @@
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{CertificateParams, KeyPair};
 use tidings_testkit::binary::binary;
-use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::torrent::Torrent;
+use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, tls};
 
 use super::namespace::{IPV4, IPV6};
-use super::process::{Process, wait_until};
 
 const PORT: u16 = 6969;
 
@@ -50,36 +51,30 @@ impl Scheme {
 pub struct Tracker<'a> {
     host: &'a Namespace,
     address: SocketAddr,
-    process: Process,
+    _process: Process,
 }
 
 impl<'a> Tracker<'a> {
     /// Starts a tracker with TLS enabled and waits until it listens. Writes the CA certificate to `ca.pem`.
     pub fn start(host: &'a Namespace, scheme: Scheme, directory: &Path) -> Self {
         issue_certificate(directory);
-        let file = |key: &str, name: &str| format!("{key}={}", directory.join(name).display());
-        let settings = [file("tls.cert_file", "cert.pem"), file("tls.key_file", "key.pem")];
-        Self::start_with(host, scheme.address(), &settings, directory)
+        Self::start_with(host, scheme.address(), &tls::settings(directory))
     }
 
     /// Starts a tracker with `settings` and waits until it listens on `address`.
-    pub fn start_with(host: &'a Namespace, address: SocketAddr, settings: &[String], directory: &Path) -> Self {
+    pub fn start_with(host: &'a Namespace, address: SocketAddr, settings: &[String]) -> Self {
         let mut command = host.command(&binary());
         command.env("TIDINGS_ADMIN__LISTEN", "off");
         command.args(["--set", "announce.interval=5s", "--set", "announce.min_interval=2s"]);
-        for setting in settings.iter() {
-            command.args(["--set", setting]);
-        }
-        let process = Process::start("tracker", command, directory);
-        let tracker = Self { host, address, process };
-        wait_until("the tracker listens", || tracker.listens(), &[&tracker.process]);
-        tracker
+        command.settings(settings);
+        let process = Process::start("tracker", command);
+        process.wait_until("the tracker listens", || host.enter(|| TcpStream::connect(address)).is_ok());
+        Self { host, address, _process: process }
     }
 
     /// Waits until a scrape returns these counts.
-    pub fn wait_for(&self, torrent: &Torrent, what: &str, seeders: u32, leechers: u32, others: &[&Process]) {
-        let processes: Vec<_> = others.iter().copied().chain([&self.process]).collect();
-        wait_until(what, || self.scrape(torrent) == Some((seeders, leechers)), &processes);
+    pub fn wait_for(&self, torrent: &Torrent, what: &str, seeders: u32, leechers: u32) {
+        wait_until(what, || self.scrape(torrent) == Some((seeders, leechers)));
     }
 
     /// Seeders and leechers.
@@ -95,21 +90,12 @@ impl<'a> Tracker<'a> {
         self.host.enter(|| http::announce(self.address, &torrent.info_hash, 9, "&event=stopped"));
         peers
     }
-
-    fn listens(&self) -> bool {
-        self.host.enter(|| TcpStream::connect(self.address)).is_ok()
-    }
 }
 
 /// Creates a CA and issues the tracker's certificate.
 pub fn issue_certificate(directory: &Path) {
-    let mut authority = CertificateParams::new([]).unwrap();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // By default both have the same name, so that the certificate looks self-signed.
-    authority.distinguished_name.push(DnType::CommonName, "Test CA");
-    let key = KeyPair::generate().unwrap();
-    std::fs::write(directory.join("ca.pem"), authority.self_signed(&key).unwrap().pem()).unwrap();
-    let authority = Issuer::new(authority, key);
+    let [authority, _] = tls::authorities();
+    std::fs::write(directory.join("ca.pem"), authority.pem()).unwrap();
     let key = KeyPair::generate().unwrap();
     let names = [IPV4.1, IPV6.1].map(str::to_owned);
     let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &authority).unwrap();

@@ -6,16 +6,17 @@ use std::process::Command;
 
 use tidings_protocol::TrackerMessage;
 use tidings_testkit::cleaners::{self, Meaning, Rule};
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::database::{API_KEY, Database};
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::process::Run;
 use tidings_testkit::torrent::{self, Torrent};
 use tidings_testkit::wait::wait_until;
 
 use super::client::Client::Transmission4;
-use super::process;
-use crate::private::{Site, passkey, target};
+use crate::private::{passkey, target};
 
 #[test]
 #[ignore = "acceptance"]
@@ -36,7 +37,7 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
         "unit3d.sync_interval=1s",
         "unit3d.api_networks=['10.0.0.0/8']",
     ];
-    let mut site = Site::start(network, &[], &settings);
+    let mut site = Cluster::private(network, &[], &settings);
     site.launch("eu-1", &db.settings(db.addr));
     site.wait_ready();
     site.launch("us-1", &[]);
@@ -53,11 +54,7 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
         );
         let address = (IpAddr::from(site.network.ip("us-1")), 50_000 + 2 * user as u16);
         let client = Transmission4.start(namespaces.region("us"), dir.path(), dir.path(), address);
-        process::wait_until(
-            "the client is refused",
-            || client.output().contains("does not know this torrent"),
-            &[&client],
-        );
+        wait_until("the client is refused", || client.log().contains("does not know this torrent"));
         (client, dir)
     };
     let register = |id, torrent: &Torrent| {
@@ -65,11 +62,8 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
         let info_hash = hex::encode(torrent.info_hash);
         let body =
             format!(r#"{{"id":{id},"status":1,"info_hash":"{info_hash}","download_factor":100,"upload_factor":100}}"#);
-        let headers = format!("content-length: {}\r\n", body.len());
-        let addr = site.announce("eu-1");
-        let put =
-            || http::send_with_body(addr, &format!("PUT /announce/{API_KEY}/torrents"), &headers, body.as_bytes());
-        assert_eq!(site.network.enter("eu", put).unwrap().status, 200);
+        let put = |addr| http::submit(addr, &format!("PUT /announce/{API_KEY}/torrents"), "", &body);
+        assert_eq!(site.at("eu-1", put).status, 200);
     };
     let figures = Figures::default();
 
@@ -109,10 +103,7 @@ fn qbit_manage_deletes_only_a_deleted_torrent() {
     let output = Command::new("qbit_manage_python")
         .args(["-c", include_str!("qbit_manage_matcher.py")])
         .args(TrackerMessage::ALL.iter().map(|message| message.text()))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let output = String::from_utf8(output.stdout).unwrap();
+        .succeed();
     let lines = |prefix| output.lines().filter_map(|line| line.strip_prefix(prefix)).collect::<Vec<_>>();
     assert_eq!(lines("deletes "), ["unregistered torrent"]);
     assert_eq!(lines("keeps ").len(), TrackerMessage::ALL.len() - 1);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::local_load::{LISTEN_ON_LOOPBACK, LocalLoad};
+use tidings_testkit::load::{LISTEN_ON_LOOPBACK, Load};
 use tidings_testkit::network::{Namespaces, Network};
 
 /// Receives the load.
@@ -66,11 +66,11 @@ impl Region {
         time_until(SYNC_TIMEOUT, is_in_sync).unwrap_or_else(|| panic!("{node} is not in sync"))
     }
 
-    fn load(&self, args: &str) -> LocalLoad {
+    fn load(&self, args: &str) -> Load {
         let peers = self.peers;
         let swarms = self.peers * 15 / 100;
         let args = format!("--peers {peers} --swarms {swarms} --exponent 0.7 --sources 900 {args}");
-        LocalLoad::start(&self.cluster, "eu", &args)
+        Load::local(&self.cluster, "eu", &args)
     }
 
     /// Returns the bytes that the first node has sent to the second.
@@ -141,7 +141,7 @@ impl Region {
         // Includes hints and the ongoing load.
         figures.note("received until in sync", format!("{:.1} MB", (self.received_bytes() - before) / 1e6));
         sleep(Duration::from_secs(choose(1, 10)));
-        load.stop();
+        load.interrupt();
         figures.note("records restored", self.cluster.metric(SECOND, "tidings_snapshot_restored_records_total", &[]));
     }
 

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tidings_testkit::binary::env_number;
-use tidings_testkit::churn::{Activity, Audit, Population, Schedule};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::{Network, REGIONS};
+use tidings_testkit::traffic::{Activity, Audit, Population, Schedule};
 
 use self::samples::{Samples, scrape};
 

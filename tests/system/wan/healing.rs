@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::local_load::{LISTEN_ON_LOOPBACK, LocalLoad};
+use tidings_testkit::load::{LISTEN_ON_LOOPBACK, Load};
 use tidings_testkit::network::{Network, REGIONS};
 use tidings_testkit::wait::wait_until;
 
@@ -21,7 +21,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(150);
 fn fill(cluster: &Cluster, peers: u64) {
     for (seed, region) in (1..).zip(REGIONS) {
         let args = format!("--fill --duration 0s --peers {peers} --swarms {} --seed {seed}", peers / 7);
-        LocalLoad::start(cluster, region, &args).finish();
+        Load::local(cluster, region, &args).finish();
     }
 }
 
@@ -41,11 +41,7 @@ fn overhead_mb(cluster: &Cluster) -> [f64; 3] {
 fn memory_returns_after_network_partition() {
     let paths = [("eu", "us", 80), ("us", "ap", 160), ("eu", "ap", 280)];
     let paths = paths.map(|(a, b, millis)| (a, b, Wan::round_trip_millis(millis).loss_percent(0.1)));
-    let mut cluster = Cluster::new(Network::wan(&paths), &[LISTEN_ON_LOOPBACK]);
-    for node in NODES {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    let cluster = Cluster::start_on(Network::wan(&paths), &NODES, &[LISTEN_ON_LOOPBACK]);
     let before = NODES.map(|node| cluster.metric(node, "process_resident_memory_bytes", &[]) / 1e6);
 
     cluster.network.namespaces().isolate("ap");

@@ -7,8 +7,8 @@ use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::load::{LISTEN_ON_LOOPBACK, Load};
 use tidings_testkit::load_report::Report;
-use tidings_testkit::local_load::{LISTEN_ON_LOOPBACK, LocalLoad};
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
 
@@ -19,11 +19,11 @@ pub const POPULATION: &str = "--peers 10000000 --swarms 1500000 --sources 512";
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub fn start_cluster(wan: Wan, settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(Network::wan(&[("eu", "us", wan)]), &[settings, &[LISTEN_ON_LOOPBACK]].concat());
-    cluster.start_node(RECEIVER);
-    cluster.start_node(SENDER);
-    cluster.wait_ready();
-    cluster
+    Cluster::start_on(
+        Network::wan(&[("eu", "us", wan)]),
+        &[RECEIVER, SENDER],
+        &[settings, &[LISTEN_ON_LOOPBACK]].concat(),
+    )
 }
 
 pub struct Sample {
@@ -76,7 +76,7 @@ impl Recording {
     /// Runs a load, then waits at most `timeout` for the copies to converge.
     pub fn of_load(cluster: &Cluster, args: &str, timeout: Duration) -> Self {
         let mut samples = vec![Sample::take(cluster)];
-        let mut load = LocalLoad::start(cluster, "eu", args);
+        let mut load = Load::local(cluster, "eu", args);
         while load.is_running() {
             samples.push(Sample::take(cluster));
             sleep(SAMPLE_INTERVAL);

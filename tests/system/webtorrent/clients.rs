@@ -10,10 +10,11 @@ use ring::digest::{SHA256, digest};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::network::Network;
+use tidings_testkit::process::Process;
 use tidings_testkit::torrent::{NAME, Torrent};
+use tidings_testkit::wait::wait_until;
 
 use super::ENABLED;
-use crate::real_clients::process::{Process, wait_until};
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/webtorrent");
 
@@ -63,7 +64,7 @@ impl Fixture {
         let mut command = self.cluster.network.command(&node[..2], Path::new("libtorrent_python"));
         command.arg(format!("{FILES}/libtorrent_peer.py")).args([&metainfo, &directory]);
         command.env("SSL_CERT_FILE", self.cluster.dir.path().join("cert_file"));
-        Process::start(name, command, &directory)
+        Process::start(name, command)
     }
 
     /// Starts a seeder in the region `eu`, and waits until the tracker has replied to it.
@@ -72,7 +73,7 @@ impl Fixture {
         let seeder = self.libtorrent("seeder", "eu-1");
         let served = ["websocket", "action=\"announce\"", "served"];
         let has_announced = || self.cluster.metric("eu-1", "tidings_requests_total", &served) > 0.0;
-        wait_until("the seeder has announced", has_announced, &[&seeder]);
+        wait_until("the seeder has announced", has_announced);
         seeder
     }
 }
@@ -81,10 +82,10 @@ impl Fixture {
 #[ignore = "needs root, libtorrent_python"]
 fn libtorrent_transfers_a_file() {
     let it = Fixture::start("ws");
-    let seeder = it.seeder();
-    let leecher = it.libtorrent("leecher", "us-1");
+    let _seeder = it.seeder();
+    let _leecher = it.libtorrent("leecher", "us-1");
     let is_complete = || fs::read(it.directory("leecher").join(NAME)).is_ok_and(|file| file == it.torrent.content);
-    wait_until("the leecher has the file", is_complete, &[&seeder, &leecher]);
+    wait_until("the leecher has the file", is_complete);
     assert_eq!(it.cluster.metric("us-1", "tidings_peers", &[]), 0.0, "the peers have announced in another way");
 }
 
@@ -92,7 +93,7 @@ fn libtorrent_transfers_a_file() {
 #[ignore = "acceptance"]
 fn chromium_shakes_hands_with_libtorrent_over_tls() {
     let it = Fixture::start("wss");
-    let seeder = it.seeder();
+    let _seeder = it.seeder();
     let directory = it.directory("chromium");
     let mut command = it.cluster.network.command("us", Path::new("chromium"));
     command.args(["--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server", "--remote-debugging-port=0"]);
@@ -100,7 +101,7 @@ fn chromium_shakes_hands_with_libtorrent_over_tls() {
     command.arg(format!("--user-data-dir={}", directory.display())).env("HOME", &directory);
     let hash = hex::encode(it.torrent.info_hash);
     command.arg(format!("file://{FILES}/page.html?hash={hash}&tracker={}", it.url("us-1")));
-    let chromium = Process::start("chromium", command, &directory);
-    let has_handshake = || chromium.output().contains("handshake from -LT21");
-    wait_until("the page has libtorrent's handshake", has_handshake, &[&seeder, &chromium]);
+    let chromium = Process::start("chromium", command);
+    let has_handshake = || chromium.log().contains("handshake from -LT21");
+    wait_until("the page has libtorrent's handshake", has_handshake);
 }

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tidings_testkit::clock::clock_offset;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
@@ -13,7 +14,6 @@ use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
 
 use super::{ENABLED, connect, meet, seed, torrents, wait_for_seeders};
-use crate::cluster::admission::{FaketimeFiles, clock_offset};
 
 const BOUND: Duration = Duration::from_secs(5);
 /// Longer than nodes use the former owners from the start of the cluster. They do not report when that ends.
@@ -27,11 +27,11 @@ fn connect_stranger(cluster: &Cluster, node: &str) -> Client {
 #[test]
 #[ignore = "needs root"]
 fn newcomer_meets_a_seeder_that_has_not_announced_again() {
-    let mut cluster = Cluster::new(Network::wan(&[("eu", "us", Wan::round_trip_millis(160))]), &[ENABLED]);
-    for node in ["eu-1", "eu-2", "us-1", "us-2"] {
-        cluster.start_node(node);
-    }
-    cluster.wait_ready();
+    let mut cluster = Cluster::start_on(
+        Network::wan(&[("eu", "us", Wan::round_trip_millis(160))]),
+        &["eu-1", "eu-2", "us-1", "us-2"],
+        &[ENABLED],
+    );
     let mut seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "us-1");
     let mut figures = Figures::default();
@@ -104,7 +104,6 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     let mut cluster = Cluster::start(&["eu-1", "us-1"], &[ENABLED]);
     cluster.environment = clock_offset("-20").into();
     cluster.start_node("eu-2");
-    let _files = FaketimeFiles(cluster.pid("eu-2"));
     cluster.wait_ready();
     let _seeder = seed(&cluster, "eu-1");
     wait_for_seeders(&cluster, "eu-2");

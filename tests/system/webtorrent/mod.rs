@@ -17,8 +17,7 @@ use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 const ENABLED: &str = "announce.webtorrent=true";
 
 fn connect(cluster: &Cluster, node: &str) -> Client {
-    let addr = cluster.announce(node);
-    cluster.network.enter(&node[..2], || Client::connect(addr))
+    cluster.at(node, Client::connect)
 }
 
 /// Enough torrents that every node owns some.

@@ -8,6 +8,7 @@ use tidings_testkit::binary::command;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
+use tidings_testkit::process::Run;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
@@ -236,8 +237,7 @@ fn peer_whose_software_is_blocked_leaves_at_its_next_answer() {
 
         let mut block = command(None);
         block.args(["acl", "add", "blocked-clients", "--reason=a test"]).args(&deployment.admin_arguments);
-        let output = block.args(["--", "-XX0012-"]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        block.args(["--", "-XX0012-"]).succeed();
         let mut canary = Client::connect(deployment.frontends[1]);
         wait_until("the seeder's node has the entry", || {
             canary.request(&announce("u", "-XX0012-canary", 0, 0)).get("failure reason").is_some()

@@ -75,8 +75,7 @@ fn counts_each_peer_once(nodes: &[&str]) {
 }
 
 fn public_page(cluster: &Cluster, node: &str, path: &str) -> String {
-    let addr = cluster.announce(node);
-    cluster.network.enter(&node[..2], || http::get(addr, path)).text()
+    cluster.at(node, |addr| http::get(addr, path)).text()
 }
 
 fn public_totals(cluster: &Cluster, node: &str) -> Value {

@@ -8,18 +8,18 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
-use rustls::{ClientConfig, RootCertStore};
+use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::wait::{WAIT_TIMEOUT, assert_converges};
+use tidings_testkit::process::{Process, raise_descriptor_limit};
+use tidings_testkit::tls;
+use tidings_testkit::wait::{WAIT_TIMEOUT, assert_converges, wait_until};
 use tidings_testkit::websocket_client::Client;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use super::ENABLED;
 use super::audience::{Audience, INFO_HASH, State, TRACKER_NAME};
-use crate::real_clients::process::{Process, wait_until};
 
 const GUIDE: &str = include_str!("../../../docs/guide/webtorrent.md");
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
@@ -46,28 +46,21 @@ struct Stream {
 impl Stream {
     /// `speed` divides the time that viewers wait before they reconnect.
     fn start(paths: &'static [&'static str], speed: u32, settings: &[&str]) -> Self {
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        raise_descriptor_limit();
         let behind_nginx = [ENABLED, "announce.trusted_proxies=[\"127.0.0.1\"]"];
         let cluster = Cluster::start(&NODES, &[&behind_nginx, settings].concat());
 
         let directory = cluster.dir.path();
-        let pair = rcgen::generate_simple_self_signed([TRACKER_NAME.to_owned()]).unwrap();
-        fs::write(directory.join("cert.pem"), pair.cert.pem()).unwrap();
-        fs::write(directory.join("key.pem"), pair.signing_key.serialize_pem()).unwrap();
+        tls::self_signed(directory, TRACKER_NAME);
         let proxy = SocketAddr::from((cluster.network.ip("eu-200"), 8443));
         fs::write(directory.join("nginx.conf"), nginx_config(&cluster, proxy)).unwrap();
         let mut command = cluster.network.command("eu", Path::new("nginx"));
         command.args(["-g", "daemon off; master_process off; pid nginx.pid;", "-e", "stderr", "-c", "nginx.conf"]);
         command.arg("-p").arg(directory);
-        let nginx = Process::start("nginx", command, directory);
-        wait_until("nginx listens", || TcpStream::connect(proxy).is_ok(), &[&nginx]);
+        let nginx = Process::start("nginx", command);
+        wait_until("nginx listens", || TcpStream::connect(proxy).is_ok());
 
-        let mut roots = RootCertStore::empty();
-        roots.add(pair.cert.der().clone()).unwrap();
-        let tls = ClientConfig::builder_with_provider(tidings_common::tls::client_provider());
-        let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-        let tls = Arc::new(tls.with_no_client_auth()).into();
+        let tls = Arc::new(tls::trusting(&directory.join("cert.pem"))).into();
         let audience = Arc::new(Audience { proxy, tls, paths, speed, state: Default::default() });
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let sampler = repeat(&runtime, &audience, SAMPLE_INTERVAL, |audience| audience.state.lock().check_connected());

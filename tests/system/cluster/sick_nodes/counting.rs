@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tidings_testkit::cluster::Cluster;
-use tidings_testkit::events::{ENABLED, events_dir, launch, wait_for_export};
+use tidings_testkit::cluster::{Cluster, elements};
+use tidings_testkit::events::{ENABLED, events_dir, wait_for_export};
 use tidings_testkit::network::Network;
-use tidings_testkit::udp_client::{ANNOUNCE, Announce, COMPLETED, Client, STARTED, STOPPED, be32, leecher};
+use tidings_testkit::traffic;
+use tidings_testkit::udp_client::{Announce, COMPLETED, Client, STARTED, STOPPED, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::stall::{CPU_QUOTA, Stall};
-use super::{HEALTHY, NODES, SICK, elements, hedges, json};
-use crate::private::{Site, info_hash, passkey, target};
+use super::{CPU_QUOTA, HEALTHY, NODES, SICK, hedges};
+use crate::private::{info_hash, passkey, target};
 
 /// Enough for the sick node to own many.
 const SWARMS: u32 = 60;
@@ -39,19 +39,8 @@ fn client(cluster: &Cluster, node: &str) -> Client {
 fn announce_at_once(client: &Client, swarms: u32, port: u16, event: u32) {
     // A leecher that stops with nothing left has completed too.
     let left = i64::from(event == STARTED || port != DOWNLOADER);
-    for swarm in 0..swarms {
-        let announce = Announce { info_hash: info_hash(swarm), event, left, ..leecher(port) };
-        client.socket.send(&announce.bytes(client.id, swarm)).unwrap();
-    }
-    let mut answered = Vec::new();
-    for _ in 0..swarms {
-        let mut reply = [0; 1500];
-        client.socket.recv(&mut reply).unwrap();
-        assert_eq!(be32(&reply), ANNOUNCE);
-        answered.push(be32(&reply[4..]));
-    }
-    answered.sort_unstable();
-    assert_eq!(answered, Vec::from_iter(0..swarms), "each announce has one reply");
+    let announce = |swarm| Announce { info_hash: info_hash(swarm), event, left, ..leecher(port) };
+    client.announce_all(swarms as usize, (0..swarms).map(announce));
 }
 
 /// Counts the copies of leechers and of seeders on all nodes.
@@ -99,9 +88,9 @@ fn check_swarms(cluster: &Cluster) {
 
 /// Returns whether some trace has an attempt at the sick node that lost, and one elsewhere that won.
 fn has_hedged_trace(cluster: &Cluster) -> bool {
-    let list = json(cluster, HEALTHY[0], "/api/v1/traces?limit=1000");
+    let list = cluster.report(HEALTHY[0], "/api/v1/traces?limit=1000");
     elements(&list["traces"]).filter(|listed| listed["root"] == "announce").any(|listed| {
-        let trace = json(cluster, HEALTHY[0], &format!("/api/v1/traces/{}", listed["id"].as_str().unwrap()));
+        let trace = cluster.report(HEALTHY[0], &format!("/api/v1/traces/{}", listed["id"].as_str().unwrap()));
         let holder = |result: &str| {
             let attempt = elements(&trace["spans"]).find(|span| span["attributes"]["tidings.hedge"] == result)?;
             attempt["attributes"]["server.address"].as_str()
@@ -115,10 +104,7 @@ fn has_hedged_trace(cluster: &Cluster) -> bool {
 /// Returns the cluster if announces were hedged.
 fn churn_during_pause() -> Option<Cluster> {
     let mut cluster = Cluster::new(Network::loopback(), &[ENABLED]);
-    for node in NODES {
-        launch(&mut cluster, node, &[]);
-    }
-    cluster.wait_ready();
+    cluster.launch_nodes(&NODES);
     let first = client(&cluster, HEALTHY[0]);
     let second = client(&cluster, HEALTHY[1]);
     announce_at_once(&first, SWARMS, RESIDENT, STARTED);
@@ -159,11 +145,9 @@ fn private_totals_are_exact() {
     /// Not a multiple of the stall's period, so that reports meet all its phases.
     const REPORT_INTERVAL: Duration = Duration::from_millis(230);
 
-    let site = Site::start(Network::loopback(), &NODES, &[]);
+    let site = Cluster::private(Network::loopback(), &NODES, &[]);
     site.populate(HEALTHY[0], USERS, USERS);
-    for node in NODES {
-        site.wait_for_access(node, &passkey(USERS), USERS);
-    }
+    site.wait_for_user(USERS, USERS);
     let seed = |user: u32| {
         for (report, node) in (0..=REPORTS).zip(HEALTHY.into_iter().cycle()) {
             let event = if report == 0 { "started" } else { "" };
@@ -172,12 +156,8 @@ fn private_totals_are_exact() {
             sleep(REPORT_INTERVAL);
         }
     };
-    let stall = Stall::start(&site, SICK, CPU_QUOTA);
-    scope(|threads| {
-        for user in 1..=USERS {
-            threads.spawn(move || seed(user));
-        }
-    });
+    let stall = site.stall(SICK, CPU_QUOTA);
+    traffic::concurrently(1..=USERS, seed);
     drop(stall);
 
     for node in NODES {

@@ -1,25 +1,19 @@
 //! Ownership leaves a node that stalls, and its data stays.
 
 use serde_json::Value;
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, elements};
 use tidings_testkit::figures::is_full_scale;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::stall::{CPU_QUOTA, Stall};
-use super::{HEALTHY, NODES, SICK, elements, json};
+use super::{CPU_QUOTA, HEALTHY, NODES, SICK};
 use crate::private::info_hash;
 
 const SWARMS: u32 = 60;
 
-/// Returns the sick node's entry in the member list of `observer`.
-fn sick_member(cluster: &Cluster, observer: &str) -> Value {
-    elements(&cluster.status(observer)["members"]).find(|member| member["id"] == SICK).cloned().unwrap_or_default()
-}
-
 /// Returns the partitions that each node holds.
 fn placement(cluster: &Cluster) -> Vec<Value> {
-    elements(&json(cluster, HEALTHY[0], "/api/v1/partitions")["nodes"]).map(|node| node["held"].clone()).collect()
+    elements(&cluster.report(HEALTHY[0], "/api/v1/partitions")["nodes"]).map(|node| node["held"].clone()).collect()
 }
 
 fn handed_off_records(cluster: &Cluster) -> [f64; 3] {
@@ -28,13 +22,13 @@ fn handed_off_records(cluster: &Cluster) -> [f64; 3] {
 
 /// Returns the subject of each `demoted` condition.
 fn named_as_demoted(cluster: &Cluster) -> Vec<Value> {
-    let report = json(cluster, HEALTHY[0], "/api/v1/nodes");
+    let report = cluster.report(HEALTHY[0], "/api/v1/nodes");
     let demotions = elements(&report["conditions"]).filter(|condition| condition["name"] == "demoted");
     demotions.map(|condition| condition["subject"].clone()).collect()
 }
 
 fn readiness(cluster: &Cluster) -> [Option<bool>; 3] {
-    NODES.map(|node| json(cluster, node, "/readyz")["ready"].as_bool())
+    NODES.map(|node| cluster.report(node, "/readyz")["ready"].as_bool())
 }
 
 #[test]
@@ -47,24 +41,24 @@ fn stalling_node_owns_nothing_and_keeps_its_copies() {
     }
     let peers = |node| cluster.metric(node, "tidings_peers", &[]) as u32;
     assert_converges("the copies of the peers", 2 * SWARMS, || NODES.map(peers).iter().sum());
-    let owns_partitions = |observer| sick_member(&cluster, observer)["owned"].as_u64() > Some(0);
+    let owns_partitions = |observer| cluster.member(observer, SICK)["owned"].as_u64() > Some(0);
     wait_until("the node owns partitions", || owns_partitions(HEALTHY[0]));
-    let owned_before = sick_member(&cluster, HEALTHY[0])["owned"].clone();
+    let owned_before = cluster.member(HEALTHY[0], SICK)["owned"].clone();
     let placement_before = placement(&cluster);
     let handed_off_before = handed_off_records(&cluster);
     assert_eq!(placement_before.len(), NODES.len());
 
-    let stall = Stall::start(&cluster, SICK, CPU_QUOTA);
+    let stall = cluster.stall(SICK, CPU_QUOTA);
     for observer in HEALTHY {
         wait_until(&format!("{observer} sees the node demoted and without partitions of its own"), || {
-            let member = sick_member(&cluster, observer);
+            let member = cluster.member(observer, SICK);
             member["demoted"] == true && member["owned"] == 0
         });
     }
     assert_converges("the demoted nodes", vec![Value::from(SICK)], || named_as_demoted(&cluster));
     assert_converges("readiness", [Some(true), Some(true), Some(false)], || readiness(&cluster));
     wait_until("only its demotion makes the node unready", || {
-        let report = json(&cluster, SICK, "/readyz?exclude=demoted");
+        let report = cluster.report(SICK, "/readyz?exclude=demoted");
         report["ready"] == true && elements(&report["conditions"]).any(|name| name == "demoted")
     });
     assert_converges("the placement", placement_before, || placement(&cluster));
@@ -74,7 +68,7 @@ fn stalling_node_owns_nothing_and_keeps_its_copies() {
 
     // This takes about a minute.
     if is_full_scale() {
-        assert_converges("owned partitions", owned_before, || sick_member(&cluster, HEALTHY[0])["owned"].clone());
+        assert_converges("owned partitions", owned_before, || cluster.member(HEALTHY[0], SICK)["owned"].clone());
         assert_converges("the demoted nodes", Vec::new(), || named_as_demoted(&cluster));
         assert_converges("readiness", [Some(true); 3], || readiness(&cluster));
         assert_eq!(handed_off_records(&cluster), handed_off_before);

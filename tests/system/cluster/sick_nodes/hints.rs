@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use rustix::process::Signal;
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, elements};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::{HEALTHY, NODES, SICK, elements};
+use super::{HEALTHY, NODES, SICK};
 use crate::private::info_hash;
 
 /// Enough for each pair of nodes to hold some.

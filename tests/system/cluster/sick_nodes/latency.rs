@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, Cycle};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::Network;
+use tidings_testkit::traffic::Sample;
 
-use super::stall::{CPU_QUOTA, Cycle, LONG_PAUSES, Stall};
-use super::workload::{REQUESTS_PER_SECOND, Sample, Workload};
-use super::{HEALTHY, hedges};
+use super::workload::{REQUESTS_PER_SECOND, Workload};
+use super::{CPU_QUOTA, HEALTHY, LONG_PAUSES, hedges};
 
 /// The third node. It belongs to region eu, but has the network of us, so that a delay line leads to it.
 const SICK: &str = "us-1";
@@ -51,7 +51,7 @@ impl Fault {
         let namespaces = cluster.network.namespaces();
         match self {
             Self::Stall(cycle) => {
-                let _stall = Stall::start(cluster, SICK, cycle);
+                let _stall = cluster.stall(SICK, cycle);
                 sleep(duration);
             }
             Self::Line(wan) => {
@@ -94,7 +94,7 @@ impl Trial {
             fault.inflict(&site, faulty.end.saturating_sub(faulty.start));
             client.join().unwrap()
         });
-        let failed = samples.iter().filter(|sample| !sample.is_served).count() as u64;
+        let failed = samples.iter().filter(|sample| sample.answered.is_none()).count() as u64;
         let unserved = failed + stale_replies(&site) - stale_before;
 
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
@@ -109,8 +109,8 @@ impl Trial {
 
     /// Summarises the requests that were due within `window`.
     fn latency(&self, window: Range<Duration>) -> Latency {
-        let within = self.samples.iter().filter(|sample| window.contains(&sample.due));
-        let mut sorted: Vec<Duration> = within.map(|sample| sample.latency).collect();
+        let within = self.samples.iter().filter(|sample| window.contains(&sample.sent));
+        let mut sorted: Vec<Duration> = within.map(Sample::latency).collect();
         sorted.sort();
         let percentile = |percent: usize| sorted[(sorted.len() * percent).div_ceil(100) - 1];
         Latency { p95: percentile(95), p99: percentile(99), max: percentile(100) }

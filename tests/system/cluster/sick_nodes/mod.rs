@@ -5,11 +5,11 @@ mod demotion;
 mod equals;
 mod hints;
 mod latency;
-mod stall;
 mod workload;
 
-use serde_json::Value;
-use tidings_testkit::cluster::Cluster;
+use std::time::Duration;
+
+use tidings_testkit::cluster::{Cluster, Cycle};
 
 /// The nodes that clients use.
 const HEALTHY: [&str; 2] = ["eu-1", "eu-2"];
@@ -17,18 +17,12 @@ const HEALTHY: [&str; 2] = ["eu-1", "eu-2"];
 const SICK: &str = "eu-3";
 const NODES: [&str; 3] = [HEALTHY[0], HEALTHY[1], SICK];
 
+const CPU_QUOTA: Cycle = Cycle { stopped: Duration::from_millis(80), period: Duration::from_millis(100) };
+
+const LONG_PAUSES: Cycle = Cycle { stopped: Duration::from_millis(200), period: Duration::from_secs(1) };
+
 /// Returns the number of hedges that the healthy nodes have sent.
 fn hedges(cluster: &Cluster) -> u64 {
     let sent = |node| ["won", "lost"].map(|result| cluster.metric(node, "tidings_hedges_total", &[result]));
     HEALTHY.into_iter().flat_map(sent).sum::<f64>() as u64
-}
-
-/// Returns a response of the admin API, or null if there is none.
-fn json(cluster: &Cluster, node: &str, path: &str) -> Value {
-    cluster.get(node, path).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
-}
-
-/// Returns the elements of a JSON array, and none for other values.
-fn elements(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
 }

@@ -1,26 +1,25 @@
 //! Well-behaved clients that reach the nodes through one name, and move on to the next node if one does not answer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, ErrorKind, Read};
 use std::net::{Ipv4Addr, UdpSocket};
-use std::thread::scope;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail, ensure};
 use parking_lot::Mutex;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use tidings_testkit::cluster::private::info_hash;
 use tidings_testkit::figures::Figures;
-use tidings_testkit::http::escaped;
-use tidings_testkit::site::info_hash;
+use tidings_testkit::http::{self, Stream};
+use tidings_testkit::route::Route;
 use tidings_testkit::udp_client::{
     self, ANNOUNCE, Announce, CONNECT, CONNECT_MAGIC, ERROR, SCRAPE, STARTED, be32, head,
 };
-use tidings_testkit::websocket_client as webtorrent;
-use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
+use tidings_testkit::{tls, traffic, websocket_client as webtorrent};
 
-use super::net::{Internet, Route, Stream, shares};
+use super::net::{Internet, shares};
 use super::{Run, seconds};
 use crate::diagnosis::operator::{FOUR_NODES, PUBLIC_NAME};
 
@@ -73,19 +72,14 @@ pub(super) struct Clients(Mutex<BTreeMap<Event, u64>>);
 impl Clients {
     /// Announces until the run is over.
     pub(super) fn run(&self, internet: &Internet, run: &Run) {
-        scope(|threads| {
-            for number in 0..THREADS {
-                threads.spawn(move || {
-                    let mut hosts: VecDeque<Host> =
-                        (0..HOSTS_PER_THREAD).map(|at| Host::new(at * THREADS + number)).collect();
-                    let random = StdRng::seed_from_u64(number.into());
-                    let mut driver = Driver { clients: self, internet, run, random, open_sockets: VecDeque::new() };
-                    run.repeat(ANNOUNCE_INTERVAL, || {
-                        driver.announce(&mut hosts[0]);
-                        hosts.rotate_left(1);
-                    });
-                });
-            }
+        traffic::concurrently(0..THREADS, |number| {
+            let mut hosts: VecDeque<Host> = (0..HOSTS_PER_THREAD).map(|at| Host::new(at * THREADS + number)).collect();
+            let random = StdRng::seed_from_u64(number.into());
+            let mut driver = Driver { clients: self, internet, run, random, open_sockets: VecDeque::new() };
+            run.repeat(ANNOUNCE_INTERVAL, || {
+                driver.announce(&mut hosts[0]);
+                hosts.rotate_left(1);
+            });
         });
     }
 
@@ -159,7 +153,7 @@ impl Host {
     }
 }
 
-type Socket = WebSocket<Box<dyn Stream>>;
+type Socket = webtorrent::Client<Box<dyn Stream>>;
 
 /// The thread that acts for some of the hosts.
 struct Driver<'a> {
@@ -173,7 +167,7 @@ struct Driver<'a> {
 impl Drop for Driver<'_> {
     fn drop(&mut self) {
         for socket in self.open_sockets.drain(..) {
-            close(socket);
+            socket.close();
         }
     }
 }
@@ -185,14 +179,7 @@ impl Driver<'_> {
         let first = self.choose_node();
         let mut errors = Vec::new();
         for node in (0..FOUR_NODES.len()).map(|attempt| (first + attempt) % FOUR_NODES.len()) {
-            let route = Route { source: host.address(), node, timeout: TIMEOUT };
-            let result = match transport {
-                Transport::Udp => self.over_udp(host, route, &announce),
-                Transport::Http => self.internet.tcp(route).and_then(|stream| over_http(stream, &announce)),
-                Transport::Https => self.internet.tls(route).and_then(|stream| over_http(stream, &announce)),
-                Transport::WebSocket => self.over_websocket(route),
-            };
-            match result {
+            match self.announce_at(node, transport, host, &announce) {
                 Ok(()) => return self.clients.record(Event::Served(node, transport)),
                 Err(error) => errors.push(error.to_string()),
             }
@@ -201,66 +188,76 @@ impl Driver<'_> {
         self.clients.record(Event::Unserved);
     }
 
+    fn announce_at(&mut self, node: usize, transport: Transport, host: &mut Host, announce: &Announce) -> Result<()> {
+        let route = self.route(host.address(), node);
+        match transport {
+            Transport::Udp => self.over_udp(host, &route.udp()?, node, announce),
+            Transport::Http => Ok(http::announce_on(route.tcp()?, announce)?),
+            Transport::Https => Ok(http::announce_on(self.tls(route)?, announce)?),
+            Transport::WebSocket => self.over_websocket(route),
+        }
+    }
+
+    fn route(&self, source: Ipv4Addr, node: usize) -> Route {
+        Route::to(self.internet.nodes[node]).source(source).timeout(TIMEOUT)
+    }
+
+    fn tls(&self, route: Route) -> Result<tls::Stream> {
+        Ok(tls::connect(self.internet.tls.clone(), PUBLIC_NAME, route.tcp()?))
+    }
+
     fn choose_node(&mut self) -> usize {
         self.random.sample(WeightedIndex::new(shares(self.run.elapsed())).unwrap())
     }
 
-    fn over_udp(&mut self, host: &mut Host, route: Route, announce: &Announce) -> io::Result<()> {
-        let socket = self.internet.udp(route)?;
+    fn over_udp(&mut self, host: &mut Host, socket: &UdpSocket, node: usize, announce: &Announce) -> Result<()> {
         // The host has been suspended for ten minutes. The upper half of an ID is the time of its issue.
         if let Some(connection) = host.connection.take_if(|_| self.random.random_bool(EXPIRED_IDS)) {
             let request = announce.bytes(connection.id - (600 << 32), self.random.random());
-            if be32(&self.request(&socket, &request)?) == ERROR {
+            if be32(&self.request(socket, &request)?) == ERROR {
                 self.clients.record(Event::ExpiredIdRefused);
             }
         }
         let connection = match host.connection.filter(|it| it.requested.elapsed() < connection_id_lifetime()) {
             Some(connection) => connection,
-            None => *host.connection.insert(self.connect(&socket, route)?),
+            None => *host.connection.insert(self.connect(socket, node)?),
         };
         let request = announce.bytes(connection.id, self.random.random());
-        let reply = self.request(&socket, &request)?;
+        let reply = self.request(socket, &request)?;
         if be32(&reply) != ANNOUNCE {
             let message = String::from_utf8_lossy(&reply[8..]).into_owned();
             if message.to_lowercase().contains("connection id") {
-                self.run
-                    .log(&format!("{} has refused an ID of {}", FOUR_NODES[route.node], FOUR_NODES[connection.issuer]));
+                self.run.log(&format!("{} has refused an ID of {}", FOUR_NODES[node], FOUR_NODES[connection.issuer]));
                 self.clients.record(Event::ValidIdRefused);
             }
-            return Err(io::Error::other(message));
+            bail!(message);
         }
-        if connection.issuer != route.node {
+        if connection.issuer != node {
             self.clients.record(Event::IdAcceptedElsewhere);
         }
         if self.random.random_bool(SCRAPES) {
             let request = [&head(connection.id, SCRAPE, self.random.random())[..], &announce.info_hash].concat();
             // Clients do not depend on scrapes.
-            let _ = self.request(&socket, &request);
+            let _ = self.request(socket, &request);
         }
         Ok(())
     }
 
-    fn connect(&mut self, socket: &UdpSocket, route: Route) -> io::Result<Connection> {
+    fn connect(&mut self, socket: &UdpSocket, node: usize) -> Result<Connection> {
         let requested = Instant::now();
         let request = head(CONNECT_MAGIC, CONNECT, self.random.random());
         let reply = self.request(socket, &request)?;
-        match reply[8..].try_into() {
-            Ok(id) if be32(&reply) == CONNECT => {
-                Ok(Connection { id: u64::from_be_bytes(id), issuer: route.node, requested })
-            }
-            _ => Err(io::Error::other(reply.escape_ascii().to_string())),
-        }
+        ensure!(be32(&reply) == CONNECT, "{}", reply.escape_ascii());
+        Ok(Connection { id: u64::from_be_bytes(reply[8..].try_into()?), issuer: node, requested })
     }
 
     /// Returns a reply of at least eight bytes. Some replies are treated as lost, and the request is then repeated.
-    fn request(&mut self, socket: &UdpSocket, request: &[u8]) -> io::Result<Vec<u8>> {
+    fn request(&mut self, socket: &UdpSocket, request: &[u8]) -> Result<Vec<u8>> {
         let mut buffer = [0; 2048];
         loop {
             socket.send(request)?;
             let len = socket.recv(&mut buffer)?;
-            if len < 8 || buffer[4..8] != request[12..16] {
-                return Err(io::Error::other("the reply is not for this request"));
-            }
+            ensure!(len >= 8 && buffer[4..8] == request[12..16], "the reply is not for this request");
             if !self.random.random_bool(LOST_REPLIES) {
                 return Ok(buffer[..len].to_vec());
             }
@@ -269,73 +266,38 @@ impl Driver<'_> {
     }
 
     /// A viewer joins a swarm of its own and stays for a while. A second one, at any node, exchanges signals with it.
-    fn over_websocket(&mut self, route: Route) -> io::Result<()> {
+    fn over_websocket(&mut self, route: Route) -> Result<()> {
         let torrent = self.random.random::<u64>().to_string();
         let seeder = format!("-WW0200-{}", self.random.random::<u32>());
         let mut seeding = self.open(route)?;
-        send(&mut seeding, &started(&torrent, &seeder, 0))?;
-        receive(&mut seeding, "interval")?;
+        seeding.join(&started(&torrent, &seeder, 0))?;
         // Browsers make new offers when one leads nowhere, as it may while a node restarts.
-        let other = Route {
-            source: Ipv4Addr::new(198, 18, 200, self.random.random_range(1..250)),
-            node: self.choose_node(),
-            ..route
-        };
-        if self.exchange_signals(other, &torrent, &mut seeding, &seeder).is_ok() {
+        if self.exchange_signals(&torrent, &mut seeding, &seeder).is_ok() {
             self.clients.record(Event::OfferAnswered);
         }
         self.open_sockets.push_back(seeding);
         if self.open_sockets.len() > OPEN_SOCKETS
             && let Some(oldest) = self.open_sockets.pop_front()
         {
-            close(oldest);
+            oldest.close();
         }
         Ok(())
     }
 
-    fn exchange_signals(&mut self, route: Route, torrent: &str, seeding: &mut Socket, seeder: &str) -> io::Result<()> {
+    fn exchange_signals(&mut self, torrent: &str, seeding: &mut Socket, seeder: &str) -> Result<()> {
         let leecher = format!("-WW0200-{}", self.random.random::<u32>());
-        let mut leeching = self.open(route)?;
-        send(&mut leeching, &started(torrent, &leecher, 1))?;
-        let offer = receive(seeding, "offer")?;
-        send(seeding, &webtorrent::answer(&offer, seeder))?;
-        receive(&mut leeching, "answer")?;
-        close(leeching);
+        let source = Ipv4Addr::new(198, 18, 200, self.random.random_range(1..250));
+        let node = self.choose_node();
+        let mut leeching = self.open(self.route(source, node))?;
+        leeching.meet(&started(torrent, &leecher, 1), seeding, seeder)?;
+        leeching.close();
         Ok(())
     }
 
-    fn open(&mut self, route: Route) -> io::Result<Socket> {
-        let stream: Box<dyn Stream> = if self.random.random() {
-            Box::new(self.internet.tls(route)?)
-        } else {
-            Box::new(self.internet.tcp(route)?)
-        };
-        let opened = tungstenite::client(format!("ws://{PUBLIC_NAME}/announce"), stream);
-        Ok(opened.map_err(|error| io::Error::other(error.to_string()))?.0)
-    }
-}
-
-fn over_http(mut stream: impl Stream, announce: &Announce) -> io::Result<()> {
-    let Announce { info_hash, peer_id, port, left, event, .. } = announce;
-    let event = if *event == STARTED { "&event=started" } else { "" };
-    let request = format!(
-        "GET /announce?info_hash={}&peer_id={}&port={port}&uploaded=0&downloaded=0&left={left}&compact=1{event} HTTP/1.1\r\n\
-         Host: {PUBLIC_NAME}\r\nUser-Agent: qBittorrent/5.0.0\r\nConnection: close\r\n\r\n",
-        escaped(info_hash),
-        peer_id.escape_ascii(),
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut reply = Vec::new();
-    match Read::read_to_end(&mut stream, &mut reply) {
-        // A server may close without a TLS close_notify.
-        Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
-        _ => {}
-    }
-    let reply = String::from_utf8_lossy(&reply);
-    if reply.starts_with("HTTP/1.1 200") && reply.contains("5:peers") && !reply.contains("failure reason") {
-        Ok(())
-    } else {
-        Err(io::Error::other(reply.into_owned()))
+    fn open(&mut self, route: Route) -> Result<Socket> {
+        let stream: Box<dyn Stream> =
+            if self.random.random() { Box::new(self.tls(route)?) } else { Box::new(route.tcp()?) };
+        Ok(Socket::over(stream, &format!("ws://{PUBLIC_NAME}/announce"), &[])?)
     }
 }
 
@@ -344,29 +306,4 @@ fn started(torrent: &str, peer: &str, left: u64) -> Value {
     let mut message = webtorrent::announce(torrent, peer, left, 3);
     message["event"] = json!("started");
     message
-}
-
-fn send(socket: &mut Socket, message: &Value) -> io::Result<()> {
-    socket.send(Message::text(message.to_string())).map_err(io::Error::other)
-}
-
-/// Waits for a message with `key`.
-fn receive(socket: &mut Socket, key: &str) -> io::Result<Value> {
-    loop {
-        let Message::Text(text) = socket.read().map_err(io::Error::other)? else { continue };
-        let message: Value = serde_json::from_str(&text)?;
-        if message.get("failure reason").is_some() {
-            return Err(io::Error::other(message.to_string()));
-        }
-        if message.get(key).is_some() {
-            return Ok(message);
-        }
-    }
-}
-
-/// Performs the closing handshake, unless the node has gone.
-fn close(mut socket: Socket) {
-    if socket.close(None).is_ok() {
-        while socket.read().is_ok() {}
-    }
 }

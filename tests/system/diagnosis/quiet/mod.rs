@@ -10,10 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::namespace::enter;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::tls;
+use tidings_testkit::traffic::SetOnDrop;
 use tidings_testkit::wait::wait_for_ok;
 
 use self::clients::{Clients, connection_id_lifetime};
@@ -21,7 +23,6 @@ use self::net::Internet;
 use self::scanners::Scanners;
 use self::watch::Watch;
 use super::operator::{FOUR_NODES, HttpsFiles, OfflineCa};
-use crate::private::Site;
 
 /// The namespace of the clients, the scanners and the operator.
 const OUTSIDE: &str = "ap";
@@ -57,15 +58,6 @@ impl Run {
     }
 }
 
-/// Ends the run when dropped, so that a failed assertion does not wait for the threads forever.
-struct EndOnDrop<'a>(&'a Run);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.is_over.store(true, Relaxed);
-    }
-}
-
 fn seconds(quick: u64, full: u64) -> Duration {
     Duration::from_secs(choose(quick, full))
 }
@@ -81,15 +73,13 @@ fn network() -> Network {
 }
 
 /// Follows "Changing settings" in docs/guide/upgrade.md.
-fn change_setting(site: &mut Site, watch: &Watch<'_>, run: &Run) {
+fn change_setting(site: &mut Cluster, watch: &Watch<'_>, run: &Run) {
     let changed = ["announce.max_numwant=150".to_owned()];
     for node in FOUR_NODES {
         wait_for_ok("all nodes are up", || watch.shows_all_up(node));
         run.log(&format!("{node} restarts"));
         watch.begin_restart(node);
-        site.signal(node, Signal::TERM);
-        assert!(site.wait_for_exit(node).success(), "{}", site.log(node));
-        site.launch(node, &changed);
+        site.relaunch(node, &changed);
         wait_for_ok(&format!("{node} is back"), || watch.shows_all_up(node));
         watch.end_restart();
         run.log(&format!("{node} is back"));
@@ -99,7 +89,7 @@ fn change_setting(site: &mut Site, watch: &Watch<'_>, run: &Run) {
 }
 
 /// Follows docs/guide/keys.md.
-fn rotate_keys(site: &mut Site, run: &Run) {
+fn rotate_keys(site: &mut Cluster, run: &Run) {
     let authority = OfflineCa::of(site);
     for key in ["connection-ids", "gossip", "authority"] {
         for step in ["add", "use", "drop"] {
@@ -123,12 +113,10 @@ fn rotate_keys(site: &mut Site, run: &Run) {
 fn routine_operations_and_scanners_raise_no_alarm() {
     let https = HttpsFiles::new();
     let mut site = https.site(network());
-    for node in FOUR_NODES {
-        site.launch(node, &[]);
-    }
-    site.wait_ready();
+    site.launch_nodes(&FOUR_NODES);
     let outside = site.network.namespaces().region(OUTSIDE).file();
-    let internet = Internet::new(FOUR_NODES.map(|node| site.announce(node)), &https.path("root.pem"));
+    let tls = tls::trusting(&https.path("root.pem")).into();
+    let internet = Internet { nodes: FOUR_NODES.map(|node| site.announce(node)), tls };
     let clients = Clients::default();
     let scanners = Scanners::default();
     let run = Run { started: Instant::now(), is_over: AtomicBool::new(false) };
@@ -138,7 +126,7 @@ fn routine_operations_and_scanners_raise_no_alarm() {
 
     let mut figures = Figures::default();
     scope(|threads| {
-        let _end = EndOnDrop(&run);
+        let _end = SetOnDrop(&run.is_over);
         threads.spawn(|| enter(&outside, || clients.run(&internet, &run)));
         threads.spawn(|| enter(&outside, || scanners.run(&internet, &run)));
         threads.spawn(|| watch.run());

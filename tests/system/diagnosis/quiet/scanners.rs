@@ -11,8 +11,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustls::ClientConnection;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::http;
+use tidings_testkit::route::Route;
 
-use super::net::{Internet, Route, shares};
+use super::net::{Internet, shares};
 use super::{Run, seconds};
 use crate::diagnosis::operator::FOUR_NODES;
 
@@ -49,17 +51,17 @@ impl Noise {
             Self::RandomDatagram => {
                 bytes.resize(random.random_range(1..200), 0);
                 random.fill(&mut bytes[..]);
-                return internet.udp(route)?.send(&bytes).map(drop);
+                return route.udp()?.send(&bytes).map(drop);
             }
             Self::DhtPing => {
                 let ping = [&b"d1:ad2:id20:"[..], &random.random::<[u8; 20]>(), b"e1:q4:ping1:t2:aa1:y1:qe"].concat();
-                return internet.udp(route)?.send(&ping).map(drop);
+                return route.udp()?.send(&ping).map(drop);
             }
-            Self::ConnectAndClose => return internet.tcp(route).map(drop),
+            Self::ConnectAndClose => return route.tcp().map(drop),
             Self::HttpRequest => {
                 let known = PATHS[random.random_range(0..PATHS.len())];
                 let path = if random.random() { known.to_owned() } else { format!("/{:x}", random.random::<u32>()) };
-                write!(bytes, "GET {path} HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n")?;
+                bytes = http::request(&path, "connection: close\r\n").into();
             }
             // Clients send no name for an address.
             Self::TlsHelloWithoutName => {
@@ -68,7 +70,7 @@ impl Noise {
             }
             Self::PlainText => bytes.extend(b"hello\r\n\r\n"),
         }
-        let mut stream = internet.tcp(route)?;
+        let mut stream = route.tcp()?;
         stream.write_all(&bytes)?;
         // A scanner notes the start of any reply, and leaves.
         let _ = stream.read(&mut [0; 1024]);
@@ -83,10 +85,11 @@ pub(super) struct Scanners(Mutex<BTreeMap<(usize, Noise), u64>>);
 impl Scanners {
     /// Sends noise until the run is over.
     pub(super) fn run(&self, internet: &Internet, run: &Run) {
-        let send = |source, node, random: &mut StdRng| {
+        let send = |source: Ipv4Addr, node: usize, random: &mut StdRng| {
             let noise = Noise::ALL[random.random_range(0..Noise::ALL.len())];
+            let route = Route::to(internet.nodes[node]).source(source).timeout(TIMEOUT);
             // It fails while the node restarts.
-            if noise.send(internet, Route { source, node, timeout: TIMEOUT }, random).is_ok() {
+            if noise.send(internet, route, random).is_ok() {
                 *self.0.lock().entry((node, noise)).or_default() += 1;
             }
         };

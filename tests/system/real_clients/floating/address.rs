@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::traffic;
+use tidings_testkit::wait::wait_until;
 
 use super::MAX_OUTAGE;
 use super::region::{CONFIG, Fault, Region};
@@ -19,11 +21,7 @@ const MAX_HANDOVER_TIME: Duration = Duration::from_secs(3);
 #[test]
 #[ignore = "acceptance"]
 fn moves_after_each_fault_and_does_not_fail_back() {
-    scope(|scope| {
-        for fault in [Fault::Kill, Fault::Pause, Fault::Cut] {
-            scope.spawn(move || repeat(fault));
-        }
-    });
+    traffic::concurrently([Fault::Kill, Fault::Pause, Fault::Cut], repeat);
 }
 
 fn repeat(fault: Fault) {
@@ -93,12 +91,12 @@ fn prefers_ready_nodes_but_always_has_a_holder() {
     // Blocks only the node's checks of its own listener, so that it keeps serving clients.
     let make_unready = |region: &Region, node: usize| {
         region.hosts[node].iptables(&["-A", "INPUT", "-i", "lo", "-p", "udp", "--dport", "6969", "-j", "DROP"]);
-        region.wait_until("the node is unready", || !region.is_ready(node));
+        wait_until("the node is unready", || !region.is_ready(node));
     };
     let first = region.holder();
     let second = 1 - first;
     make_unready(&region, first);
-    region.wait_until("the address leaves the unready node", || region.holds(first) == [false; 2]);
+    wait_until("the address leaves the unready node", || region.holds(first) == [false; 2]);
 
     let requests = Requests::around(&mut region, |region| make_unready(region, second));
     figures.zero("no node is ready: failed requests", requests.failed().iter().sum::<usize>() as u64);

@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidings_testkit::figures::Figures;
-use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::torrent::{self, Torrent};
+use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, traffic};
 
 use super::MAX_OUTAGE;
 use super::lan::{FLOATING, Lan, addresses, tracker};
@@ -23,7 +25,6 @@ use super::region::{CONFIG, Fault, Region};
 use super::requests::Requests;
 use crate::real_clients::client::Client::{self, Aria2, Libtorrent, Rtorrent, Transmission};
 use crate::real_clients::has_content;
-use crate::real_clients::process::{Process, wait_until};
 use crate::real_clients::tracker::Scheme::{self, Http4, Http6, Https4, Udp4, Udp6};
 
 // Host numbers.
@@ -68,11 +69,8 @@ fn fail_holder(fault: Fault) {
     figures.within("the address answers again", outage, MAX_OUTAGE);
 
     let lan = &region.lan;
-    let results: Vec<_> = scope(|scope| {
-        let pairs = swarms.iter().zip(seeders);
-        let threads: Vec<_> = pairs.map(|(it, seeder)| scope.spawn(move || it.download(hosts, lan, seeder))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-    });
+    let results =
+        traffic::concurrently(swarms.iter().zip(seeders), |(swarm, seeder)| swarm.download(hosts, lan, seeder));
     for (swarm, [found, announced]) in swarms.iter().zip(results) {
         figures.within(&format!("{}: a new leecher finds the seeder", swarm.name()), found, MAX_SEARCH_TIME);
         figures.within(&format!("{}: the seeder's next announce", swarm.name()), announced, MAX_ANNOUNCE_TIME);
@@ -98,25 +96,22 @@ fn restarted_opentracker_loses_the_seeders() {
     let start = || {
         let mut command = host.command(Path::new("opentracker"));
         command.args(["-p", "6969", "-P", "6969", "-u", "nobody", "-w", "whitelist", "-d"]).arg(&root);
-        let process = Process::start("opentracker", command, directory.path());
-        wait_until("opentracker answers", || swarms[0].counts(&lan).is_some(), &[&process]);
+        let process = Process::start("opentracker", command);
+        wait_until("opentracker answers", || swarms[0].counts(&lan).is_some());
         process
     };
-    let mut opentracker = start();
+    let opentracker = start();
     let seeders = seed(&swarms, hosts, &lan);
     opentracker.stop(Signal::KILL);
     let _restarted = start();
 
     let search = |swarm: &Swarm| {
-        let (leecher, found) = swarm.search(hosts);
+        let (_leecher, found) = swarm.search(hosts);
         let has_announced = || swarm.counts(&lan).is_some_and(|[_, leechers]| leechers == 1);
-        wait_until("the leecher has announced", has_announced, &[&leecher]);
+        wait_until("the leecher has announced", has_announced);
         found.is_some()
     };
-    let found = scope(|scope| {
-        let threads: Vec<_> = swarms.iter().map(|swarm| scope.spawn(|| search(swarm))).collect();
-        threads.into_iter().map(|thread| usize::from(thread.join().unwrap())).sum::<usize>()
-    });
+    let found = traffic::concurrently(&swarms, search).into_iter().filter(|found| *found).count();
     let value = format!("{found} of {}", seeders.len());
     figures.check("restarted opentracker: new leechers that find the seeder", value, 0, found == 0);
     figures.assert_passed();
@@ -125,8 +120,8 @@ fn restarted_opentracker_loses_the_seeders() {
 /// Starts the seeders, and suspends them once they have announced.
 fn seed(swarms: &[Swarm], hosts: &Hosts, lan: &Lan) -> Vec<Process> {
     let seeders: Vec<_> = swarms.iter().map(|swarm| swarm.start_seeder(hosts)).collect();
-    for (swarm, seeder) in swarms.iter().zip(&seeders) {
-        swarm.wait_until("the seeder has announced", || swarm.counts(lan) == Some([1, 0]), &[seeder]);
+    for swarm in swarms {
+        swarm.wait_until("the seeder has announced", || swarm.counts(lan) == Some([1, 0]));
     }
     // A seeder that is suspended before it has read the reply would repeat its announce.
     sleep(Duration::from_secs(2));
@@ -209,9 +204,7 @@ impl Swarm {
         let filter = format!("sport = :{} and dst [{}]", self.port, address.0);
         sockets.args(["-Htn", "state", "connected", &filter]);
         while start.elapsed() < MAX_SEARCH_TIME {
-            let output = sockets.output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-            if !output.stdout.is_empty() {
+            if !sockets.succeed().is_empty() {
                 return (leecher, Some(start.elapsed()));
             }
             sleep(2 * POLL_INTERVAL);
@@ -220,12 +213,12 @@ impl Swarm {
     }
 
     /// Returns how long a new leecher took to find the seeder, and how long the seeder's next announce took.
-    fn download(&self, hosts: &Hosts, lan: &Lan, mut seeder: Process) -> [Duration; 2] {
+    fn download(&self, hosts: &Hosts, lan: &Lan, seeder: Process) -> [Duration; 2] {
         let (leecher, found) = self.search(hosts);
-        let found = found.unwrap_or_else(|| panic!("{}: no seeder found: {}", self.name(), leecher.output()));
+        let found = found.unwrap_or_else(|| panic!("{}: no seeder found: {}", self.name(), leecher.log()));
         seeder.signal(Signal::CONT);
         let file = self.subdirectory("downloads").join(torrent::NAME);
-        self.wait_until("the file is complete", || has_content(&file, &self.torrent.content), &[&seeder, &leecher]);
+        self.wait_until("the file is complete", || has_content(&file, &self.torrent.content));
         // The leecher may count as either, because rtorrent postpones its `completed` announce.
         let peers = || self.counts(lan).map(|[seeders, leechers]| seeders + leechers);
         assert_eq!(peers(), Some(2), "{}", self.name());
@@ -234,8 +227,8 @@ impl Swarm {
         let port = self.port;
         // Concurrently, because some clients linger after their announce.
         let announced = scope(|scope| {
-            scope.spawn(|| self.client.stop(&hosts.seeders, &mut seeder, port));
-            self.wait_until("the seeder is gone", || peers() == Some(1), &[]);
+            scope.spawn(|| self.client.stop(&hosts.seeders, &seeder, port));
+            self.wait_until("the seeder is gone", || peers() == Some(1));
             start.elapsed()
         });
         [found, announced]
@@ -249,7 +242,7 @@ impl Swarm {
     }
 
     /// Polls slowly, because all swarms do so at once.
-    fn wait_until(&self, what: &str, condition: impl Fn() -> bool, processes: &[&Process]) {
+    fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
         let poll = || {
             let is_met = condition();
             if !is_met {
@@ -257,6 +250,6 @@ impl Swarm {
             }
             is_met
         };
-        wait_until(&format!("{}: {what}", self.name()), poll, processes);
+        wait_until(&format!("{}: {what}", self.name()), poll);
     }
 }

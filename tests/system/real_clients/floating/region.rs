@@ -10,9 +10,10 @@ use tidings_testkit::binary::{self, binary};
 use tidings_testkit::cluster::readiness;
 use tidings_testkit::http;
 use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::wait::wait_until;
 
 use super::lan::{FLOATING, Lan, addresses};
-use crate::real_clients::process::{Process, wait_until};
 use crate::real_clients::tracker::issue_certificate;
 
 pub const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/keepalived.conf");
@@ -49,7 +50,7 @@ impl Region {
         issue_certificate(directory.path());
         let mut keys = binary::command(None);
         keys.args(["cluster", "keys", "init", "keys", "--node"]).args(NODES.map(|(id, _)| id)).current_dir(&directory);
-        assert!(keys.output().unwrap().status.success());
+        keys.succeed();
         let hosts = NODES.map(|(_, host)| lan.add_host(host));
         let start_keepalived = |(host, (id, _)): (&Namespace, (&str, u8))| {
             let mut command = host.command(Path::new("keepalived"));
@@ -58,7 +59,7 @@ impl Region {
             for option in ["pid", "vrrp_pid"] {
                 command.arg(format!("--{option}={}/{id}.{option}", directory.path().display()));
             }
-            Process::start(&format!("keepalived-{id}"), command, directory.path())
+            Process::start(&format!("keepalived-{id}"), command)
         };
         let keepalived = hosts.iter().zip(NODES).map(start_keepalived).collect();
         let settings = settings.iter().copied().map(str::to_owned).collect();
@@ -85,10 +86,8 @@ impl Region {
         ];
         let mut command = self.hosts[node].command(&std::fs::canonicalize(binary()).unwrap());
         command.arg("serve").current_dir(&self.directory);
-        for setting in own.iter().chain(&self.settings) {
-            command.args(["--set", setting]);
-        }
-        Process::start(id, command, self.directory.path())
+        command.settings(own.iter().chain(&self.settings));
+        Process::start(id, command)
     }
 
     pub fn restart(&mut self, node: usize) {
@@ -97,7 +96,7 @@ impl Region {
 
     pub fn inject(&mut self, fault: Fault, node: usize) {
         match fault {
-            Fault::Kill => self.nodes[node].stop(Signal::KILL),
+            Fault::Kill => self.nodes[node].signal(Signal::KILL),
             Fault::Pause => self.nodes[node].signal(Signal::STOP),
             Fault::Cut => self.lan.set_cut(NODES[node].1, true),
         }
@@ -117,7 +116,7 @@ impl Region {
             let status = self.get(node, "/api/v1/cluster").and_then(|reply| serde_json::from_slice(&reply.body).ok());
             readiness(status, NODES.len()).is_ok() && self.is_ready(node)
         };
-        self.wait_until("both nodes are ready", || is_ready(0) && is_ready(1));
+        wait_until("both nodes are ready", || is_ready(0) && is_ready(1));
         sleep(SETTLING_TIME);
     }
 
@@ -148,10 +147,6 @@ impl Region {
 
     /// Returns how often a host has taken the addresses.
     pub fn takeovers(&self) -> usize {
-        self.keepalived.iter().map(|it| it.output().matches("Entering MASTER STATE").count()).sum()
-    }
-
-    pub fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) {
-        wait_until(what, condition, &Vec::from_iter(self.nodes.iter().chain(&self.keepalived)));
+        self.keepalived.iter().map(|it| it.log().matches("Entering MASTER STATE").count()).sum()
     }
 }

@@ -1,12 +1,12 @@
 //! Announces to the floating address at a fixed rate and without retries, to measure its outages.
 
-use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use tidings_testkit::http;
 use tidings_testkit::namespace::enter;
-use tidings_testkit::udp_client::{ANNOUNCE, CONNECT, CONNECT_MAGIC, Client, HASH, be32, head, leecher};
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::{Client, leecher};
+use tidings_testkit::{http, traffic};
 
 use super::lan::tracker;
 use super::region::Region;
@@ -19,9 +19,10 @@ const AFTER: Duration = Duration::from_secs(9);
 
 /// The outcomes over UDP and HTTP, for IPv4 and IPv6.
 pub struct Requests {
-    event: Instant,
+    /// Like all times, it counts from the first request.
+    event: Duration,
     /// For each transport and family, the times of the replies in the order of the requests. `None` is a failure.
-    replies: [Vec<Option<Instant>>; 4],
+    replies: [Vec<Option<Duration>>; 4],
 }
 
 impl Requests {
@@ -29,15 +30,22 @@ impl Requests {
     pub fn around(region: &mut Region, event: impl FnOnce(&mut Region)) -> Self {
         let observer = &region.lan.observer.file();
         let [ipv4, ipv6] = tracker();
-        let udp: Announce = announce_udp;
-        let http: Announce = announce_http;
+        let [udp, http]: [fn(Route) -> bool; 2] = [announce_udp, announce_http];
+        let start = Instant::now();
+        let repeat = |announce: fn(Route) -> bool, address| {
+            let request = |_| announce(Route::to(address).timeout(TIMEOUT));
+            traffic::open_loop(start, INTERVAL, BEFORE + AFTER, request)
+                .iter()
+                .map(|it| it.answered)
+                .collect::<Vec<_>>()
+        };
         let requests = scope(|scope| {
             let senders = [(udp, ipv4), (udp, ipv6), (http, ipv4), (http, ipv6)]
                 .map(|(announce, address)| scope.spawn(move || enter(observer, || repeat(announce, address))));
             sleep(BEFORE);
-            let start = Instant::now();
+            let began = start.elapsed();
             event(region);
-            Self { event: start, replies: senders.map(|sender| sender.join().unwrap()) }
+            Self { event: began, replies: senders.map(|sender| sender.join().unwrap()) }
         });
         assert!(requests.replies.iter().all(|replies| !replies.is_empty()));
         requests
@@ -55,9 +63,9 @@ impl Requests {
     /// Returns the time from the event until the first reply after the last failure, or [`Duration::MAX`] if there is
     /// no such reply.
     pub fn outage(&self) -> Duration {
-        let outage = |replies: &Vec<Option<Instant>>| {
+        let outage = |replies: &Vec<Option<Duration>>| {
             let Some(last) = replies.iter().rposition(Option::is_none) else { return Duration::ZERO };
-            replies[last..].iter().flatten().min().map_or(Duration::MAX, |reply| *reply - self.event)
+            replies[last..].iter().flatten().min().map_or(Duration::MAX, |reply| reply.saturating_sub(self.event))
         };
         self.replies.iter().map(outage).max().unwrap()
     }
@@ -70,36 +78,10 @@ impl Requests {
     }
 }
 
-type Announce = fn(SocketAddr) -> Option<()>;
-
-/// Each request has its own thread, so that a timeout does not delay the next.
-fn repeat(announce: Announce, address: SocketAddr) -> Vec<Option<Instant>> {
-    let end = Instant::now() + BEFORE + AFTER;
-    scope(|scope| {
-        let mut requests = Vec::new();
-        while Instant::now() < end {
-            requests.push(scope.spawn(move || announce(address).map(|()| Instant::now())));
-            sleep(INTERVAL);
-        }
-        requests.into_iter().map(|request| request.join().unwrap()).collect()
-    })
+fn announce_udp(route: Route) -> bool {
+    Client::over(route).is_some_and(|client| client.is_served(&leecher(6881)))
 }
 
-fn announce_udp(address: SocketAddr) -> Option<()> {
-    let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).unwrap();
-    // A connected socket accepts replies only from the floating address.
-    socket.connect(address).ok()?;
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let client = Client { socket, id: 0 };
-    let connected = client.request(&head(CONNECT_MAGIC, CONNECT, 1))?;
-    let id = u64::from_be_bytes(connected[8..].try_into().ok()?);
-    (be32(&client.request(&leecher(6881).bytes(id, 2))?) == ANNOUNCE).then_some(())
-}
-
-fn announce_http(address: SocketAddr) -> Option<()> {
-    let stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let target = http::announce_target(&HASH, 6881, "");
-    let reply = http::exchange(stream, &format!("GET {target}"), "", b"").ok()?.text();
-    (reply.contains("5:peers") && !reply.contains("failure reason")).then_some(())
+fn announce_http(route: Route) -> bool {
+    route.tcp().and_then(|stream| http::announce_on(stream, &leecher(6881))).is_ok()
 }
