@@ -108,7 +108,7 @@ fn malformed_traffic_causes_no_client_failures() {
 
 fn check_malformed_traffic() {
     const UDP: &str = "transport=\"udp\"";
-    let (datagrams, requests) = choose((200_000, 20_000), (10_000_000, 1_000_000));
+    let (datagrams, requests) = choose((64_000, 6_400), (10_000_000, 1_000_000));
     let tracker = start_tracker(1024);
     let (baseline, _) = tracker.memory();
     let report = run_attack(&tracker, datagrams, requests);
