@@ -2,9 +2,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use tempfile::TempDir;
+use tidings_testkit::binary::binary;
 use tidings_testkit::tracker::TrackerProcess;
 
 use crate::cli::{file, run};
@@ -102,7 +104,8 @@ fn assert_fails(arguments: &[&str], variables: &[(&str, &str)], expected: i32, a
 
 #[test]
 fn watch_repeats_until_its_reader_is_gone() {
-    let tracker = Tracker::start();
+    let dir = TempDir::new().unwrap();
+    let tracker = start(&dir);
     let mut watch = Command::new(binary());
     watch.args(["status", "--watch", &format!("--admin={}", tracker.admin)]).stdout(Stdio::piped());
     let mut child = watch.spawn().unwrap();
