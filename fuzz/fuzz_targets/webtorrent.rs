@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_protocol::fuzz::webtorrent(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_testkit::fuzz::webtorrent(input));

@@ -4,7 +4,7 @@
 
 use crate::bencode::Value;
 use crate::query::{AnnounceQuery, ScrapeQuery};
-use crate::{Family, udp, webtorrent};
+use crate::{Family, udp};
 
 /// Valid requests round-trip, and error replies are no longer than the request.
 pub fn udp_request(datagram: &[u8]) {
@@ -51,30 +51,6 @@ pub fn http_query(query: &[u8]) {
     let _ = AnnounceQuery::parse(query);
     if let Ok(scrape) = ScrapeQuery::parse(query, 3) {
         assert!(scrape.info_hashes.len() <= 3);
-    }
-}
-
-/// Whatever is relayed to another client is valid JSON, with the session description unchanged.
-pub fn webtorrent(message: &[u8]) {
-    let check = |text: String, kind: &str, sdp: &webtorrent::Sdp| {
-        let relayed: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
-        assert!(sdp.0.len() <= webtorrent::MAX_SDP_BYTES);
-        assert_eq!(relayed[kind]["sdp"], sdp.0);
-        assert_eq!(relayed["peer_id"].as_str().map(|id| id.chars().count()), Some(20));
-    };
-    let Ok(message) = str::from_utf8(message) else { return };
-    match webtorrent::parse_request(message) {
-        Ok(webtorrent::Request::Announce(announce)) => {
-            assert!(announce.offers.len() <= webtorrent::MAX_OFFERS);
-            let webtorrent::Announce { info_hash, peer_id, .. } = announce;
-            for webtorrent::Offer { offer_id, sdp } in announce.offers {
-                check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.offer(), "offer", &sdp);
-            }
-        }
-        Ok(webtorrent::Request::Answer(webtorrent::Answer { info_hash, peer_id, offer_id, sdp, .. })) => {
-            check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.answer(), "answer", &sdp);
-        }
-        Ok(webtorrent::Request::Scrape(_)) | Err(_) => {}
     }
 }
 

@@ -6,7 +6,6 @@
 //! | [`query`] | HTTP announce and scrape queries (BEP 3, 7, 21, 23, 48) |
 //! | [`private`] | Credentials and transfer counters in announces to private trackers |
 //! | [`bencode`] | HTTP response bodies, and a strict bencode parser |
-//! | [`webtorrent`] | The JSON messages of WebSocket trackers |
 //! | [`spp`] | Simple Proxy Protocol header on relayed datagrams |
 //! | [`answered_by`] | Tidings extension that identifies the responding node |
 //! | [`client`] | Async UDP, HTTP and HTTPS clients |
@@ -42,7 +41,6 @@ pub mod proxy_protocol;
 pub mod query;
 pub mod spp;
 pub mod udp;
-pub mod webtorrent;
 
 mod announce;
 mod external;

@@ -23,7 +23,7 @@ use tidings_cluster::rpc::{
 };
 use tidings_events::Event;
 use tidings_node::admin::ReportRequest;
-use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response, webtorrent};
+use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
 use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::proxy_protocol::read_client;
 use tidings_protocol::spp;
@@ -37,6 +37,7 @@ use tidings_tracker::private::{ClientCertificate, TrackerIds, fuzz_token};
 use tidings_tracker::tables::CertificateSchema;
 use tidings_tracker::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
 use tidings_tracker::tables::directory::{Torrents, Users};
+use tidings_webtorrent::protocol as webtorrent;
 
 const MAX_FRAME_BYTES: usize = 1 << 20;
 
@@ -107,6 +108,30 @@ fn count_requests(input: &[u8], check: impl Fn(&hyper::Request<Incoming>)) -> us
     let connection = http1::Builder::new().header_read_timeout(None).half_close(true).serve_connection(stream, service);
     connection.now_or_never().expect("hyper waits for more").expect("hyper fails");
     requests.get()
+}
+
+/// Whatever is relayed to another client is valid JSON, with the session description unchanged.
+pub fn webtorrent(message: &[u8]) {
+    let check = |text: String, kind: &str, sdp: &webtorrent::Sdp| {
+        let relayed: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
+        assert!(sdp.0.len() <= webtorrent::MAX_SDP_BYTES);
+        assert_eq!(relayed[kind]["sdp"], sdp.0);
+        assert_eq!(relayed["peer_id"].as_str().map(|id| id.chars().count()), Some(20));
+    };
+    let Ok(message) = str::from_utf8(message) else { return };
+    match webtorrent::parse_request(message) {
+        Ok(webtorrent::Request::Announce(announce)) => {
+            assert!(announce.offers.len() <= webtorrent::MAX_OFFERS);
+            let webtorrent::Announce { info_hash, peer_id, .. } = announce;
+            for webtorrent::Offer { offer_id, sdp } in announce.offers {
+                check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.offer(), "offer", &sdp);
+            }
+        }
+        Ok(webtorrent::Request::Answer(webtorrent::Answer { info_hash, peer_id, offer_id, sdp, .. })) => {
+            check(webtorrent::Relayed { info_hash, peer_id, offer_id, sdp: &sdp.0 }.answer(), "answer", &sdp);
+        }
+        Ok(webtorrent::Request::Scrape(_)) | Err(_) => {}
+    }
 }
 
 /// Announce events and replay requests round-trip or are rejected.

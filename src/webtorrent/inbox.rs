@@ -120,10 +120,9 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
-    use tidings_protocol::webtorrent::{Id, MAX_SDP_BYTES};
-
     use super::*;
     use crate::owner::{PeerKey, SocketId};
+    use crate::protocol::{Id, MAX_SDP_BYTES};
 
     const POOL: usize = 4 * CAPACITY;
     const HOSTILE: u64 = 1;

@@ -14,6 +14,7 @@ mod owner;
 mod owner_client;
 mod peers;
 mod pending_offers;
+pub mod protocol;
 mod quota;
 mod registry;
 mod relay;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_protocol::webtorrent::{Announce, Id};
 use tidings_protocol::{Counts, Event};
 
 use crate::owner::{Cause, PeerKey};
+use crate::protocol::{Announce, Id};
 
 /// The shortest interval that libtorrent 2.1.1 honours, in seconds.
 pub(super) const SHORT_INTERVAL: u32 = 60;
@@ -135,9 +135,8 @@ fn seconds(count: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use tidings_protocol::webtorrent::{Offer, Sdp};
-
     use super::*;
+    use crate::protocol::{Offer, Sdp};
 
     const INTERVAL: u32 = 120;
 

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidings_cluster::NodeId;
-use tidings_protocol::webtorrent::Id;
 use tidings_telemetry::trace::TraceContext;
 use tidings_tracker::access::{Charge, Full, Pool};
 
 use crate::owner::{HostHash, PeerKey, SocketId};
+use crate::protocol::Id;
 
 /// The longest that a client waits for an answer: Trystero 0.25 does for this long, and WebTorrent 3.0 for 50 s.
 const TTL: Duration = Duration::from_mins(2);

@@ -7,9 +7,10 @@ use std::hash::Hash;
 use parking_lot::Mutex;
 use tidings_config::Limits;
 use tidings_protocol::Host;
-use tidings_protocol::webtorrent::Id;
 use tidings_swarm::PREFIX_FACTOR;
 use tidings_tracker::access::{Full, Share};
+
+use crate::protocol::Id;
 
 /// A WebRTC peer takes as much memory as this many others.
 const PEER_WEIGHT: usize = 16;

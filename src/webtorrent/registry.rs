@@ -11,7 +11,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tidings_cluster::NodeId;
 use tidings_common::faults;
-use tidings_protocol::webtorrent::Id;
 use tidings_protocol::{Counts, Source};
 use tidings_swarm::Partition;
 use tidings_telemetry::outcome::Reason;
@@ -26,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::handoff::{OwnerHandoff, Registration};
 use super::owner_client::{Call, IsBroken, Owner, OwnerClient};
 use crate::owner::{Command, Offers, PeerInfo, PeerKey, Recipient, SETTLE_TIME, SocketId, Totals, Verdict};
+use crate::protocol::Id;
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Completion, LinkError};
 use tidings_protocol::Family;
-use tidings_protocol::webtorrent::{Id, Relayed};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, TraceContext, Transport};
@@ -22,6 +21,7 @@ use tidings_tracker::router::Router;
 use super::inbox::{Arrival, Inbox};
 use super::service::WebTorrentRequest;
 use crate::owner::{HostHash, PeerKey, SocketId, Verdict};
+use crate::protocol::{Id, Relayed};
 
 /// Bytes of messages that one other node may have yet to confirm: a quarter of the queue that they share with handoffs.
 const MAX_UNCONFIRMED_BYTES: usize = 4 << 20;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tidings_protocol::webtorrent::{Announce, Id};
 use tidings_protocol::{Counts, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_tracker::gate::Exchange;
@@ -12,6 +11,7 @@ use tidings_tracker::outcomes::TraceSlot;
 use super::WebTorrent;
 use super::relay::{Signal, SignalKind};
 use crate::owner::{Cause, HostHash, Offers, PeerKey, Recipient, SocketId};
+use crate::protocol::{Announce, Id};
 
 /// Swarms of one scrape that wait for their owners at a time. More could crowd announces out of a mailbox.
 pub(super) const MAX_COUNTS_IN_FLIGHT: usize = 4;

@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tidings_config::MAX_SCRAPE_HASHES;
-use tidings_protocol::webtorrent::{self, Announce, Answer, Id, ParseError};
 use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent};
@@ -25,6 +24,7 @@ use super::relay::{Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
 use crate::owner::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerInfo, PeerKey, SocketId};
+use crate::protocol::{self, Announce, Answer, Id, ParseError};
 
 /// Maximum peers per socket.
 const MAX_PEERS: usize = 10_000;
@@ -143,10 +143,10 @@ impl Session {
     /// Handles a message from the client.
     pub(crate) fn receive(&mut self, message: &str) -> Result<(), Unintelligible> {
         let now = self.tracker.outcomes.now();
-        match webtorrent::parse_request(message) {
-            Ok(webtorrent::Request::Announce(announce)) => self.announce(announce, now),
-            Ok(webtorrent::Request::Answer(answer)) => self.answer(answer, now),
-            Ok(webtorrent::Request::Scrape(info_hashes)) => self.scrape(info_hashes, now),
+        match protocol::parse_request(message) {
+            Ok(protocol::Request::Announce(announce)) => self.announce(announce, now),
+            Ok(protocol::Request::Answer(answer)) => self.answer(answer, now),
+            Ok(protocol::Request::Scrape(info_hashes)) => self.scrape(info_hashes, now),
             Err(error) => return self.refuse(&error, now),
         }
         Ok(())
@@ -202,7 +202,7 @@ impl Session {
     /// reconnect only for its next regular announce.
     pub(crate) fn farewell(&self) -> Vec<String> {
         let reply =
-            |(key, peer): (PeerKey, &Peer)| webtorrent::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
+            |(key, peer): (PeerKey, &Peer)| protocol::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
         self.peers.iter().map(reply).collect()
     }
 
@@ -249,7 +249,7 @@ impl Session {
             num_want: 0,
         };
         self.gate(now).refuse(&self.sender(), Action::Announce, Some(summary), Refusal::BadParameter(error.message));
-        self.outbox.push(webtorrent::announce_failure(info_hash, error.message, self.interval(now)));
+        self.outbox.push(protocol::announce_failure(info_hash, error.message, self.interval(now)));
         Ok(())
     }
 
@@ -277,7 +277,7 @@ impl Session {
         let mut exchange = match admitted {
             Ok(exchange) => exchange,
             Err(refusal) => {
-                self.outbox.push(webtorrent::announce_failure(info_hash, refusal.message(), interval));
+                self.outbox.push(protocol::announce_failure(info_hash, refusal.message(), interval));
                 return;
             }
         };
@@ -299,7 +299,7 @@ impl Session {
                     Limit::Host => (Reason::TooManyPeers, TrackerMessage::TooManyPeers),
                     Limit::Node => (Reason::NodeFull, TrackerMessage::NodeFull),
                 };
-                self.outbox.push(webtorrent::announce_failure(info_hash, message, interval));
+                self.outbox.push(protocol::announce_failure(info_hash, message, interval));
                 exchange.refuse_with(reason, message);
             }
         }
@@ -398,7 +398,7 @@ impl Session {
         let (exchange, visible) = match self.admit_scrape(info_hashes, now) {
             Ok(admitted) => admitted,
             Err(refusal) => {
-                self.outbox.push(webtorrent::scrape_failure(refusal.message()));
+                self.outbox.push(protocol::scrape_failure(refusal.message()));
                 return;
             }
         };
@@ -434,22 +434,22 @@ impl Session {
                     }
                     None => self.interval(self.tracker.outcomes.now()),
                 };
-                (webtorrent::announce_reply(key.info_hash, &counts, interval), Ok(source))
+                (protocol::announce_reply(key.info_hash, &counts, interval), Ok(source))
             }
             // The other connection may be this client's previous one, which is about to time out.
             Response::Announce { key, result: Err(Reason::PeerIdInUse) } => {
                 self.remove(vec![key]);
                 (
-                    webtorrent::announce_failure(key.info_hash, TrackerMessage::PeerIdInUse, SHORT_INTERVAL),
+                    protocol::announce_failure(key.info_hash, TrackerMessage::PeerIdInUse, SHORT_INTERVAL),
                     Err(Reason::PeerIdInUse),
                 )
             }
             // The peer stays, and is registered as soon as an owner responds.
             Response::Announce { key, result: Err(reason) } => {
-                (webtorrent::announce_failure(key.info_hash, TrackerMessage::Overloaded, SHORT_INTERVAL), Err(reason))
+                (protocol::announce_failure(key.info_hash, TrackerMessage::Overloaded, SHORT_INTERVAL), Err(reason))
             }
-            Response::Scrape(Ok(swarms)) => (webtorrent::scrape_reply(swarms), Ok(Source::Owner)),
-            Response::Scrape(Err(reason)) => (webtorrent::scrape_failure(TrackerMessage::Overloaded), Err(reason)),
+            Response::Scrape(Ok(swarms)) => (protocol::scrape_reply(swarms), Ok(Source::Owner)),
+            Response::Scrape(Err(reason)) => (protocol::scrape_failure(TrackerMessage::Overloaded), Err(reason)),
         };
         let is_queued = self.outbox.push(message);
         match result {
@@ -486,7 +486,7 @@ impl Session {
         let can_hurry = !peer.is_hurried && peer.next_announce() > now + Duration::from_secs(SHORT_INTERVAL.into());
         if is_exhausted && can_hurry && peer.seeder && !self.client.is_browser {
             peer.is_hurried = true;
-            self.outbox.push(webtorrent::announce_reply(signal.to.info_hash, &peer.counts, SHORT_INTERVAL));
+            self.outbox.push(protocol::announce_reply(signal.to.info_hash, &peer.counts, SHORT_INTERVAL));
         }
         Reason::Served
     }

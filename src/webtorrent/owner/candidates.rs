@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::iter;
 
 use indexmap::{IndexMap, IndexSet};
-use tidings_protocol::webtorrent::Id;
 
 use super::HostHash;
+use crate::protocol::Id;
 
 /// Peer ids by prefix and host. No prefix or host is empty.
 #[derive(Default)]

@@ -13,12 +13,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_common::faults;
-use tidings_protocol::webtorrent::Id;
 use tidings_protocol::{Counts, Host};
 use tidings_swarm::{KeyedHash, Partition};
 
 pub(crate) use self::actor::LocalOwner;
 use self::swarm::{Claim, Periods, Standing, Swarm};
+use crate::protocol::Id;
 
 /// Time without a renewal after which a lease ends.
 const LEASE_TTL: Duration = Duration::from_secs(4);

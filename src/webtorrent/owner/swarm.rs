@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tidings_cluster::NodeId;
 use tidings_protocol::Counts;
-use tidings_protocol::webtorrent::Id;
 use tidings_tracker::access::Share;
 
 use super::candidates::{self, Candidates};
 use super::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerInfo, PeerKey, Recipient, SocketId};
+use crate::protocol::Id;
 
 /// The offers that hosts share in [`OFFER_PERIOD`] at a peer that answers all. The half that one prefix can use stays
 /// below the 500 connections of a browser, which gives each up after 25 s.

@@ -4,8 +4,7 @@ use std::fmt;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::InfoHash;
+use tidings_protocol::InfoHash;
 
 /// An info hash, a peer id or an offer id.
 ///

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use tidings_protocol::{Event, TrackerMessage};
 
 use super::id::{Id, IdVisitor};
 use super::{MAX_OFFERS, MAX_SDP_BYTES};
-use crate::{Event, TrackerMessage};
 
 /// A valid message from a client.
 #[derive(Debug, PartialEq, Eq)]

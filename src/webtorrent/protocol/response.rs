@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidings_protocol::{Counts, TrackerMessage};
 
 use super::id::Id;
-use crate::{Counts, TrackerMessage};
 
 #[derive(Serialize)]
 #[serde(tag = "action", rename = "announce")]

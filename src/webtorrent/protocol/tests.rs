@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
+use tidings_protocol::{Counts, Event, TrackerMessage};
 
 use super::*;
-use crate::{Counts, Event, TrackerMessage};
 
 /// Has a control character, a quote, and characters of two bytes.
 const HASH: &str = "\u{0}\"\u{80}\u{ff}aaaaaaaaaaaaaaaa";

@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use hyper::header::{HeaderMap, HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, USER_AGENT};
 use tidings_protocol::TrackerMessage;
-use tidings_protocol::webtorrent::MAX_MESSAGE_BYTES;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_tracker::access::Refusal;
 use tidings_tracker::frontend::http::{
@@ -33,6 +32,7 @@ use tokio_util::io::InspectReader;
 use self::frames::Frames;
 use self::keepalive::{Keepalive, PING_INTERVAL, Presence};
 use crate::WebTorrent;
+use crate::protocol::MAX_MESSAGE_BYTES;
 use crate::session::{Client, Session};
 
 /// tungstenite's default of 128 KiB would be most of the memory of an idle socket.
