@@ -14,10 +14,11 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use rustls::ServerConfig;
+use tidings_cluster::link::net::Stream;
 use tidings_protocol::TrackerMessage;
 use tidings_protocol::proxy_protocol::{read_client, starts_header};
 use tidings_telemetry::outcome::{Action, Reason};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -66,6 +67,9 @@ const HTTP_1_BYTES: usize = (8 << 10) + MAX_HEADER_BYTES;
 const HTTP_2_BYTES: usize = 48 << 10;
 /// Memory of an HTTP/2 stream: its task and the largest head, which compression hides from the count of bytes.
 const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
+
+/// A TCP or Unix socket, with or without TLS. Erasing its type means that rustls and hyper are compiled once.
+type BoxStream = Box<dyn Stream>;
 
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
@@ -198,13 +202,13 @@ impl Protocols {
         let end = match (first, &self.tls) {
             (Err(end), _) => end,
             (Ok([TLS_HANDSHAKE, ..]), Some(tls)) => {
-                boxed(|| self.tls(tls, stream, waited, loss, &session, shutdown)).await
+                boxed(|| self.tls(tls, Box::new(stream), waited, loss, &session, shutdown)).await
             }
             _ if self.is_mutual => End::Malformed,
             (Ok(bytes), _) if bytes.starts_with(HTTP_2_PREFACE) || HTTP_2_PREFACE.starts_with(bytes) => {
-                boxed(|| self.auto_detect(stream, &session, shutdown)).await
+                boxed(|| self.auto_detect(Box::new(stream), &session, shutdown)).await
             }
-            _ => self.http1(stream, &session, shutdown).await,
+            _ => self.http1(Box::new(stream), &session, shutdown).await,
         };
         self.record(end, if_malformed, &session);
     }
@@ -260,18 +264,15 @@ impl Protocols {
     }
 
     /// Serves a TLS connection, which has `waited` for its first turn.
-    async fn tls<S>(
+    async fn tls(
         &self,
         (tls, config): &(Arc<Tls>, Arc<ServerConfig>),
-        stream: S,
+        stream: BoxStream,
         waited: Duration,
         loss: Option<u64>,
         session: &Arc<Session>,
         shutdown: CancellationToken,
-    ) -> End
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    ) -> End {
         session.is_tls.store(true, Relaxed);
         // A handshake costs more CPU time than any request.
         let Ok(mut exchange) = self.context.gate().admit(&session.sender(), Operation::TlsHandshake) else {
@@ -303,16 +304,13 @@ impl Protocols {
             session.certificate.get_or_init(|| certificate);
         }
         if connection.alpn_protocol() == Some(b"h2") {
-            self.auto_detect(stream, session, shutdown).await
+            self.auto_detect(Box::new(stream), session, shutdown).await
         } else {
-            self.http1(stream, session, shutdown).await
+            self.http1(Box::new(stream), session, shutdown).await
         }
     }
 
-    async fn http1<S>(&self, stream: S, session: &Arc<Session>, shutdown: CancellationToken) -> End
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn http1(&self, stream: BoxStream, session: &Arc<Session>, shutdown: CancellationToken) -> End {
         let memory = session.connection.charge(HTTP_1_BYTES);
         let mut stream = RepairedStream::new(stream);
         let end = {
@@ -355,10 +353,7 @@ impl Protocols {
         End::Upgraded
     }
 
-    async fn auto_detect<S>(&self, stream: S, session: &Arc<Session>, shutdown: CancellationToken) -> End
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn auto_detect(&self, stream: BoxStream, session: &Arc<Session>, shutdown: CancellationToken) -> End {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request).never_error());
         let _memory = session.connection.charge(HTTP_2_BYTES);
