@@ -13,6 +13,7 @@ use tidings_cluster::NodeId;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
 use tidings_common::disk::DiskMonitor;
+use tidings_common::task::BoxFuture;
 use tokio::sync::watch;
 
 use crate::account::{Account, Totals};
@@ -93,14 +94,16 @@ impl Accounting {
     ///
     /// # Errors
     /// If the actor cannot be spawned.
-    pub async fn start(parts: LedgerParts) -> Result<Arc<Self>, SpawnErr> {
-        let completions = parts.storage.checkpoint.completions();
-        let links = parts.links.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let ledger = Ledger::new(parts);
-        let shared = ledger.shared();
-        let view = ledger.view();
-        let (actor, _) = LedgerActor::spawn(None, LedgerActor, ledger).await?;
-        Ok(Arc::new(Self { actor, shared, links, view, completions }))
+    pub fn start(parts: LedgerParts) -> BoxFuture<'static, Result<Arc<Self>, SpawnErr>> {
+        Box::pin(async move {
+            let completions = parts.storage.checkpoint.completions();
+            let links = parts.links.as_ref().map(Arc::downgrade).unwrap_or_default();
+            let ledger = Ledger::new(parts);
+            let shared = ledger.shared();
+            let view = ledger.view();
+            let (actor, _) = LedgerActor::spawn(None, LedgerActor, ledger).await?;
+            Ok(Arc::new(Self { actor, shared, links, view, completions }))
+        })
     }
 
     /// Stops the ledger, after which all announces fail. Call [`flush`](Self::flush) first.

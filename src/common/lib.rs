@@ -13,5 +13,6 @@ pub mod frozen;
 pub mod identity;
 pub mod record_log;
 pub mod systemd;
+pub mod task;
 pub mod tls;
 pub mod volume;

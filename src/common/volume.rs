@@ -5,15 +5,15 @@ use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 use std::num::NonZero;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags};
+use tokio::sync::oneshot;
 
 use crate::identity::Label;
+use crate::task::{BoxFuture, run_blocking};
 
 /// Name of the file that holds reserved space.
 pub const RESERVE_FILE: &str = "reserve";
@@ -102,7 +102,7 @@ pub trait Volume: Send + Sync + 'static {
     }
 
     /// Runs `work` without blocking the runtime. A panic is propagated.
-    fn execute(&self, work: Work) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+    fn execute(&self, work: Work) -> BoxFuture<'_, ()> {
         Box::pin(run_blocking(work))
     }
 }
@@ -110,7 +110,7 @@ pub trait Volume: Send + Sync + 'static {
 impl dyn Volume {
     /// Runs `work` without blocking the runtime, and returns its result. A panic is propagated.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let (sender, result) = mpsc::sync_channel(1);
+        let (sender, mut result) = oneshot::channel();
         self.execute(Box::new(move || _ = sender.send(work()))).await;
         result.try_recv().expect("the work has completed")
     }
@@ -266,15 +266,5 @@ impl Volume for Memory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.0.lock().remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
-    }
-}
-
-/// Runs blocking work on tokio's blocking pool, propagating a panic to the caller.
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => value,
-        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-        // The runtime is shutting down and is about to drop the caller.
-        Err(_) => std::future::pending().await,
     }
 }

@@ -1,6 +1,7 @@
 //! Async runtime and signal handling for subcommands.
 
 use anyhow::Context;
+use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -9,6 +10,8 @@ use tokio_util::sync::CancellationToken;
 /// would otherwise delay the exit long past the command's timeout.
 pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+    // Erasing the type lets the commands share copies of the scheduler's loop.
+    let work: LocalBoxFuture<'_, T> = Box::pin(work);
     let done = runtime.block_on(work);
     runtime.shutdown_background();
     Ok(done)

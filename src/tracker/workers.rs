@@ -13,7 +13,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tidings_api::{WorkerState, WorkerStatus};
-pub use tidings_common::volume::run_blocking;
+use tidings_common::task::BoxFuture;
+pub use tidings_common::task::run_blocking;
+use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -75,16 +77,20 @@ impl Workers {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_boxed(name, Box::new(move || run(state.clone()).boxed()));
+    }
+
+    /// Is not generic, so that the supervision is compiled once rather than for each worker.
+    fn spawn_boxed(&self, name: &str, mut run: Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>) {
         let slot = self.registry.register(name);
         let stop = self.stop_token();
         let max_backoff = self.max_backoff;
-        self.spawn_task(async move {
+        self.tasks.spawn(async move {
             let mut backoff = MIN_BACKOFF;
             while !stop.is_cancelled() {
                 slot.set_state(WorkerState::Running);
                 let started = Instant::now();
-                let worker = run(state.clone());
-                let error = exit_cause(stop.run_until_cancelled(worker)).await;
+                let error = exit_cause(stop.run_until_cancelled(run())).await;
                 if stop.is_cancelled() {
                     break;
                 }
@@ -104,10 +110,14 @@ impl Workers {
     where
         F: Future + Send + 'static,
     {
-        let slot = self.registry.register(name);
         let stop = self.stop_token();
         let worker = run(stop.clone());
-        self.spawn_task(async move {
+        self.spawn_graceful_boxed(name, stop, Box::pin(async { drop(worker.await) }));
+    }
+
+    fn spawn_graceful_boxed(&self, name: &str, stop: CancellationToken, worker: BoxFuture<'static, ()>) {
+        let slot = self.registry.register(name);
+        self.tasks.spawn(async move {
             let error = exit_cause(worker).await;
             if stop.is_cancelled() {
                 slot.set_state(WorkerState::Stopped);
@@ -115,11 +125,6 @@ impl Workers {
                 slot.record_failure(WorkerState::Failed, error);
             }
         });
-    }
-
-    /// Boxed, so that tokio's task machinery is compiled once rather than for each worker.
-    fn spawn_task(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(task.boxed());
     }
 
     /// Registers an actor, thread or task that is managed elsewhere. It has failed once `exited` completes.
@@ -146,6 +151,13 @@ impl Drop for Workers {
     fn drop(&mut self) {
         self.stop.cancel();
     }
+}
+
+/// Runs the tasks of a current-thread runtime on this thread, until `stop` is cancelled.
+///
+/// The scheduler's loop is generic, so this function makes it a part of this crate, which is fully optimised.
+pub fn run_until_cancelled(runtime: &Runtime, stop: &CancellationToken) {
+    runtime.block_on(stop.cancelled());
 }
 
 struct StatusSlot {

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings_accounting::AccountId;
-use tidings_common::volume::run_blocking;
+use tidings_common::task::run_blocking;
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation, Schema, Table};
 use tidings_tracker::private::SiteRequest;

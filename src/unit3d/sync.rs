@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 use tidings_accounting::AccountId;
-use tidings_common::volume::run_blocking;
+use tidings_common::task::run_blocking;
 use tidings_config::Unit3d;
 use tidings_tracker::metadata::{Index, Mutation, Schema, Table, TableSnapshot};
 use tidings_tracker::private::HeldReread;

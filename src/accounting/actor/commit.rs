@@ -227,7 +227,7 @@ impl Ledger {
             return reply.reject(RejectReason::NotHeld);
         }
         let stored = self.writer.stored(position);
-        self.tasks.spawn(async move {
+        self.spawn_silent(async move {
             match stored.await {
                 Ok(()) => reply.send(&AccountingReply::Done, true),
                 Err(_) => reply.reject(RejectReason::Overloaded),
@@ -308,7 +308,7 @@ impl Ledger {
         let stored = self.writer.stored(self.log.end);
         let journal = self.shared.journal.clone();
         let lead = self.lead;
-        self.tasks.spawn(async move {
+        self.spawn_silent(async move {
             // The regular writes report a failing disk.
             if stored.await.is_ok() {
                 let _ = journal.run(move |journal| journal.commit(lead)).await;

@@ -18,11 +18,11 @@ const RESERVE_BYTES: u64 = 16 << 20;
 impl Ledger {
     pub(super) fn start_maintenance(&mut self, myself: &ActorRef<Message>) {
         let shared = self.shared.clone();
-        self.tasks.spawn(async move { shared.reserve_space().await });
-        self.tasks.spawn(purge_daily(self.shared.clone()));
+        self.spawn_silent(async move { shared.reserve_space().await });
+        self.spawn_silent(purge_daily(self.shared.clone()));
         if !faults::SKIP_SCRUB.is_on() {
-            self.tasks.spawn(scrub_accounts(self.shared.clone()));
-            self.tasks.spawn(scrub_journal(self.shared.clone(), myself.clone()));
+            self.spawn_silent(scrub_accounts(self.shared.clone()));
+            self.spawn_silent(scrub_journal(self.shared.clone(), myself.clone()));
         }
     }
 

@@ -21,6 +21,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Links, ReplyTo};
 use tidings_common::clock::Clock;
+use tidings_common::task::BoxFuture;
 use tidings_common::volume::Volume;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -255,7 +256,13 @@ impl Ledger {
     /// Runs a task that ends with a message.
     fn spawn(&mut self, myself: &ActorRef<Message>, task: impl Future<Output = Message> + Send + 'static) {
         let myself = myself.clone();
-        self.tasks.spawn(async move { _ = myself.cast(task.await) });
+        self.spawn_silent(async move { _ = myself.cast(task.await) });
+    }
+
+    /// Runs a task that sends no message at its end. It is boxed, so that tokio's task machinery is compiled once.
+    fn spawn_silent(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let task: BoxFuture<'static, ()> = Box::pin(task);
+        self.tasks.spawn(task);
     }
 
     fn send_after(&mut self, myself: &ActorRef<Message>, delay: Duration, message: Message) {

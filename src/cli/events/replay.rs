@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tidings_api::{MAX_REPLAY_BATCH, ReplayCounts, ReplayReport, ReplayRequest};
-use tidings_common::volume::run_blocking;
+use tidings_common::task::run_blocking;
 use tidings_events::{DecodeError, Gap, Item, Location, ReadOptions, Source, VERSION, decode_record};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{aligned_columns, print, print_json};

@@ -8,6 +8,7 @@ use std::{fmt, io};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_common::clock::Clock;
+use tidings_common::task::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -96,44 +97,46 @@ impl Links {
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
-    pub async fn start(
+    pub fn start(
         listen: SocketAddr,
         config: LinkConfig,
         net: Arc<dyn Net>,
         clock: Arc<dyn Clock>,
         service: Arc<dyn Dispatch>,
-    ) -> io::Result<Arc<Self>> {
-        let listener = net.listen(listen).await?;
-        let local_addr = listener.local_addr()?;
-        let LinkConfig { hello, security, limits } = config;
-        let security = watch::Sender::new(security);
-        let log_limiter = LogLimiter::new(clock.clone());
-        let unauthenticated_log_limiter = LogLimiter::new(clock);
-        let extra_bulk = Semaphore::new(limits.max_extra);
-        let extra_deltas = Semaphore::new(limits.max_extra);
-        let shared = Arc::new(Shared {
-            hello,
-            security,
-            limits,
-            net,
-            extra_bulk,
-            extra_deltas,
-            log_limiter,
-            unauthenticated_log_limiter,
-        });
-        let inbound = Arc::new(Inbound::new(shared.clone(), service));
-        let mut accept = JoinSet::new();
-        let panicked = CancellationToken::new();
-        accept.spawn(signal_panic(inbound.clone().accept(listener), panicked.clone()));
-        Ok(Arc::new(Self {
-            local_addr,
-            shared,
-            inbound,
-            links: ArcSwap::default(),
-            workers: Mutex::new(Workers { accept, ..Workers::default() }),
-            runtime: Handle::current(),
-            panicked,
-        }))
+    ) -> BoxFuture<'static, io::Result<Arc<Self>>> {
+        Box::pin(async move {
+            let listener = net.listen(listen).await?;
+            let local_addr = listener.local_addr()?;
+            let LinkConfig { hello, security, limits } = config;
+            let security = watch::Sender::new(security);
+            let log_limiter = LogLimiter::new(clock.clone());
+            let unauthenticated_log_limiter = LogLimiter::new(clock);
+            let extra_bulk = Semaphore::new(limits.max_extra);
+            let extra_deltas = Semaphore::new(limits.max_extra);
+            let shared = Arc::new(Shared {
+                hello,
+                security,
+                limits,
+                net,
+                extra_bulk,
+                extra_deltas,
+                log_limiter,
+                unauthenticated_log_limiter,
+            });
+            let inbound = Arc::new(Inbound::new(shared.clone(), service));
+            let mut accept = JoinSet::new();
+            let panicked = CancellationToken::new();
+            accept.spawn(signal_panic(inbound.clone().accept(listener), panicked.clone()));
+            Ok(Arc::new(Self {
+                local_addr,
+                shared,
+                inbound,
+                links: ArcSwap::default(),
+                workers: Mutex::new(Workers { accept, ..Workers::default() }),
+                runtime: Handle::current(),
+                panicked,
+            }))
+        })
     }
 
     /// Completes if the accept loop or the task of an outbound connection panics.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use ractor::{Actor, ActorRef, SpawnErr};
+use ractor::{ActorRef, SpawnErr};
 use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
 use tidings_config::{MAX_PEERS_PER_SWARM, Settings};
@@ -117,8 +117,7 @@ impl Core {
             seed,
             refill: on_restart,
         };
-        let (supervisor, _) = Supervisor::spawn(None, Supervisor, arguments).await?;
-        Ok(supervisor)
+        Supervisor::start(arguments).await
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_accounting::{Accounting, AccountingService, Options, Storage};
 use tidings_cluster::NodeId;
-use tidings_common::volume::{Volume, run_blocking};
+use tidings_common::task::run_blocking;
+use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::private::{ClusterParts, Neighbours, Private, PrivateParts};

@@ -14,7 +14,7 @@ use tidings_tracker::frontend::http::{self, HttpListener};
 use tidings_tracker::frontend::udp::{ProxiedFrontend, UdpContext, UdpFrontend};
 use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
-use tidings_tracker::workers::{WorkerRegistry, Workers};
+use tidings_tracker::workers::{WorkerRegistry, Workers, run_until_cancelled};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -57,10 +57,10 @@ impl Threads {
         for (number, sockets) in sockets.per_thread.into_iter().enumerate() {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let handle = runtime.handle().clone();
-            let cancelled = token.child_token().cancelled_owned();
+            let stop = token.child_token();
             let name = format!("serve-{number}");
             let event_loop = Arc::new(EventLoop::new(name.clone()));
-            let thread = std::thread::Builder::new().name(name).spawn(move || runtime.block_on(cancelled))?;
+            let thread = std::thread::Builder::new().name(name).spawn(move || run_until_cancelled(&runtime, &stop))?;
             let udp: Arc<[UdpSocket]> = sockets.udp.into();
             let outbox = Arc::new(Outbox::new(udp.clone()));
             threads.push(Thread {
@@ -151,12 +151,7 @@ impl Threads {
                 let name = format!("serve-{number}/udp-proxy-{index}");
                 self.udp_frontends.spawn(&name, (frontend, socket), |(frontend, socket)| frontend.run(socket));
             }
-            self.drivers.spawn(&format!("serve-{number}/outbox"), thread.outbox.clone(), |outbox| async move {
-                loop {
-                    outbox.written().await;
-                    outbox.flush();
-                }
-            });
+            self.drivers.spawn(&format!("serve-{number}/outbox"), thread.outbox.clone(), Outbox::run);
             let ticker = Ticker {
                 thread: number,
                 udp: udp.clone(),

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::task::BoxFuture;
 use tidings_protocol::udp;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::RequestTrace;
@@ -97,9 +98,14 @@ impl Outbox {
         self.queue.lock().flush(self);
     }
 
-    /// Waits until replies are queued with no flush pending, as when an owner serves another thread's frontend.
-    pub async fn written(&self) {
-        self.flush.notified().await;
+    /// Keeps sending the replies that are queued with no flush pending, as when an owner serves another thread's frontend.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                self.flush.notified().await;
+                self.flush();
+            }
+        })
     }
 
     /// Datagrams sent since startup.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ractor::ActorRef;
 use tidings_cluster::NodeId;
-use tidings_cluster::link::{ReplyTo, Service};
+use tidings_cluster::link::{ReplyTo, Service, Services};
 use tidings_cluster::rpc::announces::{self, Forwarded};
 use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest};
 use tidings_config::Replicate;
@@ -74,8 +74,9 @@ impl Service for TrackerService {
 }
 
 impl TrackerService {
-    pub fn new(router: Router) -> Self {
-        Self { router }
+    /// Adds this service to `services`. Doing so here compiles its decoder in this crate, which is fully optimised.
+    pub fn register(services: &Services, router: Router) {
+        services.register(Self { router });
     }
 
     fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
@@ -187,8 +188,9 @@ pub struct ReplicationService {
 }
 
 impl ReplicationService {
-    pub fn new(router: Router, manager: ActorRef<ManagerMessage>) -> Self {
-        Self { router, manager }
+    /// Adds this service to `services`. Doing so here compiles its decoder in this crate, which is fully optimised.
+    pub fn register(services: &Services, router: Router, manager: ActorRef<ManagerMessage>) {
+        services.register(Self { router, manager });
     }
 
     /// A node may pull a partition that is held here. Within the region it must also be receiving deltas already, or

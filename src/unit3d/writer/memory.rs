@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_common::volume::run_blocking;
+use tidings_common::task::run_blocking;
 use tidings_tracker::metadata::Mutation;
 use tidings_tracker::tables::directory::Progress;
 use tokio::time::Instant;

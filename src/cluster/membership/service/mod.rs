@@ -8,6 +8,7 @@ use std::time::Duration;
 use chitchat::transport::Transport;
 use parking_lot::Mutex;
 use tidings_common::clock::Clock;
+use tidings_common::task::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -44,32 +45,34 @@ impl Membership {
     ///
     /// # Errors
     /// Fails if the socket cannot be opened. Unresolvable and unreachable seeds are not an error.
-    pub async fn start(
+    pub fn start(
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
         clock: Arc<dyn Clock>,
-    ) -> Result<Self, MembershipError> {
-        let advertised = Advertised::new(config.me.clone());
-        let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
-        let own = LocalState { advertised, gossip: config.advertise, revoked: None, facts_digest: None };
-        let conflict = watch::Sender::new(None);
-        let stop = CancellationToken::new();
-        let gossip = gossiper::start(&config, config.me.incarnation, &[], own.to_keys(), &*transport).await?;
-        let shared = Arc::new(SharedMembership {
-            own: Mutex::new(own),
-            changed: Notify::new(),
-            seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
-            member_addrs: Mutex::default(),
-            revoked: watch::Sender::default(),
-            facts_digests: Mutex::default(),
-            status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
-        });
-        let member_receiver = members.subscribe();
-        let conflict_receiver = conflict.subscribe();
-        let clocks = config.clocks.clone();
-        let worker = Worker::new(config, transport, clock, shared.clone(), members, conflict);
-        let task = tokio::spawn(worker.run(gossip, stop.clone()));
-        Ok(Self { shared, members: member_receiver, conflict: conflict_receiver, clocks, stop, task })
+    ) -> BoxFuture<'static, Result<Self, MembershipError>> {
+        Box::pin(async move {
+            let advertised = Advertised::new(config.me.clone());
+            let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
+            let own = LocalState { advertised, gossip: config.advertise, revoked: None, facts_digest: None };
+            let conflict = watch::Sender::new(None);
+            let stop = CancellationToken::new();
+            let gossip = gossiper::start(&config, config.me.incarnation, &[], own.to_keys(), &*transport).await?;
+            let shared = Arc::new(SharedMembership {
+                own: Mutex::new(own),
+                changed: Notify::new(),
+                seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
+                member_addrs: Mutex::default(),
+                revoked: watch::Sender::default(),
+                facts_digests: Mutex::default(),
+                status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
+            });
+            let member_receiver = members.subscribe();
+            let conflict_receiver = conflict.subscribe();
+            let clocks = config.clocks.clone();
+            let worker = Worker::new(config, transport, clock, shared.clone(), members, conflict);
+            let task = tokio::spawn(worker.run(gossip, stop.clone()));
+            Ok(Self { shared, members: member_receiver, conflict: conflict_receiver, clocks, stop, task })
+        })
     }
 
     /// Subscribes to the member list, which initially contains only this node.

@@ -21,7 +21,7 @@ pub use identity::Identity;
 pub(crate) use keys::Keys;
 pub use membership::MemberSource;
 use membership::MembershipHandle;
-use ractor::{Actor, ActorRef};
+use ractor::ActorRef;
 use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
@@ -145,7 +145,7 @@ impl Cluster {
         let workers = core.workers.group();
         let router = core.router.clone();
         let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
-        services.register(router::TrackerService::new(core.router.clone()));
+        router::TrackerService::register(&services, core.router.clone());
         // Before any link exists, because other nodes take a missing service for the setting being off.
         if let Some(webtorrent) = &core.webtorrent {
             webtorrent.register_service(&services);
@@ -180,8 +180,8 @@ impl Cluster {
 
         let status = Arc::<SharedStatus>::default();
         let arguments = manager_arguments(settings, core, &identity, &routes, &links, gossip, &status);
-        let (manager, task) = PartitionManager::spawn(None, PartitionManager, arguments).await?;
-        services.register(router::ReplicationService::new(core.router.clone(), manager.clone()));
+        let (manager, task) = PartitionManager::start(arguments).await?;
+        router::ReplicationService::register(&services, core.router.clone(), manager.clone());
         let manager_exited = CancellationToken::new();
         let exit_guard = manager_exited.clone().drop_guard();
         workers.monitor("partition-manager", async move {

@@ -47,6 +47,7 @@ pub use scrape::FullScrapeSlots;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 pub use short_path::Head;
 use tidings_common::coalescing::{Coalescing, Queue};
+use tidings_common::task::BoxFuture;
 pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
@@ -66,19 +67,25 @@ pub enum HttpListener {
 ///
 /// # Errors
 /// Fails if the listener cannot be registered with the runtime.
-pub async fn serve(listener: HttpListener, context: Arc<HttpContext>, shutdown: CancellationToken) -> io::Result<()> {
-    let protocols = Protocols::new(context.clone(), matches!(listener, HttpListener::Mutual(_)));
-    match listener {
-        HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
-            let coalescing = Coalescing::new(Queue::Http, context.options.batch_delay);
-            accept::run(DeferredListener::new(listener, coalescing)?, protocols, shutdown).await;
+pub fn serve(
+    listener: HttpListener,
+    context: Arc<HttpContext>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let protocols = Protocols::new(context.clone(), matches!(listener, HttpListener::Mutual(_)));
+        match listener {
+            HttpListener::Tcp(listener) | HttpListener::Mutual(listener) => {
+                let coalescing = Coalescing::new(Queue::Http, context.options.batch_delay);
+                accept::run(DeferredListener::new(listener, coalescing)?, protocols, shutdown).await;
+            }
+            HttpListener::Unix(listener) => {
+                listener.set_nonblocking(true)?;
+                accept::run(tokio::net::UnixListener::from_std(listener)?, protocols, shutdown).await;
+            }
         }
-        HttpListener::Unix(listener) => {
-            listener.set_nonblocking(true)?;
-            accept::run(tokio::net::UnixListener::from_std(listener)?, protocols, shutdown).await;
-        }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Like [`serve`], for simulations: each connection is a stream in memory, with the address of its client.

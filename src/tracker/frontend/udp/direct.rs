@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidings_common::clock::Now;
 use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
+use tidings_common::task::BoxFuture;
 use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
@@ -108,7 +109,11 @@ impl UdpFrontend {
     /// Serves the socket on the current thread until the task is aborted. May be called again after a panic.
     ///
     /// All errors are retried, because shortages of descriptors, memory and routes are transient.
-    pub async fn run(&mut self) {
+    pub fn run(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.receive_batches())
+    }
+
+    async fn receive_batches(&mut self) {
         // After a panic, discard the batch that may have caused it and send the replies that it left behind.
         self.announces = RoutedBatch::default();
         self.outbox.flush();

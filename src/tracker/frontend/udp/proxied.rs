@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use tidings_common::task::BoxFuture;
 use tidings_protocol::spp::{self, HEADER_LEN};
 use tidings_protocol::{Family, udp};
 use tidings_swarm::Sampler;
@@ -39,7 +40,11 @@ pub struct ProxiedFrontend {
 
 impl ProxiedFrontend {
     /// Serves `socket` until the task is aborted.
-    pub async fn run(self: Arc<Self>, socket: Arc<UdpSocket>) {
+    pub fn run(self: Arc<Self>, socket: Arc<UdpSocket>) -> BoxFuture<'static, ()> {
+        Box::pin(self.receive_datagrams(socket))
+    }
+
+    async fn receive_datagrams(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let in_flight = Pool::new(MAX_IN_FLIGHT);
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
         let mut sampler = Sampler::default();

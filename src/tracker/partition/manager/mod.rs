@@ -26,15 +26,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Link, Links};
 use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::Clock;
+use tidings_common::task::BoxFuture;
 use tidings_swarm::{Partition, PartitionCount, Quota};
 use tidings_telemetry::trace::{Traces, names};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::comparisons::Comparisons;
@@ -131,6 +133,19 @@ pub enum ManagerMessage {
 }
 
 pub struct PartitionManager;
+
+/// A running manager and its task.
+type Started = (ActorRef<ManagerMessage>, JoinHandle<()>);
+
+impl PartitionManager {
+    /// Starts the manager on the current runtime.
+    ///
+    /// # Errors
+    /// If the actor fails to start.
+    pub fn start(arguments: ManagerArguments) -> BoxFuture<'static, Result<Started, SpawnErr>> {
+        Box::pin(Self::spawn(None, Self, arguments))
+    }
+}
 
 pub struct ManagerState {
     arguments: Arc<ManagerArguments>,

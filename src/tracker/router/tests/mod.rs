@@ -264,6 +264,6 @@ async fn forwarded_announces_count_as_shed_or_served() {
 fn services(router: &Router) -> Arc<Services> {
     let members = router.clone();
     let services = Services::new(move |node| members.accepts_requests_from(node));
-    services.register(TrackerService::new(router.clone()));
+    TrackerService::register(&services, router.clone());
     Arc::new(services)
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tidings_common::task::BoxFuture;
 use tidings_telemetry::event_loop::EventLoop;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -67,6 +68,16 @@ pub struct SupervisorArguments {
 
 /// The actor that supervises all owners of the node.
 pub struct Supervisor;
+
+impl Supervisor {
+    /// Starts the supervisor on the current runtime, and the owners on their threads.
+    ///
+    /// # Errors
+    /// If an actor fails to start.
+    pub fn start(arguments: SupervisorArguments) -> BoxFuture<'static, Result<ActorRef<SupervisorMessage>, SpawnErr>> {
+        Box::pin(async { Ok(Self::spawn(None, Self, arguments).await?.0) })
+    }
+}
 
 /// A message to the [`Supervisor`].
 pub enum SupervisorMessage {
