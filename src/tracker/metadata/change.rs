@@ -1,5 +1,7 @@
 //! Changes, their versions, and their encoding on disk and on the wire.
 
+use std::cmp::Ordering;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -139,7 +141,7 @@ impl<S: Schema> Change<S> {
         self.puts.extend(copy.puts);
         keep_first_per_key(&mut self.puts);
         self.deletes.extend(copy.deletes);
-        self.deletes.sort_unstable();
+        sort_by(&mut self.deletes, Ord::cmp);
         self.deletes.dedup();
         self.validate()?;
         Ok(self.len() - len_before)
@@ -167,6 +169,49 @@ pub(super) fn stable_hash(value: &impl Serialize) -> u64 {
 
 /// Sorts by key and drops all but the first occurrence of each key.
 pub(super) fn keep_first_per_key<K: Ord, V>(rows: &mut Vec<(K, V)>) {
-    rows.sort_by(|a, b| a.0.cmp(&b.0));
+    sort_by(rows, |a, b| a.0.cmp(&b.0));
     rows.dedup_by(|a, b| a.0 == b.0);
+}
+
+/// A stable sort that all schemas share. That of the standard library would be compiled nine times for each.
+pub(super) fn sort_by<T>(items: &mut [T], compare: fn(&T, &T) -> Ordering) {
+    let mut ranks = ranks(items.len(), &|a, b| compare(&items[a], &items[b]));
+    for at in 0..items.len() {
+        // Each swap moves one item to its final position.
+        while ranks[at] != at {
+            let rank = ranks[at];
+            items.swap(at, rank);
+            ranks.swap(at, rank);
+        }
+    }
+}
+
+/// Returns the position that each of `len` items has after a stable sort.
+fn ranks(len: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
+    let mut order: Vec<_> = (0..len).collect();
+    order.sort_by(|a, b| compare(*a, *b));
+    let mut ranks = vec![0; len];
+    for (rank, at) in order.into_iter().enumerate() {
+        ranks[at] = rank;
+    }
+    ranks
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::sort_by;
+
+    proptest! {
+        #![proptest_config(crate::proptest_config())]
+
+        #[test]
+        fn shared_sort_is_stable(mut rows in prop::collection::vec((0u8..9, any::<u16>()), 0..99)) {
+            let mut expected = rows.clone();
+            expected.sort_by_key(|row| row.0);
+            sort_by(&mut rows, |a, b| a.0.cmp(&b.0));
+            prop_assert_eq!(rows, expected);
+        }
+    }
 }

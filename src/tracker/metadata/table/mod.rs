@@ -4,7 +4,6 @@ mod repair;
 mod replica;
 mod withdrawals;
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -17,7 +16,8 @@ use tokio::sync::watch;
 use self::repair::Loss;
 pub(super) use self::replica::{ChangePage, Replica, Scope};
 use super::change::{
-    Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS, Version, VersionVector, keep_first_per_key, stable_hash,
+    Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS, Version, VersionVector, keep_first_per_key, sort_by,
+    stable_hash,
 };
 use super::schema::{Index, Row, Schema};
 use super::store::{TableState, WriteBatch};
@@ -107,12 +107,11 @@ impl LogSummary {
         self.loss.take_if(|loss| loss.checksum == Some(checksum));
     }
 
-    fn record<S: Schema>(&mut self, change: &Change<S>) {
-        let header = &change.header;
+    fn record(&mut self, header: &ChangeHeader, rows: usize) {
         self.stored.advance(header.version.writer, header.version.stamp);
         self.truncated_before = self.truncated_before.max(header.truncates_before().unwrap_or_default());
         self.changes += 1;
-        self.stored_rows += change.len();
+        self.stored_rows += rows;
         let position = self.history.partition_point(|newer| newer.version > header.version);
         if position < HISTORY_LEN {
             self.history.insert(position, Arc::new(header.clone()));
@@ -193,7 +192,7 @@ impl<S: Schema> TableSnapshot<S> {
             }
             Mutation::Delete(keys) if keys.len() > MAX_CHANGE_ROWS => Err(MetadataError::ChangeTooLarge),
             Mutation::Delete(keys) => {
-                keys.sort_unstable();
+                sort_by(keys, Ord::cmp);
                 keys.dedup();
                 keys.retain(|key| unchanged == Unchanged::Write || self.index.get(key).is_some());
                 let changed = keys.iter().filter(|key| self.index.get(key).is_some()).count();
@@ -360,10 +359,12 @@ impl<S: Schema> Table<S> {
                 None if batch.remove.contains(&version) => continue,
                 None => Change::decode(&self.read(version)?)?,
             };
-            snapshot.log.record(&change);
+            snapshot.log.record(&change.header, change.len());
             updates.extend(change.into_updates());
         }
-        keep_first_per_key(&mut updates);
+        // These can be millions of rows, for which the shared sort would need more time and memory.
+        updates.sort_by(|a, b| a.0.cmp(&b.0));
+        updates.dedup_by(|a, b| a.0 == b.0);
         snapshot.apply(updates.into_iter());
         let current = self.snapshot();
         snapshot.log.seen = current.log.seen.clone();
@@ -406,7 +407,7 @@ impl<S: Schema> Table<S> {
 
     /// Stores changes, advances the version vector to `seen`, and publishes the result.
     fn commit(&self, writer: &mut WriterState, mut changes: Vec<Change<S>>, seen: Vec<Version>) -> Result<()> {
-        changes.sort_by_key(|change| Reverse(change.header.version));
+        sort_by(&mut changes, |a, b| b.header.version.cmp(&a.header.version));
         changes.dedup_by_key(|change| change.header.version);
         let (updates, copies) = self.resolve_conflicts(&changes)?;
         let mut next = self.snapshot().fork();
@@ -429,7 +430,7 @@ impl<S: Schema> Table<S> {
         }
 
         for change in &changes {
-            next.log.record(change);
+            next.log.record(&change.header, change.len());
             batch.insert.insert(change.header.version, change.encode()?);
         }
         if changes.iter().any(|change| change.header.truncates_before().is_some()) {

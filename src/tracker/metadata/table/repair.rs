@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{ChangePage, Result, Table, TableSnapshot};
+use super::{ChangePage, LogSummary, Result, Table, TableSnapshot};
 use crate::metadata::change::{
     Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_CHANGE_ROWS, Version, VersionVector, encode, stable_hash,
 };
@@ -17,16 +17,17 @@ pub(super) struct Loss {
     pub checksum: Option<u64>,
 }
 
-impl<S: Schema> Table<S> {
+impl LogSummary {
     /// Whether the sender of `page` has a copy that can stand in for a damaged one. A new node has none.
     pub(super) fn is_copy(&self, page: &ChangePage) -> bool {
-        let log = &self.snapshot().log;
-        let mut known = log.seen.clone();
-        known.merge(&log.stored);
+        let mut known = self.seen.clone();
+        known.merge(&self.stored);
         let shares_history = known.iter().len() == 0 || known.iter().any(|(writer, _)| page.seen.get(writer) > 0);
-        !page.is_damaged && (log.loss.is_none() || page.is_complete || shares_history)
+        !page.is_damaged && (self.loss.is_none() || page.is_complete || shares_history)
     }
+}
 
+impl<S: Schema> Table<S> {
     /// Takes a damaged table for whole from now on, with the version vector that `seen` returns.
     pub(super) fn end_loss(&self, seen: impl FnOnce(&TableSnapshot<S>) -> VersionVector) -> Result<()> {
         let _writer = self.writer.lock();

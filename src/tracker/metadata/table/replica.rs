@@ -1,7 +1,6 @@
 //! Type-erased table operations for synchronization, compaction and repair.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +10,13 @@ use serde_bytes::ByteBuf;
 use tidings_common::faults;
 use tidings_common::volume::Volume;
 
-use super::{HISTORY_LEN, Result, Table};
-use crate::metadata::MetadataError;
+use super::{HISTORY_LEN, LogSummary, Result, Table};
 use crate::metadata::change::{
-    Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_STAMP, Version, VersionVector, stable_hash,
+    Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_STAMP, Version, VersionVector, sort_by, stable_hash,
 };
 use crate::metadata::schema::{Index, Row, Schema};
 use crate::metadata::store::WriteBatch;
+use crate::metadata::{MetadataError, RowMap, Shared};
 
 /// Less garbage than this does not trigger a compaction before `MAX_COMPACTION_INTERVAL`.
 const MIN_GARBAGE_ROWS: usize = 1024;
@@ -122,33 +121,7 @@ impl<S: Schema> Replica for Table<S> {
 
     fn read_changes(&self, seen: &VersionVector, after: Option<Version>) -> Result<ChangePage> {
         let _writer = self.writer.lock();
-        let log = &self.snapshot().log;
-        let behind = Version::latest_in(&log.stored).filter(|latest| !latest.is_covered_by(seen));
-        let mut versions = Vec::new();
-        if let Some(stamp) = behind.map(|latest| seen.get(latest.writer)).min() {
-            let oldest = Version { stamp, writer: 0 }.max(after.unwrap_or_default());
-            let is_wanted = |version: &Version| Some(*version) > after && !version.is_covered_by(seen);
-            let store = self.shared.store.lock()?;
-            versions.extend(store.versions(S::NAME, oldest).filter(is_wanted).take(MAX_PAGE_ITEMS + 1));
-        }
-        let mut changes = Vec::new();
-        let mut bytes = 0;
-        for version in versions.iter().take(MAX_PAGE_ITEMS) {
-            let change = self.read(*version)?;
-            bytes += change.len();
-            if bytes > MAX_CHANGE_BYTES && !changes.is_empty() {
-                break;
-            }
-            changes.push(ByteBuf::from(change));
-        }
-        Ok(ChangePage {
-            next: (changes.len() < versions.len()).then(|| versions[changes.len() - 1]),
-            changes,
-            seen: log.seen.clone(),
-            checksum: log.checksum(),
-            is_damaged: log.loss.is_some(),
-            is_complete: false,
-        })
+        read_page(&self.shared, S::NAME, &self.snapshot().log, seen, after)
     }
 
     fn merge(&self, encoded: &[ByteBuf], seen: &VersionVector, source: &VersionVector, scope: Scope) -> Result<()> {
@@ -192,7 +165,7 @@ impl<S: Schema> Replica for Table<S> {
         }
 
         // Merged values are new writes, so that they survive the compaction of the writes that they come from.
-        changes.sort_by_key(|change| Reverse(change.header.version));
+        sort_by(&mut changes, |a, b| b.header.version.cmp(&a.header.version));
         let mut version = self.next_version();
         version.stamp = version.stamp.max(latest);
         let merged_rows = if scope == Scope::Covered { Vec::new() } else { self.merged_rows(&changes)? };
@@ -217,7 +190,7 @@ impl<S: Schema> Replica for Table<S> {
     }
 
     fn can_repair_from(&self, page: &ChangePage) -> bool {
-        self.is_copy(page)
+        self.snapshot().log.is_copy(page)
     }
 
     fn finish_repair(&self, seen: &VersionVector) -> Result<()> {
@@ -296,7 +269,7 @@ impl<S: Schema> Table<S> {
         }
         let (updates, _) = self.resolve_conflicts(changes)?;
         let snapshot = self.snapshot();
-        let mut rows = BTreeMap::new();
+        let mut rows = RowMap::<S::Key, S::Value>::default();
         for (key, incoming) in changes.iter().flat_map(|change| &change.puts) {
             let stored = snapshot.index.get(key);
             let last = match updates.binary_search_by(|(other, _)| other.cmp(key)) {
@@ -310,6 +283,42 @@ impl<S: Schema> Table<S> {
                 }
             }
         }
-        Ok(rows.into_iter().collect())
+        Ok(rows.page(None, usize::MAX))
     }
+}
+
+/// Implements [`Replica::read_changes`] once for all schemas.
+fn read_page(
+    shared: &Shared,
+    table: &'static str,
+    log: &LogSummary,
+    seen: &VersionVector,
+    after: Option<Version>,
+) -> Result<ChangePage> {
+    let behind = Version::latest_in(&log.stored).filter(|latest| !latest.is_covered_by(seen));
+    let mut versions = Vec::new();
+    if let Some(stamp) = behind.map(|latest| seen.get(latest.writer)).min() {
+        let oldest = Version { stamp, writer: 0 }.max(after.unwrap_or_default());
+        let is_wanted = |version: &Version| Some(*version) > after && !version.is_covered_by(seen);
+        let store = shared.store.lock()?;
+        versions.extend(store.versions(table, oldest).filter(is_wanted).take(MAX_PAGE_ITEMS + 1));
+    }
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    for version in versions.iter().take(MAX_PAGE_ITEMS) {
+        let change = shared.store.lock()?.read(table, *version)?.ok_or(MetadataError::Malformed)?;
+        bytes += change.len();
+        if bytes > MAX_CHANGE_BYTES && !changes.is_empty() {
+            break;
+        }
+        changes.push(ByteBuf::from(change));
+    }
+    Ok(ChangePage {
+        next: (changes.len() < versions.len()).then(|| versions[changes.len() - 1]),
+        changes,
+        seen: log.seen.clone(),
+        checksum: log.checksum(),
+        is_damaged: log.loss.is_some(),
+        is_complete: false,
+    })
 }

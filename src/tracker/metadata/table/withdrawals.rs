@@ -30,7 +30,11 @@ impl<S: Schema> Table<S> {
         changes: &[Change<S>],
         source: &VersionVector,
     ) -> Result<PutsAndDeletes<S>> {
-        let Some(oldest) = changes.last().filter(|_| S::WITHDRAWAL.is_some()) else { return Ok(Default::default()) };
+        // As a constant, this spares the other schemas the compilation of the rest.
+        if const { S::WITHDRAWAL.is_none() } {
+            return Ok(Default::default());
+        }
+        let Some(oldest) = changes.last() else { return Ok(Default::default()) };
         let mut incoming = Vec::new();
         for change in changes {
             incoming.extend(writes(change).map(|(key, value)| (key, (change.header.version, value))));
