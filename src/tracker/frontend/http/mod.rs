@@ -52,7 +52,7 @@ pub use tls::{LoadedCertificate, Tls, TlsError};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-pub use upgrade::{Upgrade, UpgradeHandler, Upgraded, UpgradedStream};
+pub use upgrade::{Upgrade, UpgradeHandler, Upgraded};
 
 /// A bound listening socket.
 pub enum HttpListener {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use hyper::header::{HeaderMap, HeaderValue, SEC_WEBSOCKET_KEY, UPGRADE};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tidings_cluster::link::net::Stream;
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, HttpMetrics, Memory};
@@ -32,7 +32,7 @@ pub struct Upgrade {
 
 /// A connection that no longer speaks HTTP.
 pub struct Upgraded {
-    pub stream: Box<dyn UpgradedStream>,
+    pub stream: Box<dyn Stream>,
     /// The first bytes of the new protocol, which the HTTP parser has already taken from the stream.
     pub read: Vec<u8>,
     pub connection: Arc<Connection>,
@@ -42,11 +42,6 @@ pub struct Upgraded {
     /// Cancelled when the node stops.
     pub shutdown: CancellationToken,
 }
-
-/// The bytes of a connection, with or without TLS.
-pub trait UpgradedStream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> UpgradedStream for S {}
 
 /// Whether the client wants a WebSocket, even if a proxy has removed its `Upgrade` header.
 pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
