@@ -1,7 +1,7 @@
 //! Async runtime and signal handling for subcommands.
 
 use anyhow::Context;
-use futures_util::future::LocalBoxFuture;
+use futures_util::FutureExt;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 /// would otherwise delay the exit long past the command's timeout.
 pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
-    // Erasing the type lets the commands share copies of the scheduler's loop.
-    let work: LocalBoxFuture<'_, T> = Box::pin(work);
-    let done = runtime.block_on(work);
+    let mut done = None;
+    // Erasing the type lets the commands share one copy of the scheduler's loop.
+    runtime.block_on(async { done = Some(work.await) }.boxed_local());
     runtime.shutdown_background();
-    Ok(done)
+    Ok(done.expect("the work has completed"))
 }
 
 /// Returns a token that is cancelled on SIGINT or SIGTERM. Must be called within a runtime.
