@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -38,7 +39,6 @@ use crate::access::Refusal;
 use crate::gate::Operation;
 use crate::net::yield_once;
 use crate::outcomes::Request;
-use crate::private::ClientCertificate;
 
 /// Size of the first read, which detects the protocol. A whole announce fits.
 const FIRST_READ_BYTES: usize = 1024;
@@ -70,6 +70,13 @@ const STREAM_BYTES: usize = (4 << 10) + MAX_HEADER_BYTES;
 
 /// A TCP or Unix socket, with or without TLS. Erasing its type means that rustls and hyper are compiled once.
 type BoxStream = Box<dyn Stream>;
+
+/// The versions of HTTP that a connection may speak.
+enum Dialect {
+    Http1,
+    /// HTTP/2 if the connection begins with its preface, and otherwise HTTP/1.
+    Any,
+}
 
 /// HTTP and TLS configuration, built once per listener.
 pub(super) struct Protocols {
@@ -206,9 +213,9 @@ impl Protocols {
             }
             _ if self.is_mutual => End::Malformed,
             (Ok(bytes), _) if bytes.starts_with(HTTP_2_PREFACE) || HTTP_2_PREFACE.starts_with(bytes) => {
-                boxed(|| self.auto_detect(Box::new(stream), &session, shutdown)).await
+                self.http(Dialect::Any, Box::new(stream) as BoxStream, &session, shutdown).await
             }
-            _ => self.http1(Box::new(stream), &session, shutdown).await,
+            _ => self.http(Dialect::Http1, Box::new(stream) as BoxStream, &session, shutdown).await,
         };
         self.record(end, if_malformed, &session);
     }
@@ -299,18 +306,31 @@ impl Protocols {
         exchange.finish();
         let (_, connection) = stream.get_ref();
         if let Some([leaf, ..]) = connection.peer_certificates()
-            && let Some(certificate) = ClientCertificate::parse(leaf)
+            && let Some(authorizer) = &self.context.authorizer
+            && let Some(certificate) = authorizer.parse_certificate(leaf)
         {
             session.certificate.get_or_init(|| certificate);
         }
-        if connection.alpn_protocol() == Some(b"h2") {
-            self.auto_detect(Box::new(stream), session, shutdown).await
-        } else {
-            self.http1(Box::new(stream), session, shutdown).await
+        let dialect = if connection.alpn_protocol() == Some(b"h2") { Dialect::Any } else { Dialect::Http1 };
+        self.http(dialect, Box::new(stream) as BoxStream, session, shutdown).await
+    }
+
+    /// Serves HTTP in the given `dialect`. The stream is always a [`BoxStream`], but rustc can prove hyper's futures `Send` only
+    /// for a type parameter.
+    fn http<'a>(
+        &'a self,
+        dialect: Dialect,
+        stream: impl Stream + 'static,
+        session: &'a Arc<Session>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'a, End> {
+        match dialect {
+            Dialect::Http1 => boxed(|| self.http1(stream, session, shutdown)),
+            Dialect::Any => boxed(|| self.auto_detect(stream, session, shutdown)),
         }
     }
 
-    async fn http1(&self, stream: BoxStream, session: &Arc<Session>, shutdown: CancellationToken) -> End {
+    async fn http1(&self, stream: impl Stream + 'static, session: &Arc<Session>, shutdown: CancellationToken) -> End {
         let memory = session.connection.charge(HTTP_1_BYTES);
         let mut stream = RepairedStream::new(stream);
         let end = {
@@ -353,7 +373,12 @@ impl Protocols {
         End::Upgraded
     }
 
-    async fn auto_detect(&self, stream: BoxStream, session: &Arc<Session>, shutdown: CancellationToken) -> End {
+    async fn auto_detect(
+        &self,
+        stream: impl Stream + 'static,
+        session: &Arc<Session>,
+        shutdown: CancellationToken,
+    ) -> End {
         let handler = session.clone();
         let service = service_fn(move |request| handler.clone().handle(request).never_error());
         let _memory = session.connection.charge(HTTP_2_BYTES);
