@@ -1,31 +1,12 @@
 //! Copies of all accounts, for backups.
 
-use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+use tidings_api::BackupPage;
 
-use crate::completeness::LedgerIds;
 use crate::entry::{AccountId, LedgerTime};
 use crate::repair::decode_all;
 use crate::service::Accounting;
 use crate::storage::accounts::Accounts;
 use crate::storage::{Result, Storage, StorageError};
-
-/// A part of a backup. Accounts are independent of each other, so the parts need not be from the same moment.
-#[derive(Debug, Deserialize, Serialize)]
-pub struct BackupPage {
-    ledgers: LedgerIds,
-    /// Encoded histories.
-    accounts: Vec<(AccountId, ByteBuf)>,
-    /// The first account of the next page, if any.
-    pub next: Option<AccountId>,
-}
-
-impl BackupPage {
-    /// Returns the number of accounts.
-    pub fn account_count(&self) -> usize {
-        self.accounts.len()
-    }
-}
 
 impl Accounting {
     /// Reads up to about 2,000 accounts from `from` on, including their unsettled entries.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
+pub use tidings_api::AccountId;
 use tidings_protocol::Event;
 
 use crate::observation::Observation;
@@ -51,42 +52,6 @@ impl LedgerTime {
     /// Returns the time since `earlier`, or zero if that is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
-    }
-}
-
-/// The key of an account: one user on one torrent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
-pub struct AccountId {
-    /// The user's ID.
-    pub user: u32,
-    /// The torrent's ID, which the two info hashes of a hybrid torrent share.
-    pub torrent: u64,
-    /// Tells apart the users to whom a site has given the same ID. Zero without a site.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub incarnation: u32,
-}
-
-const fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
-impl AccountId {
-    /// The greatest key.
-    pub const MAX: Self = Self::last_of(u32::MAX);
-
-    /// Returns the key with incarnation zero, which is the least for this user and torrent.
-    pub const fn new(user: u32, torrent: u64) -> Self {
-        Self { user, torrent, incarnation: 0 }
-    }
-
-    /// Returns the greatest key with this user ID.
-    pub const fn last_of(user: u32) -> Self {
-        Self { user, torrent: u64::MAX, incarnation: u32::MAX }
-    }
-
-    /// Returns the user's ID in the lower half, and the incarnation in the upper one.
-    pub const fn user_key(self) -> u64 {
-        (self.incarnation as u64) << 32 | self.user as u64
     }
 }
 

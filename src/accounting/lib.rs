@@ -39,7 +39,6 @@ mod timing;
 
 pub use account::{Account, Totals};
 pub use agreement::{Profile, Replica};
-pub use backup::BackupPage;
 pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report, UploadRate};
 pub use history::{AccountHistory, Losses};

@@ -19,7 +19,7 @@ use super::{response, runbook};
 /// Suffixes that cannot be publicly registered: RFC 2606, 6761, 6762, 8375, ICANN's `.internal`, Kubernetes' `.svc`.
 const PRIVATE_SUFFIXES: [&str; 6] = [".localhost", ".local", ".internal", ".home.arpa", ".test", ".svc"];
 
-pub(super) struct Auth {
+pub(crate) struct Auth {
     /// Accepted host names, in lower case.
     hosts: Vec<String>,
     /// Networks that may read without a token.
@@ -29,14 +29,14 @@ pub(super) struct Auth {
 
 /// Without a token, all requests that require it are rejected.
 #[derive(Default)]
-pub(crate) struct Tokens {
+pub struct Tokens {
     pub admin: Option<Token>,
     /// Grants only read access.
     pub read: Option<Token>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum AuthError {
+pub(crate) enum AuthError {
     #[error("unrecognized Host header: use an IP address, or add the name to admin.allowed_hosts")]
     Host,
     #[error("cross-site request rejected")]
@@ -51,7 +51,7 @@ pub(super) enum AuthError {
 }
 
 impl AuthError {
-    pub(super) fn response(&self, path: &str) -> Response {
+    pub(crate) fn response(&self, path: &str) -> Response {
         let mut response = response::error(path, self.status(), &self.to_string());
         if response.status() == StatusCode::UNAUTHORIZED {
             for scheme in [r#"Basic realm="tidings""#, "Bearer"] {
@@ -71,14 +71,14 @@ impl AuthError {
 }
 
 impl Auth {
-    pub(super) fn new(settings: &Settings, tokens: Tokens) -> Self {
+    pub(crate) fn new(settings: &Settings, tokens: Tokens) -> Self {
         let own = [Some(&settings.node.id), settings.cluster.advertise_host.as_ref()].into_iter().flatten();
         let hosts = settings.admin.allowed_hosts.iter().chain(own).map(|host| host.to_ascii_lowercase()).collect();
         Self { hosts, readers: settings.admin.trusted_readers.clone(), tokens }
     }
 
     /// Applies the checks that every request must pass before it is routed.
-    pub(super) fn check<B>(&self, request: &Request<B>, addrs: ConnectionAddrs) -> Result<(), AuthError> {
+    pub(crate) fn check<B>(&self, request: &Request<B>, addrs: ConnectionAddrs) -> Result<(), AuthError> {
         let headers = request.headers();
         let host = match request.uri().authority() {
             Some(authority) => Some(authority.clone()),
@@ -112,7 +112,7 @@ impl Auth {
     }
 
     /// Checks for the admin token, which writes require.
-    pub(super) fn check_token(&self, headers: &HeaderMap) -> Result<(), AuthError> {
+    pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), AuthError> {
         let token = self.tokens.admin.as_ref().ok_or(AuthError::NoTokenFile)?;
         let header = headers.get(AUTHORIZATION).ok_or(AuthError::InvalidToken)?;
         if token.verify(header.as_bytes()) { Ok(()) } else { Err(AuthError::InvalidToken) }

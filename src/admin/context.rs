@@ -1,5 +1,6 @@
 //! Handles to the components of a running node.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
@@ -24,9 +25,9 @@ use tidings_tracker::partition::{Replication, SharedStatus};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::WorkerRegistry;
-use tidings_webtorrent::WebTorrent;
 use tokio::sync::{Notify, watch};
 
+use super::features::{Feature, Users, WebRtcSwarms};
 use super::health::Health;
 use super::load::LoadMeter;
 use crate::setup::Setup;
@@ -42,8 +43,6 @@ pub struct Context {
     pub router: Router,
     pub udp: Arc<UdpContext>,
     pub http: Arc<HttpContext>,
-    /// `None` unless `announce.webtorrent` is set.
-    pub webtorrent: Option<Arc<WebTorrent>>,
     /// One outbox per serving thread.
     pub outboxes: Vec<Arc<Outbox>>,
     /// Total capacity of the UDP sockets' receive buffers.
@@ -70,16 +69,29 @@ pub struct Context {
     /// The cluster-wide HTTPS certificate.
     pub certificate: Arc<SharedCertificate>,
     /// Last report of the PoP's edge agent.
-    pub site: Mutex<Option<PopReport>>,
+    pub pop: Mutex<Option<PopReport>>,
     /// Notified by a request to leave the cluster.
     pub leave: Arc<Notify>,
     pub clock: Arc<dyn Clock>,
     /// Identifies this run of the node.
     pub incarnation: u64,
     /// `None` unless the event stream is enabled.
-    pub events: Option<Arc<tidings_events::Queue>>,
+    pub events: Option<Arc<dyn Feature>>,
+    /// `None` in public mode.
+    pub users: Option<Arc<dyn Users>>,
+    /// `None` unless `announce.webtorrent` is set.
+    pub webtorrent: Option<Arc<dyn WebRtcSwarms>>,
     /// Results of the replay API since startup, without dry runs.
     pub replayed: Mutex<ReplayCounts>,
+}
+
+impl Context {
+    /// Returns the optional features that run on this node.
+    pub(crate) fn features(&self) -> impl Iterator<Item = Arc<dyn Feature>> {
+        let users = self.users.clone().map(|it| it as _);
+        let webtorrent = self.webtorrent.clone().map(|it| it as _);
+        [users, webtorrent, self.events.clone()].into_iter().flatten()
+    }
 }
 
 /// Bound listen addresses, with port 0 resolved to the actual port.
@@ -115,6 +127,19 @@ pub struct ClusterView {
     pub clocks: Arc<Clocks>,
     pub connectivity: Arc<ArcSwap<Connectivity>>,
     pub clock: Arc<dyn Clock>,
+}
+
+impl ClusterView {
+    /// Returns the nodes other than `me` that are alive, or that gossip has not forgotten yet.
+    pub fn other_nodes(&self, me: &NodeId) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<_> = self.links.all().iter().map(|link| link.target().id.clone()).collect();
+        // A seed that has just been reached has no link yet.
+        if let Some(membership) = self.membership.upgrade() {
+            let members = membership.members().borrow().clone();
+            nodes.extend(members.0.iter().filter(|it| it.alive && it.id != *me).map(|it| it.id.clone()));
+        }
+        nodes
+    }
 }
 
 /// The state of the network between this node and the others.

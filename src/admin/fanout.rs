@@ -26,11 +26,11 @@ const REMOTE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Ends a query before the API client times out, so that one bad link cannot hide the other nodes.
 const MAX_REMOTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a node's own threads. It is shorter than [`REMOTE_TIMEOUT`] to leave time for the reply.
-pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_millis(150);
+pub(crate) const LOCAL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Timeout for a search of all of a node's peers.
-pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_TTL: Duration = Duration::from_millis(500);
-pub(super) const MAX_REPORT_BYTES: usize = 1 << 20;
+pub(crate) const MAX_REPORT_BYTES: usize = 1 << 20;
 
 /// A request to the report service. The reply is a MessagePack map whose fields depend on the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -86,13 +86,13 @@ impl ReportRequest {
 }
 
 /// A remote member, with its report and the latency of the request.
-pub(super) struct MemberReport<T> {
-    pub(super) member: MemberStatus,
-    pub(super) report: Result<(T, Duration), ReportError>,
+pub(crate) struct MemberReport<T> {
+    pub(crate) member: MemberStatus,
+    pub(crate) report: Result<(T, Duration), ReportError>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReportError {
+pub(crate) enum ReportError {
     /// Gateway nodes have no links to each other.
     NotLinked,
     /// There is no connection, or the request timed out.
@@ -102,22 +102,22 @@ pub(super) enum ReportError {
 }
 
 /// The reports of all nodes, including this one. Both lists are sorted by node ID.
-pub(super) struct Reports<T> {
-    pub(super) received: Vec<Received<T>>,
+pub(crate) struct Reports<T> {
+    pub(crate) received: Vec<Received<T>>,
     /// The nodes that have sent no report.
-    pub(super) missing: Vec<String>,
+    pub(crate) missing: Vec<String>,
 }
 
 /// A report, and the node that has made it.
-pub(super) struct Received<T> {
-    pub(super) node: String,
-    pub(super) region: String,
-    pub(super) report: T,
+pub(crate) struct Received<T> {
+    pub(crate) node: String,
+    pub(crate) region: String,
+    pub(crate) report: T,
 }
 
 impl<T: DeserializeOwned> Reports<T> {
     /// Sends `request` to all other members, while `local` makes the report of this node.
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         context: &Context,
         request: ReportRequest,
         local: impl Future<Output = Option<T>>,
@@ -144,7 +144,7 @@ impl<T: DeserializeOwned> Reports<T> {
 }
 
 /// Requests a report from all other members concurrently, except those that have left.
-pub(super) async fn query_members<T: DeserializeOwned>(
+pub(crate) async fn query_members<T: DeserializeOwned>(
     context: &Context,
     request: ReportRequest,
 ) -> Vec<MemberReport<T>> {
@@ -165,7 +165,7 @@ pub(super) async fn query_members<T: DeserializeOwned>(
 }
 
 /// Returns the reports of those among the `count` nearest connected members that respond.
-pub(super) async fn query_nearest<T: DeserializeOwned>(
+pub(crate) async fn query_nearest<T: DeserializeOwned>(
     context: &Context,
     request: ReportRequest,
     count: usize,
@@ -185,7 +185,7 @@ fn timeout(link: &Link) -> Duration {
 }
 
 /// Returns how long [`query_members`] may wait for the most distant member.
-pub(super) fn max_timeout(context: &Context) -> Duration {
+pub(crate) fn max_timeout(context: &Context) -> Duration {
     let Some(view) = &context.cluster else { return Duration::ZERO };
     view.links.all().iter().map(|link| timeout(link)).max().unwrap_or_default()
 }
@@ -210,7 +210,7 @@ async fn query<T: DeserializeOwned>(
 }
 
 /// Fetches a torrent's counts from a remote node.
-pub(super) async fn scrape(context: &Context, node: &str, info_hash: &InfoHash) -> Option<Counts> {
+pub(crate) async fn scrape(context: &Context, node: &str, info_hash: &InfoHash) -> Option<Counts> {
     let link = context.cluster.as_ref()?.links.link(&NodeId::from(node))?;
     let request = TrackerRequest::Scrape { info_hashes: ByteBuf::from(info_hash.0) };
     match link.call(Class::Bulk, &request, timeout(&link)).await {

@@ -3,36 +3,47 @@
 //! It listens on a private address and runs on the control runtime, separate from the threads that serve announces.
 //! Changes and requests from untrusted hosts require a token. The API's types and client are in [`tidings_api`].
 
-mod api;
+#![warn(unreachable_pub)]
+
+pub mod api;
 mod auth;
-mod console;
+pub mod console;
 mod context;
 mod fanout;
+pub mod features;
 #[cfg(test)]
 mod frozen;
-pub(crate) mod health;
-pub(crate) mod html;
+pub mod health;
+mod html;
 mod load;
-pub(crate) mod members;
+pub mod members;
 mod metrics;
 mod probe;
 mod readiness;
 mod reports;
 mod request_span;
-mod response;
+pub mod response;
 mod runbook;
 mod server;
+pub mod setup;
 mod state;
+pub mod stats;
 
-pub(crate) use api::backup::{BackupPart, Contents};
-pub(crate) use api::nodes::{ClusterTotals, gather as gather_nodes};
-pub use context::{Addrs, Context};
-pub(crate) use context::{ClusterView, Connectivity, FaultLayer, NetworkFault};
+pub use api::backup::{BackupPart, Contents};
+use api::nodes::{ClusterTotals, gather as gather_nodes};
+pub use context::{Addrs, ClusterView, Connectivity, Context, FaultLayer, NetworkFault};
 pub use fanout::ReportRequest;
-pub(crate) use fanout::TtlCache;
-pub(crate) use load::LoadMeter;
-pub use load::measure;
-pub(crate) use reports::ReportService;
-pub(crate) use server::Server;
+use fanout::TtlCache;
+pub use load::{LoadMeter, measure};
+pub use reports::ReportService;
+pub use server::Server;
+pub use state::AdminState;
 
-pub(crate) use self::auth::Tokens;
+pub use self::auth::Tokens;
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("admin/proptest-regressions"))
+}

@@ -26,9 +26,9 @@ const OBJECTIVES_STRIDE: u64 = 10;
 /// A one-minute window, at one reading per second.
 const MAX_READINGS: usize = 61;
 /// The window of rates and latencies.
-pub(super) const LOAD_WINDOW: Duration = Duration::from_secs(5);
+pub(crate) const LOAD_WINDOW: Duration = Duration::from_secs(5);
 /// The longest window that the readings cover.
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 /// A ten-minute window, at one reading every ten seconds.
 const MAX_OBJECTIVE_READINGS: usize = 61;
@@ -76,7 +76,7 @@ impl History {
 }
 
 /// Cumulative `[bad, total]` event counts, in the order of [`objectives`](tidings_telemetry::slo::objectives).
-pub(super) type ObjectiveCounts = [[u64; 2]; 4];
+pub(crate) type ObjectiveCounts = [[u64; 2]; 4];
 
 /// Cumulative counters at one instant.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +97,7 @@ struct Reading {
 
 /// Numbers of client requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct RequestCounts {
+pub(crate) struct RequestCounts {
     /// Indexed by reason. For a warning, the announces that had it, which are also counted as served. Connects that
     /// were served, stale scrapes and requests that were not understood are left out.
     by_reason: [u64; Reason::ALL.len()],
@@ -138,18 +138,18 @@ impl RequestCounts {
         }
     }
 
-    pub(super) fn get(&self, reason: Reason) -> u64 {
+    pub(crate) fn get(&self, reason: Reason) -> u64 {
         self.by_reason[reason as usize]
     }
 
     /// Returns the number of requests with this outcome.
-    pub(super) fn with_outcome(&self, outcome: Outcome) -> u64 {
+    pub(crate) fn with_outcome(&self, outcome: Outcome) -> u64 {
         let reasons = Reason::ALL.into_iter().filter(|reason| reason.outcome() == outcome && !reason.is_warning());
         reasons.map(|reason| self.get(reason)).sum()
     }
 
     /// Returns the reasons for which requests were not served, with their counts, most frequent first.
-    pub(super) fn unserved(&self) -> Vec<(Reason, u64)> {
+    pub(crate) fn unserved(&self) -> Vec<(Reason, u64)> {
         let reasons = Reason::ALL.into_iter().filter(|reason| reason.outcome() != Outcome::Ok && self.get(*reason) > 0);
         let mut counts: Vec<_> = reasons.map(|reason| (reason, self.get(reason))).collect();
         counts.sort_by_key(|(_, count)| Reverse(*count));
@@ -157,7 +157,7 @@ impl RequestCounts {
     }
 
     #[cfg(test)]
-    pub(super) fn with(mut self, reason: Reason, count: u64) -> Self {
+    pub(crate) fn with(mut self, reason: Reason, count: u64) -> Self {
         self.by_reason[reason as usize] = count;
         self
     }
@@ -165,7 +165,7 @@ impl RequestCounts {
 
 /// Per-second rates and latency quantiles over the window.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Load {
+pub(crate) struct Load {
     pub announces: f64,
     pub stale: f64,
     pub errors: f64,
@@ -191,12 +191,12 @@ impl LoadMeter {
     }
 
     /// Returns the points of the last hour, oldest first.
-    pub(super) fn history(&self) -> Vec<HistoryPoint> {
+    pub(crate) fn history(&self) -> Vec<HistoryPoint> {
         self.history.lock().points.iter().copied().collect()
     }
 
     /// Returns the event counts of the last ten minutes, or zeros until there are two readings.
-    pub(super) fn objectives(&self) -> ObjectiveCounts {
+    pub(crate) fn objectives(&self) -> ObjectiveCounts {
         let last = self.objectives.lock();
         let (Some(first), Some(last)) = (last.front(), last.back()) else { return ObjectiveCounts::default() };
         std::array::from_fn(|slo| std::array::from_fn(|at| last[slo][at].saturating_sub(first[slo][at])))
@@ -204,7 +204,7 @@ impl LoadMeter {
 
     /// Returns the load of the last `window`, up to a minute, or zeros until there are two readings. After a pause, it
     /// reaches back to the reading before it.
-    pub(super) fn load(&self, window: Duration) -> Load {
+    pub(crate) fn load(&self, window: Duration) -> Load {
         let readings = self.readings.lock();
         let Some(last) = readings.back() else { return Load::default() };
         // Readings are a little more or less than a second apart.

@@ -7,7 +7,7 @@ use tidings_tracker::tables::roster::Expectation;
 use super::context::Context;
 
 /// Returns all members, including this node and the expected nodes that gossip has forgotten. Empty on a standalone node.
-pub(super) fn list(context: &Context) -> Vec<MemberStatus> {
+pub(crate) fn list(context: &Context) -> Vec<MemberStatus> {
     let Some(view) = &context.cluster else { return Vec::new() };
     let mut members = view.status.now.load().members.clone();
     for (id, expectation) in context.tables.roster.list() {
@@ -31,7 +31,7 @@ pub(super) fn list(context: &Context) -> Vec<MemberStatus> {
 }
 
 /// Whether a member counts as down only because its clock or its settings keep it out, while its gossip still arrives.
-pub(super) fn is_rejected(context: &Context, member: &MemberStatus) -> bool {
+pub(crate) fn is_rejected(context: &Context, member: &MemberStatus) -> bool {
     let Some(view) = context.cluster.as_ref().filter(|_| member.state == MemberState::Down) else { return false };
     let readings = view.clocks.latest_readings(context.clock.uptime());
     let reading = readings.iter().find(|reading| reading.node.as_str() == member.id);
@@ -40,7 +40,7 @@ pub(super) fn is_rejected(context: &Context, member: &MemberStatus) -> bool {
 }
 
 /// Returns the status of a member of which only the roster knows.
-pub(crate) fn forgotten(id: String, region: String, address: String) -> MemberStatus {
+pub fn forgotten(id: String, region: String, address: String) -> MemberStatus {
     MemberStatus {
         id,
         region,

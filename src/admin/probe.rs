@@ -12,7 +12,7 @@ use tidings_tracker::frontend::http::ProxyRules;
 use tidings_tracker::router::Unavailable;
 
 /// Info hash of readiness probes on a public tracker.
-pub(super) const INFO_HASH: InfoHash = tidings_protocol::health_check::READINESS;
+pub(crate) const INFO_HASH: InfoHash = tidings_protocol::health_check::READINESS;
 /// Constant, so that all probes count as a single peer.
 const PORT: u16 = 9;
 const PEER_ID: &[u8; 20] = b"-TIDNGS-readiness-v1";
@@ -20,14 +20,14 @@ const PEER_ID: &[u8; 20] = b"-TIDNGS-readiness-v1";
 const RETRY_POLICY: RetryPolicy = RetryPolicy { after: Duration::from_millis(300), times: u32::MAX };
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum ProbeReply {
+pub(crate) enum ProbeReply {
     Announced,
     /// The tracker returned this failure reason.
     Rejected(String),
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProbeError {
+pub(crate) enum ProbeError {
     #[error("timed out after {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("{0}")]
@@ -47,7 +47,7 @@ pub(super) enum ProbeError {
 }
 
 /// Connects over UDP, then announces `started` and `stopped`.
-pub(super) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<ProbeReply, ProbeError> {
+pub(crate) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<ProbeReply, ProbeError> {
     let mut client = UdpClient::new(addr, TransactionId(1), RETRY_POLICY).await.map_err(UdpError::Io)?;
     let connection_id = match client.exchange(udp::encode_connect).await? {
         Response::Connect { connection_id, .. } => connection_id,
@@ -77,7 +77,7 @@ fn rejected(message: &[u8]) -> ProbeReply {
 /// Announces `started` and `stopped` over one plain HTTP connection.
 ///
 /// The requests carry a forwarded address in case this host is a trusted proxy. Otherwise the tracker ignores it.
-pub(super) async fn http(
+pub(crate) async fn http(
     addr: SocketAddr,
     info_hash: InfoHash,
     proxies: &ProxyRules,

@@ -21,7 +21,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct ReadinessReport {
+pub(crate) struct ReadinessReport {
     /// Whether every check passed.
     pub ready: bool,
     checks: Vec<Check>,
@@ -31,7 +31,7 @@ pub(super) struct ReadinessReport {
 
 impl ReadinessReport {
     /// Returns the report as it would be without a check.
-    pub(super) fn without(&self, excluded: Excluded) -> Self {
+    pub(crate) fn without(&self, excluded: Excluded) -> Self {
         let target = match excluded {
             Excluded::Demoted => "demoted",
         };
@@ -45,7 +45,7 @@ impl ReadinessReport {
 /// A check that a caller may exclude.
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Excluded {
+pub(crate) enum Excluded {
     /// For callers that replace an unready node, which would move its data.
     Demoted,
 }
@@ -58,7 +58,7 @@ struct Check {
     error: Option<String>,
 }
 
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     context: Arc<Context>,
     cache: TtlCache<ReadinessReport>,
 }
@@ -111,7 +111,7 @@ impl Readiness {
 
     /// A private tracker serves only the health check swarms without a credential.
     fn info_hash(&self) -> InfoHash {
-        if self.context.http.private.is_some() { health_check::info_hash(0) } else { probe::INFO_HASH }
+        if self.context.users.is_some() { health_check::info_hash(0) } else { probe::INFO_HASH }
     }
 
     /// A rejection counts as success if the access lists deny the probe's info hash.

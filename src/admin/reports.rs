@@ -19,10 +19,10 @@ use super::fanout::{MAX_REPORT_BYTES, ReportRequest};
 use super::health::outliers;
 
 /// Handler for report RPCs. It does not keep the node alive.
-pub(crate) struct ReportService(Weak<Context>);
+pub struct ReportService(Weak<Context>);
 
 impl ReportService {
-    pub(crate) fn new(context: &Arc<Context>) -> Self {
+    pub fn new(context: &Arc<Context>) -> Self {
         Self(Arc::downgrade(context))
     }
 }

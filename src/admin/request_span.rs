@@ -15,7 +15,7 @@ use super::state::AdminState;
 /// Middleware that traces changes, backups and requests with a sampled `traceparent`, if they have the admin token.
 ///
 /// Spans have the route instead of the path and query, which may contain a passkey or an info hash.
-pub(super) async fn trace(
+pub(crate) async fn trace(
     State(state): State<Arc<AdminState>>,
     route: MatchedPath,
     request: Request,

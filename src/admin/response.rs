@@ -7,24 +7,24 @@ use axum::response::Response;
 use serde::Serialize;
 use tidings_api::Problem;
 
-pub(super) fn ok(value: &impl Serialize) -> Response {
+pub fn ok(value: &impl Serialize) -> Response {
     json(StatusCode::OK, value)
 }
 
-pub(super) fn text(status: StatusCode, body: &str) -> Response {
+pub(crate) fn text(status: StatusCode, body: &str) -> Response {
     uncached(status, "text/plain; charset=utf-8", body.to_owned().into_bytes())
 }
 
-pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     json_as("application/json", status, value)
 }
 
 /// Builds problem details for paths under `/api/v1`, and plain text otherwise.
-pub(super) fn error(path: &str, status: StatusCode, detail: &str) -> Response {
+pub(crate) fn error(path: &str, status: StatusCode, detail: &str) -> Response {
     if path.starts_with("/api/v1/") { problem(status, detail) } else { text(status, &format!("{detail}\n")) }
 }
 
-pub(super) fn problem(status: StatusCode, detail: &str) -> Response {
+pub(crate) fn problem(status: StatusCode, detail: &str) -> Response {
     let problem = Problem {
         kind: "about:blank".into(),
         title: status.canonical_reason().unwrap_or("Error").into(),
@@ -34,7 +34,7 @@ pub(super) fn problem(status: StatusCode, detail: &str) -> Response {
     json_as("application/problem+json", status, &problem)
 }
 
-pub(super) fn uncached(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response {
+pub(crate) fn uncached(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -12,8 +12,8 @@ use tidings_telemetry::slo::INSTALLED_GUIDES;
 use super::html::document;
 use super::response::uncached;
 
-pub(super) const PATH: &str = "/runbook";
-pub(super) const MARKDOWN: &str = include_str!("../../../docs/guide/runbook.md");
+pub(crate) const PATH: &str = "/runbook";
+pub(crate) const MARKDOWN: &str = include_str!("../../docs/guide/runbook.md");
 
 /// The page needs no token, unlike the console's style sheet, so it brings its own style.
 const STYLE: &str = ":root { color-scheme: light dark; }
@@ -24,7 +24,7 @@ th, td { padding: .25rem .5rem; border: 1px solid #8888; text-align: left; }
 :target { background: #fc04; }";
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
-pub(super) async fn show() -> Response {
+pub(crate) async fn show() -> Response {
     static PAGE: LazyLock<String> = LazyLock::new(page);
     let mut response = uncached(StatusCode::OK, "text/html; charset=utf-8", PAGE.clone().into_bytes());
     response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));

@@ -11,7 +11,7 @@ use axum::http::header::{ACCEPT, HeaderMap};
 use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::routing::get;
+use axum::routing::{any, get};
 use axum::{Extension, Router};
 use serde::Deserialize;
 use tidings_telemetry::exposition::Format;
@@ -30,7 +30,7 @@ use super::{api, console, metrics, request_span, runbook};
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handle to the running admin server. Dropping it stops the server.
-pub(crate) struct Server {
+pub struct Server {
     stopping: CancellationToken,
     worker: Workers,
 }
@@ -40,7 +40,7 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the listener cannot be registered with the runtime.
-    pub(crate) fn start(listener: TcpListener, context: Arc<Context>, tokens: Tokens) -> io::Result<Self> {
+    pub fn start(listener: TcpListener, context: Arc<Context>, tokens: Tokens) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let worker = context.workers.group();
@@ -53,23 +53,30 @@ impl Server {
     }
 
     /// Fails all further health checks, so that load balancers drain this node.
-    pub(crate) fn stopping(&self) {
+    pub fn stopping(&self) {
         self.stopping.cancel();
     }
 
     /// Closes the listener and waits up to one second for requests in flight.
-    pub(crate) async fn stop(self) {
+    pub async fn stop(self) {
         self.worker.stop().await;
     }
 }
 
 fn router(state: Arc<AdminState>) -> Router {
+    let mut api = api::router();
+    for feature in state.context.features() {
+        api = api.merge(feature.routes());
+    }
+    if state.context.users.is_none() {
+        api = api.route("/api/v1/private/{*path}", any(private_mode_off));
+    }
     let routes: Router = Router::new()
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
         .route("/metrics", get(prometheus))
         .route(runbook::PATH, get(runbook::show))
-        .merge(api::router().route_layer(middleware::from_fn_with_state(state.clone(), request_span::trace)))
+        .merge(api.route_layer(middleware::from_fn_with_state(state.clone(), request_span::trace)))
         .merge(console::router(state.clone()))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
@@ -125,6 +132,10 @@ async fn ready(State(state): State<Arc<AdminState>>, query: Result<Query<ReadyQu
 async fn prometheus(State(state): State<Arc<AdminState>>, headers: HeaderMap) -> Response {
     let format = Format::accepted(headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()));
     uncached(StatusCode::OK, format.content_type(), metrics::gather(&state.context, format).text())
+}
+
+async fn private_mode_off(_: api::Authorized) -> Response {
+    response::problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true")
 }
 
 async fn not_found(uri: Uri) -> Response {

@@ -14,14 +14,14 @@ use super::fanout::TtlCache;
 use super::readiness::Readiness;
 
 /// Cluster-wide reports are cached, so that the fan-out rate does not grow with the number of viewers.
-pub(super) struct AdminState {
-    pub(super) context: Arc<Context>,
-    pub(super) auth: Auth,
-    pub(super) readiness: Readiness,
+pub struct AdminState {
+    pub(crate) context: Arc<Context>,
+    pub(crate) auth: Auth,
+    pub(crate) readiness: Readiness,
     /// Cancelled when the node starts to stop. Health checks fail from then on.
-    pub(super) stopping: CancellationToken,
+    pub(crate) stopping: CancellationToken,
     /// Cancelled when the admin server itself stops.
-    pub(super) shutdown: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
     nodes: TtlCache<NodesReport>,
     events: TtlCache<EventsReport>,
     history: TtlCache<HistoryReport>,
@@ -31,7 +31,7 @@ pub(super) struct AdminState {
 }
 
 impl AdminState {
-    pub(super) fn new(context: Arc<Context>, tokens: Tokens, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(context: Arc<Context>, tokens: Tokens, shutdown: CancellationToken) -> Self {
         Self {
             auth: Auth::new(&context.settings, tokens),
             readiness: Readiness::new(context.clone()),
@@ -46,23 +46,23 @@ impl AdminState {
         }
     }
 
-    pub(super) async fn nodes(&self) -> Arc<NodesReport> {
+    pub(crate) async fn nodes(&self) -> Arc<NodesReport> {
         self.nodes.get(&*self.context.clock, nodes::gather(&self.context)).await
     }
 
-    pub(super) async fn events(&self) -> Arc<EventsReport> {
+    pub(crate) async fn events(&self) -> Arc<EventsReport> {
         self.events.get(&*self.context.clock, events::gather(&self.context)).await
     }
 
-    pub(super) async fn history(&self) -> Arc<HistoryReport> {
+    pub(crate) async fn history(&self) -> Arc<HistoryReport> {
         self.history.get(&*self.context.clock, history::gather(&self.context)).await
     }
 
-    pub(super) async fn swarms(&self) -> Arc<SwarmsReport> {
+    pub(crate) async fn swarms(&self) -> Arc<SwarmsReport> {
         self.swarms.get(&*self.context.clock, swarms::gather(&self.context)).await
     }
 
-    pub(super) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, TracesError> {
+    pub(crate) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, TracesError> {
         let query = TraceQuery::parse(query)?;
         let gather = traces::gather(&self.context, &query);
         Ok(match query.cache_index() {

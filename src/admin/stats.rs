@@ -11,8 +11,8 @@ use serde::Serialize;
 use tidings_api::{NodesReport, WebTorrentSummary};
 use tidings_tracker::frontend::http::StatisticsPages;
 
-use crate::admin::html::document;
-use crate::admin::{ClusterTotals, Context, TtlCache, gather_nodes};
+use crate::html::document;
+use crate::{ClusterTotals, Context, TtlCache, gather_nodes};
 
 /// The pages are public, so the request rate must not determine the fan-out rate.
 const CACHE_TTL: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ struct WebTorrentStatistics {
 }
 
 /// Returns a provider of the pages, which renders them at most once every ten seconds.
-pub(crate) fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + use<> {
+pub fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc<StatisticsPages>> + use<> {
     let cache = Arc::new(TtlCache::new(CACHE_TTL));
     let context = Arc::downgrade(context);
     move || {

@@ -35,6 +35,7 @@
 #![warn(missing_docs, unreachable_pub)]
 
 mod acl;
+mod backup;
 mod changes;
 mod client;
 mod cluster;
@@ -56,6 +57,7 @@ pub mod trace_tree;
 mod traces;
 
 pub use acl::*;
+pub use backup::*;
 pub use changes::*;
 pub use client::{ApiClient, ClientError};
 pub use cluster::*;

@@ -47,6 +47,7 @@ impl Args {
             return Ok(());
         };
         let settings = config::load(Some(&file), [], &[])?;
+        crate::FEATURES.select(&settings).map_err(|error| Failure::Settings(error.into()))?;
         let mut advice: String = settings.advice().iter().map(|advice| format!("note: {advice}\n")).collect();
         match block_on(async { timeout(LOOKUP_TIMEOUT, AdvertisedAddrs::resolve(&settings)).await })? {
             Ok(Ok(Some(AdvertisedAddrs { notice: Some(notice), .. }))) => advice += &format!("note: {notice}\n"),

@@ -1,33 +1,31 @@
-//! The UNIT3D adapter, or a stand-in for builds without the `unit3d` feature.
+//! The optional features of this build. Only this crate chooses them.
 
-#[cfg(not(feature = "unit3d"))]
-pub(crate) use disabled::Config;
+use tidings_node::server::features::Features;
 #[cfg(feature = "unit3d")]
-pub(crate) use tidings_unit3d::Config;
+pub(crate) use tidings_unit3d::Config as Unit3d;
+
+/// The features that a node of this build can start.
+pub const FEATURES: Features = Features {
+    private: cfg_select! { feature = "private" => Some(tidings_private::open), _ => None },
+    webtorrent: cfg_select! { feature = "webtorrent" => Some(tidings_webtorrent::start), _ => None },
+    events: cfg_select! { feature = "events" => Some(tidings_events::start), _ => None },
+};
+
+/// Stands in for the UNIT3D adapter, and refuses its settings.
+#[cfg(not(feature = "unit3d"))]
+pub(crate) enum Unit3d {}
 
 #[cfg(not(feature = "unit3d"))]
-mod disabled {
-    use std::sync::Arc;
+impl Unit3d {
+    pub(crate) fn load(settings: &tidings_config::Unit3d) -> anyhow::Result<Option<Self>> {
+        anyhow::ensure!(
+            settings.database_url_file.is_none(),
+            "this build has no UNIT3D adapter: build with `--features unit3d`, or use the image or the package"
+        );
+        Ok(None)
+    }
 
-    use tidings_config::Unit3d;
-    use tidings_tracker::outcomes::Outcomes;
-    use tidings_tracker::private::Private;
-    use tidings_tracker::router::Router;
-    use tidings_tracker::workers::Workers;
-
-    pub(crate) enum Config {}
-
-    impl Config {
-        pub(crate) fn load(settings: &Unit3d) -> anyhow::Result<Option<Self>> {
-            anyhow::ensure!(
-                settings.database_url_file.is_none(),
-                "this build has no UNIT3D adapter: build with `--features unit3d`, or use the image or the package"
-            );
-            Ok(None)
-        }
-
-        pub(crate) fn start(self, _: &Arc<Private>, _: &Router, _: &Arc<Outcomes>, _: &Workers) {
-            match self {}
-        }
+    pub(crate) fn start(self, _: &tidings_node::server::Node, _: &tidings_tracker::workers::Workers) {
+        match self {}
     }
 }

@@ -10,7 +10,9 @@ mod demo;
 mod doctor;
 #[cfg(feature = "edge")]
 pub mod edge;
+#[cfg(feature = "events")]
 mod events;
+mod features;
 mod generate;
 mod help;
 mod load;
@@ -21,13 +23,14 @@ mod probe;
 mod serve;
 mod status;
 mod trace;
-mod unit3d;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tidings_tools::failure::Failure;
+
+pub use self::features::FEATURES;
 
 /// A clustered BitTorrent tracker
 ///
@@ -67,6 +70,7 @@ enum Command {
     /// Manage the users, torrents and tokens of a private tracker
     Private(private::Args),
     /// Read and replay the stream of announce events
+    #[cfg(feature = "events")]
     Events(events::Args),
     /// Send test announces to a tracker and validate the responses
     Probe(probe::Args),
@@ -133,6 +137,7 @@ pub fn main() -> ExitCode {
         Some(Command::Status(args)) => args.run(),
         Some(Command::Acl(args)) => args.run(),
         Some(Command::Private(args)) => args.run(),
+        #[cfg(feature = "events")]
         Some(Command::Events(args)) => args.run(),
         Some(Command::Probe(args)) => args.run(),
         Some(Command::Load(args)) => args.run(),

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use tidings_admin::setup::{SettingsFile, Warnings};
 use tidings_common::clock::SystemClock;
 use tidings_common::identity::ClusterId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::descriptors::{fit_connections, raise_limit};
 use tidings_node::server::{Addrs, ClusterError, Departure, Launch, Node, StartError};
-use tidings_node::setup::{SettingsFile, Warnings};
 use tidings_telemetry::logs::Logs;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_telemetry::watchdog::feed_watchdog;
@@ -28,7 +28,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
 
-use crate::unit3d;
+use crate::features::{FEATURES, Unit3d};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -75,15 +75,15 @@ impl Args {
 const SERVING: &str = "serving clients";
 /// How long systemd is kept waiting for a node to load its partitions. It kills a node that takes too long to start.
 const MAX_LOADING_DELAY: Duration = Duration::from_secs(60);
-/// The environment variable in which a node passes the site that it has found to its next start.
-const ADOPTED_SITE: &str = "_TIDINGS_ADOPTED_SITE";
+/// The environment variable in which a node passes the cluster identity that it has found to its next start.
+const ADOPTED_IDENTITY: &str = "_TIDINGS_ADOPTED_IDENTITY";
 
 fn serve(
     mut settings: Settings,
     settings_file: Option<SettingsFile>,
     traces: Option<TraceExport>,
 ) -> Result<(), Failure> {
-    let site = unit3d::Config::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
+    let site = Unit3d::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
     let control = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("control")
@@ -104,17 +104,15 @@ fn serve(
         }
         let clock = Arc::new(SystemClock::start());
         let has_keys = settings.cluster.keys_dir.is_some();
-        let adopted = std::env::var(ADOPTED_SITE).ok().and_then(|id| id.parse().ok());
-        let launch = Launch { adopted, settings_file, warnings };
+        let adopted = std::env::var(ADOPTED_IDENTITY).ok().and_then(|id| id.parse().ok());
+        let launch = Launch { features: FEATURES, adopted, settings_file, warnings };
         let node = tokio::select! {
             // Before startup completes, there is nothing to hand off or drain.
             () = signals.stop() => return Ok(()),
             node = Node::launch(launch, settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
         let workers = node.context().workers.group();
-        if let (Some(site), Some(private)) = (site, node.context().http.private.as_ref()) {
-            site.start(private, node.router(), &node.context().outcomes, &workers);
-        }
+        if let Some(site) = site { site.start(&node, &workers); }
         // A broken standard output must not stop the tracker.
         let http = &node.context().http;
         if let Err(error) = print(&banner(node.addrs(), http.tls.is_some(), Offering::of(http))) {
@@ -132,7 +130,7 @@ fn serve(
         tokio::spawn(feed_watchdog(node.context().event_loops.clone()));
         let reason = run_until_stopped(&node, &mut signals).await?;
         notification.abort();
-        if !matches!(reason, StopReason::OtherSite(_)) {
+        if !matches!(reason, StopReason::OtherIdentity(_)) {
             notify_stopping();
         }
         tracing::debug!(event = "shutdown_started", ?reason, "shutting down");
@@ -146,7 +144,7 @@ fn serve(
         let departure = match reason {
             StopReason::Signal => Departure::Stop,
             StopReason::Leave => Departure::Leave,
-            StopReason::NetworkLost | StopReason::OtherSite(_) => Departure::Isolated,
+            StopReason::NetworkLost | StopReason::OtherIdentity(_) => Departure::Isolated,
         };
         node.depart(departure).await;
         tracing::debug!(event = "node_stopped", "node stopped");
@@ -156,7 +154,7 @@ fn serve(
         }
         match reason {
             StopReason::Signal | StopReason::Leave => Ok(()),
-            StopReason::OtherSite(id) => Err(restart_in(id).await.into()),
+            StopReason::OtherIdentity(id) => Err(restart_in(id).await.into()),
             StopReason::NetworkLost => Err(Failure::Run(anyhow::anyhow!(
                 "all network interfaces were removed; exiting, so that a restart can join the current network"
             ))),
@@ -167,13 +165,13 @@ fn serve(
     done
 }
 
-/// Replaces this process with one that is a part of the site `id`. Returns only if that fails.
+/// Replaces this process with one that has the cluster identity `id`. Returns only if that fails.
 async fn restart_in(id: ClusterId) -> anyhow::Error {
-    tracing::info!(event = "site_adopted", site = %id, "this node has no data, and restarts as a part of its cluster's site");
+    tracing::info!(event = "site_adopted", site = %id, "this node has no data, and restarts with the identity of its cluster");
     let error = match inherited::clear_store().await.and_then(|()| std::env::current_exe()) {
         Ok(program) => {
             let mut command = Command::new(program);
-            command.args(std::env::args_os().skip(1)).env(ADOPTED_SITE, id.to_string());
+            command.args(std::env::args_os().skip(1)).env(ADOPTED_IDENTITY, id.to_string());
             // The inherited sockets are closed.
             command.env_remove("LISTEN_FDS").env_remove("LISTEN_PID").exec()
         }
@@ -201,7 +199,7 @@ enum StopReason {
     Signal,
     Leave,
     NetworkLost,
-    OtherSite(ClusterId),
+    OtherIdentity(ClusterId),
 }
 
 /// Reloads on SIGHUP until the node has to stop.
@@ -217,7 +215,7 @@ async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<StopRea
                 )));
             }
             () = &mut network_lost => return Ok(StopReason::NetworkLost),
-            id = node.other_site() => return Ok(StopReason::OtherSite(id)),
+            id = node.other_identity() => return Ok(StopReason::OtherIdentity(id)),
             conflict = node.conflict() => {
                 let has_keys = node.context().settings.cluster.keys_dir.is_some();
                 return Err(conflict_failure(anyhow::anyhow!("{conflict}"), has_keys));
@@ -309,7 +307,7 @@ enum Offering {
 
 impl Offering {
     fn of(http: &HttpContext) -> Self {
-        match (&http.private, &http.upgrades) {
+        match (&http.authorizer, &http.upgrades) {
             (Some(_), _) => Self::Private,
             (None, Some(_)) => Self::PublicWithWebTorrent,
             (None, None) => Self::Public,

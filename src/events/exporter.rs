@@ -10,12 +10,13 @@ use std::time::Duration;
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_protocol::health_check;
+use tidings_tracker::partition::AppliedAnnounce;
 
 use crate::encoder::Encoder;
 use crate::kafka::Forwarder;
 use crate::kafka_options::{KafkaError, KafkaOptions};
 use crate::log::Log;
-use crate::queue::{Applied, DropReason, Queue};
+use crate::queue::{DropReason, Queue};
 
 /// Interval between writes, and so the time span that a kill can lose.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,7 +57,7 @@ pub struct Exporter {
     forwarder: Option<Forwarder>,
     /// The first offset that the broker has not acknowledged.
     needed: u64,
-    announces: Vec<Applied>,
+    announces: Vec<AppliedAnnounce>,
     lines: Vec<u8>,
     is_failing: bool,
 }

@@ -11,14 +11,15 @@ use tidings_protocol::private::{ByteCounters, UserAnnounce, UserClient};
 use tidings_protocol::{Announce, Counts, Event as Reported, InfoHash, PeerAddr};
 use tidings_swarm::{HlcTime, Role, Stamp};
 use tidings_telemetry::trace::Parent;
+use tidings_tracker::partition::AppliedAnnounce;
 
 use crate::encoder::Encoder;
-use crate::{Applied, Event, VERSION, decode_record, json_schema};
+use crate::{Event, VERSION, decode_record, json_schema};
 
 const WALL: u64 = 1_700_000_000_000;
 
 /// Returns an announce of each kind. The last is of a user, and traced.
-fn announces() -> Vec<Applied> {
+fn announces() -> Vec<AppliedAnnounce> {
     let applied = |address: &str, event, seeder| {
         let address: SocketAddr = address.parse().unwrap();
         let peer = PeerAddr::new(address.ip(), address.port());
@@ -26,7 +27,7 @@ fn announces() -> Vec<Applied> {
         let time = HlcTime::from_millis(WALL);
         let stamp = Some(Stamp::new(time, Role::of(&announce), false));
         let counts = Counts { seeders: 1, leechers: 2, ..Counts::default() };
-        Applied { announce, time, wall_millis: WALL, stamp, counts, user: None, trace: None }
+        AppliedAnnounce { announce, time, wall_millis: WALL, stamp, counts, user: None, trace: None }
     };
     let counters = Some(ByteCounters { uploaded: 3, downloaded: 4, left: 5 });
     let user = Some(Box::new(UserAnnounce { client: UserClient { user: 6, client: 7 }, counters }));
@@ -36,7 +37,7 @@ fn announces() -> Vec<Applied> {
         applied("[2001:db8::1]:6881", Reported::Paused, false),
         applied("192.0.2.2:6881", Reported::Completed, true),
         applied("192.0.2.3:6881", Reported::Stopped, true),
-        Applied { user, trace, ..applied("192.0.2.4:6881", Reported::None, false) },
+        AppliedAnnounce { user, trace, ..applied("192.0.2.4:6881", Reported::None, false) },
     ]
 }
 

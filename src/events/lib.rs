@@ -16,6 +16,7 @@ mod kafka;
 mod kafka_options;
 #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only the forwarder needs offsets"))]
 mod log;
+mod node;
 mod queue;
 mod source;
 #[cfg(test)]
@@ -24,5 +25,6 @@ mod tests;
 pub use event::{DecodeError, Event, EventType, Role, VERSION, decode_record, json_schema, time_of};
 pub use exporter::{ExportError, Exporter};
 pub use kafka_options::{KafkaError, KafkaOptions};
-pub use queue::{Applied, DropReason, Metrics, Queue};
+pub use node::start;
+pub use queue::{DropReason, Metrics, Queue};
 pub use source::{Gap, Item, Location, Offsets, ReadOptions, Source, SourceError};

@@ -1,28 +1,36 @@
-//! Lifecycle of the thread that exports announce events.
+//! The event stream in a node: its thread and its metrics.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
 use arc_swap::ArcSwap;
+use tidings_admin::features::Feature;
+use tidings_common::clock::Clock;
 use tidings_config::Settings;
-use tidings_events::Exporter;
+use tidings_node::server::StartError;
+use tidings_node::server::features::EventStream;
+use tidings_telemetry::exposition::Exposition;
+use tidings_telemetry::metrics as metric;
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::workers::Workers;
 use tokio::sync::oneshot;
 
-use super::core::Core;
-use super::error::StartError;
+use crate::{ExportError, Exporter, Queue};
 
-/// Starts the export, if it is enabled. It ends once `workers` are stopped, after writing the queued events.
-pub(super) fn start(
+/// Starts the export. It ends once `workers` are stopped, after writing the queued events.
+///
+/// # Errors
+/// If the directory is unusable, or the Kafka settings are invalid.
+pub fn start(
     settings: &Settings,
-    core: &Core,
+    clock: Arc<dyn Clock>,
     connection_ids: Arc<ArcSwap<ConnectionIds>>,
     workers: &Workers,
-) -> Result<(), StartError> {
-    let Some(queue) = core.common.events.clone() else { return Ok(()) };
+) -> Result<Arc<dyn EventStream>, StartError> {
+    let queue = Arc::<Queue>::default();
     let key = Box::new(move || derive_key(&connection_ids.load()));
-    let exporter = Exporter::open(settings, queue, core.common.clock.clone(), key)?;
+    let exporter = Exporter::open(settings, queue.clone(), clock, key)?;
     let (keep_running, stopped) = mpsc::channel();
     let (running, mut exited) = oneshot::channel::<()>();
     thread::Builder::new().name("events".into()).spawn(move || {
@@ -35,7 +43,27 @@ pub(super) fn start(
             let _ = exited.await;
         }
     });
-    Ok(())
+    Ok(queue)
+}
+
+impl From<ExportError> for StartError {
+    fn from(error: ExportError) -> Self {
+        let is_transient = matches!(&error, ExportError::Dir { error, .. } if Self::is_transient_io(error));
+        Self::Feature { error: error.into(), is_transient }
+    }
+}
+
+impl EventStream for Queue {}
+
+impl Feature for Queue {
+    fn metrics(&self, out: &mut Exposition) {
+        let metrics = &self.metrics;
+        out.single(&metric::EVENTS_WRITTEN, metrics.written.load(Relaxed) as f64);
+        out.single(&metric::EVENTS_DELIVERED, metrics.delivered.load(Relaxed) as f64);
+        out.by_label(&metric::EVENTS_DROPPED, metrics.dropped().map(|(reason, count)| ([reason], count as f64)));
+        out.single(&metric::EVENTS_BACKLOG, metrics.backlog.load(Relaxed) as f64);
+        out.single(&metric::EVENTS_SIZE, metrics.bytes.load(Relaxed) as f64);
+    }
 }
 
 /// The placement key cannot be rotated in a running cluster, so with it a revoked node would keep reversing pseudonyms.
@@ -52,6 +80,6 @@ mod frozen {
     #[test]
     fn key_of_ids_and_pseudonyms() {
         let key = derive_key(&ConnectionIds::new(&[[2; 16]]));
-        Format::new("events", tidings_events::VERSION).assert_unchanged("key.txt", hex::encode(key));
+        Format::new("events", crate::VERSION).assert_unchanged("key.txt", hex::encode(key));
     }
 }

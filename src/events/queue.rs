@@ -4,32 +4,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_protocol::private::UserAnnounce;
-use tidings_protocol::{Announce, Counts};
-use tidings_swarm::{HlcTime, Stamp};
-use tidings_telemetry::trace::TraceContext;
+use tidings_tracker::partition::{AnnounceSink, AppliedAnnounce};
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
 const MAX_QUEUED: usize = 262_144;
-
-/// An announce that a holder has applied.
-#[derive(Clone, Debug)]
-pub struct Applied {
-    /// The announce.
-    pub announce: Announce,
-    /// The logical time of the announce, which tells it from others of the same peer.
-    pub time: HlcTime,
-    /// When it was applied, in milliseconds since the Unix epoch.
-    pub wall_millis: u64,
-    /// The stamp of the peer's record; `None` if the peer was not stored.
-    pub stamp: Option<Stamp>,
-    /// The swarm after the announce.
-    pub counts: Counts,
-    /// Present in private mode.
-    pub user: Option<Box<UserAnnounce>>,
-    /// Present if the announce is traced.
-    pub trace: Option<TraceContext>,
-}
 
 /// Why events were lost.
 #[derive(Clone, Copy, Debug)]
@@ -73,14 +51,14 @@ impl Metrics {
 /// A bounded queue whose producers never wait for its consumer's I/O.
 #[derive(Debug, Default)]
 pub struct Queue {
-    announces: Mutex<Vec<Applied>>,
+    announces: Mutex<Vec<AppliedAnnounce>>,
     /// The metrics of the whole stream.
     pub metrics: Metrics,
 }
 
-impl Queue {
+impl AnnounceSink for Queue {
     /// Moves `announces` into the queue, or drops and counts them if it is full.
-    pub fn append(&self, announces: &mut Vec<Applied>) {
+    fn append(&self, announces: &mut Vec<AppliedAnnounce>) {
         let mut queued = self.announces.lock();
         if queued.len() + announces.len() <= MAX_QUEUED {
             return queued.append(announces);
@@ -89,9 +67,11 @@ impl Queue {
         self.metrics.count_dropped(DropReason::QueueFull, announces.len() as u64);
         announces.clear();
     }
+}
 
+impl Queue {
     /// Exchanges the queued announces for an empty buffer.
-    pub fn swap(&self, empty: &mut Vec<Applied>) {
+    pub fn swap(&self, empty: &mut Vec<AppliedAnnounce>) {
         std::mem::swap(&mut *self.announces.lock(), empty);
     }
 }

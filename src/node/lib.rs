@@ -61,13 +61,10 @@
 
 #![warn(unreachable_pub)]
 
-pub mod admin;
 pub mod backup;
 mod data_dir;
 pub mod enrollment;
 pub mod server;
-pub mod setup;
-mod stats;
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

@@ -6,68 +6,33 @@ use tidings_accounting::Factors;
 use tidings_api::UserAccess;
 use tidings_common::clock::Now;
 use tidings_protocol::InfoHash;
+use tidings_tracker::access::Refusal;
+use tidings_tracker::gate::{Channel, ClientCertificate, Credential};
+use tidings_tracker::metadata::Index;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Private;
 use super::tokens::KeyId;
-use crate::access::Refusal;
-use crate::metadata::Index;
-use crate::tables::directory::{User, UserIndex, passkey_digest};
+use crate::directory::{User, UserIndex, passkey_digest};
 
 /// Time after its expiry for which a credential can still report its last bytes, in seconds.
 const FINAL_REPORT_SECONDS: u64 = 3 * 3600;
 
-/// What a client presents to identify itself.
-#[derive(Clone, Copy)]
-pub(crate) enum Credential<'a> {
-    None,
-    /// A passkey or, if it contains a dot, a token.
-    Secret(&'a [u8], Channel),
-    Certificate(ClientCertificate),
-}
-
-/// How a request has travelled from the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Channel {
-    Cleartext,
-    Tls,
-}
-
-impl<'a> Credential<'a> {
-    pub(crate) fn in_url(path: &'a [u8], query: &'a [u8], channel: Channel) -> Self {
-        match tidings_protocol::private::credential(path, query) {
-            Some(secret) => Self::Secret(secret, channel),
-            None => Self::None,
-        }
-    }
-}
-
-/// The relevant fields of a verified client certificate.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientCertificate {
-    /// The common name; zero, which no user has, if that is not a number.
-    user: u32,
-    /// The serial number of the key ID in an organizational unit; zero, which precedes all revocations, without one.
-    serial: u64,
-}
-
-impl ClientCertificate {
-    /// Parses a certificate in DER.
-    pub fn parse(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        let units = certificate.subject().iter_organizational_unit();
-        let serial = units.filter_map(|unit| KeyId::parse(unit.as_str().ok()?)).map(|key_id| key_id.serial).min();
-        Some(Self {
-            user: name.and_then(|name| name.parse().ok()).unwrap_or_default(),
-            serial: serial.unwrap_or_default(),
-        })
-    }
+/// Reads the user and the key ID from a verified client certificate in DER. Returns `None` if it is malformed.
+pub fn parse_certificate(der: &[u8]) -> Option<ClientCertificate> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    let units = certificate.subject().iter_organizational_unit();
+    let serial = units.filter_map(|unit| KeyId::parse(unit.as_str().ok()?)).map(|key_id| key_id.serial).min();
+    Some(ClientCertificate {
+        user: name.and_then(|name| name.parse().ok()).unwrap_or_default(),
+        serial: serial.unwrap_or_default(),
+    })
 }
 
 /// The bearer of an authentic credential.
 #[derive(Default)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     /// `None` for the bearer of an invite token.
     pub user: Option<u32>,
     /// See [`User::incarnation`].
@@ -85,7 +50,7 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Whether the bearer still speaks for the user. Otherwise a thief could charge the user's account forever.
-    pub(super) fn may_report(&self, now: Now) -> bool {
+    pub(crate) fn may_report(&self, now: Now) -> bool {
         let is_recent = |at: u64| now.wall_millis / 1000 < at.saturating_add(FINAL_REPORT_SECONDS);
         !matches!(self.restriction, Some(Refusal::Revoked | Refusal::InvalidToken))
             && self.expires.is_none_or(is_recent)
@@ -94,7 +59,7 @@ impl Identity {
 
 impl Private {
     /// Verifies a credential, and looks up what its bearer may do.
-    pub(super) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Refusal> {
+    pub(crate) fn authenticate(&self, credential: Credential<'_>, now: Now) -> Result<Identity, Refusal> {
         // The lost change may have been a ban or a revocation.
         if self.tables.is_damaged() {
             return Err(Refusal::Loading);

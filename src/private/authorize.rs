@@ -8,45 +8,21 @@ use siphasher::sip::SipHasher13;
 use tidings_accounting::{AccountId, Client, Counters, Factors, Report, UploadRate};
 use tidings_common::clock::Now;
 use tidings_protocol::private::{MissingParameter, Transfer, UserClient};
-use tidings_protocol::{Announce, Event, InfoHash, TrackerMessage};
+use tidings_protocol::{Event, InfoHash, TrackerMessage};
+use tidings_tracker::access::{Admission, Cost, Payer, RawAnnounce, Refusal};
+use tidings_tracker::gate::{
+    AnnounceUrl, Authorization, Authorizer, ClientAnnounce, ClientCertificate, Credential, Permit, SiteApi,
+};
+use tidings_tracker::metadata::Index;
 
 use super::authenticate::Identity;
-use super::permit::{Effect, Warning};
+use super::permit::{Effect, UserPermit, Warning};
 use super::slots::Downloader;
-use super::{Credential, Permit, Private};
-use crate::access::{Admission, Cost, Payer, RawAnnounce, Refusal};
-use crate::metadata::Index;
-use crate::tables::directory::{Grant, Torrent, TorrentStatus};
+use super::{Private, parse_certificate, site_api};
+use crate::directory::{Grant, Torrent, TorrentStatus};
 
 const MAX_AGENT_BYTES: usize = 64;
 const FEATURED: Factors = Factors { upload: 200, download: 0 };
-
-/// An announce to authorize.
-pub(crate) struct PrivateAnnounce<'a> {
-    pub announce: &'a Announce,
-    pub raw: RawAnnounce<'a>,
-    /// The client's address, before any translation.
-    pub ip: IpAddr,
-    pub credential: Credential<'a>,
-    pub url: AnnounceUrl<'a>,
-}
-
-/// The URL to which a client has announced. A part that is unknown is empty.
-#[derive(Clone, Copy)]
-pub(crate) struct AnnounceUrl<'a> {
-    pub host: &'a [u8],
-    pub path: &'a [u8],
-}
-
-impl AnnounceUrl<'_> {
-    /// Tells apart the URLs under which one client announces.
-    fn fingerprint(&self) -> u16 {
-        let mut hasher = SipHasher13::new();
-        hasher.write(self.host);
-        hasher.write(self.path);
-        hasher.finish() as u16
-    }
-}
 
 /// A request with an authentic credential, after it has been charged.
 struct Charged {
@@ -55,39 +31,40 @@ struct Charged {
     refusal: Option<Refusal>,
 }
 
-/// The answer of private mode to a request.
-pub(crate) struct Authorization<T> {
-    /// Known if the credential was authentic.
-    pub user: Option<u32>,
-    pub verdict: Result<T, Refusal>,
-}
-
-/// The parts of a [`Permit`] that depend on the request.
-pub(super) struct Decision {
+/// What to do for an authorized announce.
+pub(crate) struct Decision {
+    /// Whose peer it is.
     pub client: UserClient,
     pub effect: Effect,
+    /// What to record, if anything.
     pub entry: Option<(AccountId, Report)>,
 }
 
-impl<'a> PrivateAnnounce<'a> {
-    fn transfer(&self) -> Result<Transfer<'a>, MissingParameter> {
-        match self.raw {
-            RawAnnounce::Udp { datagram } => Transfer::from_datagram(datagram),
-            RawAnnounce::Http { query, .. } => Transfer::from_query(query),
-            // Private mode has no WebSockets.
-            RawAnnounce::WebSocket { .. } => Err(MissingParameter(TrackerMessage::BadPeerId)),
-        }
-    }
+/// Tells apart the URLs under which one client announces.
+fn fingerprint(url: AnnounceUrl<'_>) -> u16 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(url.host);
+    hasher.write(url.path);
+    hasher.finish() as u16
+}
 
-    fn client(&self, transfer: &Transfer<'_>, is_visible: bool) -> Client {
-        let agent = self.raw.user_agent().unwrap_or_default();
-        let printable = agent.iter().filter(|byte| matches!(byte, b' '..=b'~'));
-        Client {
-            peer_id: transfer.peer_id,
-            addr: SocketAddr::new(self.announce.peer.ip(), self.announce.peer.port()),
-            agent: printable.take(MAX_AGENT_BYTES).copied().map(char::from).collect(),
-            is_visible,
-        }
+fn parse_transfer<'a>(request: &ClientAnnounce<'a>) -> Result<Transfer<'a>, MissingParameter> {
+    match request.raw {
+        RawAnnounce::Udp { datagram } => Transfer::from_datagram(datagram),
+        RawAnnounce::Http { query, .. } => Transfer::from_query(query),
+        // Private mode has no WebSockets.
+        RawAnnounce::WebSocket { .. } => Err(MissingParameter(TrackerMessage::BadPeerId)),
+    }
+}
+
+fn describe_client(request: &ClientAnnounce<'_>, transfer: &Transfer<'_>, is_visible: bool) -> Client {
+    let agent = request.raw.user_agent().unwrap_or_default();
+    let printable = agent.iter().filter(|byte| matches!(byte, b' '..=b'~'));
+    Client {
+        peer_id: transfer.peer_id,
+        addr: SocketAddr::new(request.announce.peer.ip(), request.announce.peer.port()),
+        agent: printable.take(MAX_AGENT_BYTES).copied().map(char::from).collect(),
+        is_visible,
     }
 }
 
@@ -95,14 +72,13 @@ fn stream(transfer: &Transfer<'_>, torrent: &Torrent) -> u64 {
     Report::stream(&transfer.peer_id, &transfer.key) ^ u64::from(torrent.generation)
 }
 
-impl Private {
-    /// Authenticates, admits and authorizes an announce.
-    pub(crate) fn authorize(
-        self: &Arc<Self>,
-        request: &PrivateAnnounce<'_>,
+impl Authorizer for Private {
+    fn authorize(
+        self: Arc<Self>,
+        request: &ClientAnnounce<'_>,
         admission: &Admission<'_>,
-    ) -> Authorization<Permit> {
-        let PrivateAnnounce { announce, raw, ip, credential, .. } = *request;
+    ) -> Authorization<Box<dyn Permit>> {
+        let ClientAnnounce { announce, raw, ip, credential, .. } = *request;
         let now = self.clock.now();
         let cost = Cost::of_announce(announce.event);
         let Charged { identity, mut refusal } = match self.charge(credential, ip, cost, admission, now) {
@@ -114,14 +90,13 @@ impl Private {
             refusal = admission.check_announce(ip, &announce.info_hash, announce.event, raw).err();
         }
         let verdict = match self.decide(request, &identity, refusal, now) {
-            Ok(Decision { client, effect, entry }) => Ok(Permit { private: self.clone(), client, effect, entry }),
+            Ok(decision) => Ok(Box::new(UserPermit { private: self, decision, recorded: None }) as Box<dyn Permit>),
             Err(refusal) => Err(refusal),
         };
         Authorization { user: identity.user, verdict }
     }
 
-    /// Like [`Self::authorize`] for a scrape, from which it removes the torrents that the client may not see.
-    pub(crate) fn authorize_scrape(
+    fn authorize_scrape(
         &self,
         credential: Credential<'_>,
         ip: IpAddr,
@@ -141,6 +116,26 @@ impl Private {
         Authorization { user: identity.user, verdict: Ok(()) }
     }
 
+    fn parse_certificate(&self, der: &[u8]) -> Option<ClientCertificate> {
+        parse_certificate(der)
+    }
+
+    /// The count is that of the last checkpoint.
+    fn completions(&self, info_hash: &InfoHash) -> u32 {
+        let torrents = self.directory.torrents.snapshot();
+        torrents.index().get(&info_hash.0.into()).map_or(0, |torrent| self.accounting.completions(torrent.id))
+    }
+
+    fn fill(&self) -> f32 {
+        self.accounting.fill()
+    }
+
+    fn site_api(&self, path: &str) -> Option<&dyn SiteApi> {
+        site_api::split(path).is_some().then_some(self)
+    }
+}
+
+impl Private {
     /// Authenticates a request and charges it: to its user, or else to its host.
     fn charge(
         &self,
@@ -166,9 +161,9 @@ impl Private {
         }
     }
 
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &self,
-        request: &PrivateAnnounce<'_>,
+        request: &ClientAnnounce<'_>,
         identity: &Identity,
         refusal: Option<Refusal>,
         now: Now,
@@ -179,7 +174,7 @@ impl Private {
         if let Some(refusal) = refusal.or(identity.restriction) {
             return Err(refusal);
         }
-        let transfer = request.transfer()?;
+        let transfer = parse_transfer(request)?;
         let info_hash = request.announce.info_hash;
         let torrent = self.torrent_for(identity, info_hash);
         let is_unregistered = matches!(torrent, Err(Refusal::UnknownTorrent | Refusal::DeletedTorrent));
@@ -217,12 +212,12 @@ impl Private {
     /// counters to the next run.
     fn decide_stop(
         &self,
-        request: &PrivateAnnounce<'_>,
+        request: &ClientAnnounce<'_>,
         identity: &Identity,
         refusal: Option<Refusal>,
         now: Now,
     ) -> Result<Decision, Refusal> {
-        let transfer = request.transfer();
+        let transfer = parse_transfer(request);
         // Without a peer ID, the user's peer is still found by its address.
         let peer_id = transfer.as_ref().map(|transfer| transfer.peer_id).unwrap_or_default();
         let client = UserClient::new(identity.user.unwrap_or_default(), &peer_id);
@@ -288,7 +283,7 @@ impl Private {
     /// and none is free.
     fn update_slot(
         &self,
-        request: &PrivateAnnounce<'_>,
+        request: &ClientAnnounce<'_>,
         transfer: &Transfer<'_>,
         identity: &Identity,
         torrent: &Torrent,
@@ -307,7 +302,7 @@ impl Private {
     /// Returns what to record for an announce; `None` for the bearer of an invite token.
     fn entry(
         &self,
-        request: &PrivateAnnounce<'_>,
+        request: &ClientAnnounce<'_>,
         transfer: &Transfer<'_>,
         identity: &Identity,
         torrent: &Torrent,
@@ -319,12 +314,12 @@ impl Private {
         if self.directory.has_site() {
             factors = self.with_freeleech(account, factors);
             let is_visible = !matches!(effect, Effect::Expel(_));
-            client = Some(Box::new(request.client(transfer, is_visible)));
+            client = Some(Box::new(describe_client(request, transfer, is_visible)));
         }
         let stream = stream(transfer, torrent);
         let report = Report {
             stream,
-            url: request.url.fingerprint(),
+            url: fingerprint(request.url),
             event: request.announce.event,
             counters: Counters::new(transfer.uploaded, transfer.downloaded, transfer.corrupt),
             left: transfer.left,

@@ -1,13 +1,12 @@
 //! The verdicts of private mode on a torrent or user, for lookups.
 
 use tidings_accounting::AccountId;
-use tidings_api::UserAccess;
 use tidings_protocol::InfoHash;
 use tidings_telemetry::outcome::Reason;
+use tidings_tracker::metadata::Index;
 
 use super::Private;
-use crate::metadata::Index;
-use crate::tables::directory::TorrentStatus;
+use crate::directory::TorrentStatus;
 
 impl Private {
     /// Returns why no user gets peers for a torrent, or `None` if it is registered and approved.
@@ -23,24 +22,10 @@ impl Private {
     }
 
     /// Returns [`Reason::DownloadSlots`] if a user has no slot for downloading a torrent.
-    pub fn slot_verdict(&self, user: u32, info_hash: &InfoHash) -> Option<Reason> {
+    pub(crate) fn slot_verdict(&self, user: u32, info_hash: &InfoHash) -> Option<Reason> {
         let limit = self.directory.download_slots(user)?;
         let torrent = self.directory.torrents.snapshot().index().get(&info_hash.0.into())?.id;
         let is_granted = self.slots.would_grant(AccountId::new(user, torrent), limit, self.clock.now().wall_seconds());
         (!is_granted).then_some(Reason::DownloadSlots)
-    }
-
-    /// Returns what restricts a user, or `None` if they may download.
-    pub fn user_verdict(&self, id: u32) -> Option<Reason> {
-        let users = self.directory.users.snapshot();
-        let Some(user) = users.index().find(id) else { return Some(Reason::UnknownUser) };
-        let groups = self.directory.groups.snapshot();
-        let is_group_disabled =
-            user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|group| group.is_disabled));
-        if user.access == UserAccess::Disabled || is_group_disabled {
-            Some(Reason::DisabledUser)
-        } else {
-            (user.access == UserAccess::SeedOnly).then_some(Reason::SeedOnly)
-        }
     }
 }

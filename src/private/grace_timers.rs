@@ -8,11 +8,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
 use tokio::time::sleep;
 
 use super::Private;
-use crate::metadata::{Audit, Index, MetadataError, Mutation};
-use crate::tables::directory::{Grace, PasskeyDigest, TokenSecret};
+use crate::directory::{Grace, PasskeyDigest, TokenSecret};
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Sleeps do not count the time for which the host is suspended.
@@ -22,13 +22,13 @@ const MAX_ENDED: usize = 1024;
 
 /// A replaced credential.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Replaced {
+pub(crate) enum Replaced {
     Passkey { user: u32, digest: PasskeyDigest },
     TokenSecret(u32),
 }
 
 /// The uptime by which each period is certainly over.
-pub(super) type Timers = HashMap<(Replaced, Grace), Duration>;
+pub(crate) type Timers = HashMap<(Replaced, Grace), Duration>;
 
 impl Private {
     /// Ends each grace period whose length has passed. Never returns.
@@ -51,7 +51,7 @@ impl Private {
     }
 
     /// Starts a timer for each new period, and ends those that are due. Blocks on disk I/O.
-    pub(super) fn update_grace_timers(&self, earlier: &Timers) -> Timers {
+    pub(crate) fn update_grace_timers(&self, earlier: &Timers) -> Timers {
         let periods = self.grace_periods();
         let uptime = self.clock.uptime();
         let mut timers = Timers::new();

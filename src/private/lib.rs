@@ -1,16 +1,24 @@
 //! Private mode: authentication and authorization of clients, and the hand-over of their announces to accounting.
 //!
-//! It runs on the node that receives a request, together with [admission](crate::access). Nothing here logs or keeps a
+//! It runs on the node that receives a request, together with [admission](tidings_tracker::access). Nothing here logs or keeps a
 //! credential.
+//!
+//! The crate plugs into the frontends in `authorize`, into the lifecycle of a node in `node`, and into its API in `admin`.
 
+#![warn(unreachable_pub)]
+
+mod admin;
 mod authenticate;
 mod authorize;
+pub mod directory;
 mod explain;
 mod grace_timers;
 mod lifecycle;
 mod manage;
+mod node;
 mod permit;
 mod site;
+mod site_api;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -30,25 +38,22 @@ use tidings_cluster::NodeId;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
 use tidings_config as config;
-use tidings_protocol::InfoHash;
+use tidings_tracker::access::Refusal;
+use tidings_tracker::metadata::{Metadata, MetadataService, Schema};
+use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::roster::{self, Roster};
 
-pub use self::authenticate::ClientCertificate;
-pub(crate) use self::authenticate::{Channel, Credential};
-pub(crate) use self::authorize::{AnnounceUrl, Authorization, PrivateAnnounce};
+pub use self::authenticate::parse_certificate;
 pub use self::lifecycle::{CompletionError, HandoverError, Neighbours, Shortfall};
 pub use self::manage::{ManageError, Withdrawal};
-pub(crate) use self::permit::{Permit, Served};
+pub use self::node::open;
 pub(crate) use self::site::SiteDenial;
 pub use self::site::{CreditFault, HeldReread, Site, SiteMetrics, SiteRequest};
 use self::slots::Slots;
 pub use self::tokens::fuzz_token;
 pub use self::tracker_id::TrackerIds;
 pub use self::unregistered::{Announced, Unregistered};
-use crate::access::Refusal;
-use crate::metadata::{Index, Metadata, MetadataService, Schema};
-use crate::tables::Tables;
-use crate::tables::directory::{Directory, Torrents};
-use crate::tables::roster::{self, Roster};
+use crate::directory::{Directory, Torrents};
 
 /// The state of private mode, shared by all threads.
 pub struct Private {
@@ -61,7 +66,7 @@ pub struct Private {
     /// Set on a clustered node.
     pub metadata: Option<MetadataService>,
     /// Set while the cluster has revoked this node, which then no longer learns of bans and must serve nobody.
-    pub is_excluded: AtomicBool,
+    pub is_excluded: Arc<AtomicBool>,
     /// Cleared once the node has caught up after its start.
     is_starting: AtomicBool,
     tables: Arc<Metadata>,
@@ -104,6 +109,8 @@ pub struct PrivateParts<'a> {
 pub struct ClusterParts {
     pub links: Arc<Links>,
     pub metadata: MetadataService,
+    /// Whether the cluster has revoked this node's certificate.
+    pub is_revoked: Arc<AtomicBool>,
 }
 
 /// Returns an observer that follows the download slots that other nodes grant.
@@ -125,6 +132,7 @@ impl Private {
     /// If the ledger's actor cannot be spawned.
     pub async fn start(settings: &config::Settings, parts: PrivateParts<'_>) -> Result<Arc<Self>, SpawnErr> {
         let PrivateParts { tables, directory, storage, options, clock, cluster_key, cluster, process } = parts;
+        let is_excluded = cluster.as_ref().map(|cluster| cluster.is_revoked.clone()).unwrap_or_default();
         let (links, metadata) = cluster.map(|cluster| (cluster.links, cluster.metadata)).unzip();
         let is_new = storage.is_new() && !tables.metadata.is_complete() && !tables.metadata.is_damaged();
         let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
@@ -142,7 +150,7 @@ impl Private {
             accounting: Accounting::start(ledger).await?,
             site: OnceLock::new(),
             metadata,
-            is_excluded: AtomicBool::new(false),
+            is_excluded,
             is_starting: AtomicBool::new(true),
             tables: tables.metadata.clone(),
             roster: tables.roster.clone(),
@@ -177,13 +185,6 @@ impl Private {
         self.metadata.as_ref().is_none_or(|metadata| metadata.is_current(Torrents::NAME, self.expected_nodes()))
     }
 
-    /// Returns the number of users who had completed a torrent at the last checkpoint. Unlike the count of its swarm, that
-    /// outlives the peers.
-    pub(crate) fn completions(&self, info_hash: &InfoHash) -> u32 {
-        let torrents = self.directory.torrents.snapshot();
-        torrents.index().get(&info_hash.0.into()).map_or(0, |torrent| self.accounting.completions(torrent.id))
-    }
-
     /// A node that is still loading must not blame the client.
     fn unless_loading(&self, refusal: Refusal) -> Refusal {
         if self.is_loading() { Refusal::Loading } else { refusal }
@@ -198,4 +199,11 @@ impl Private {
     pub fn unix_seconds(&self) -> u64 {
         self.clock.now().wall_millis / 1000
     }
+}
+
+/// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
+#[cfg(test)]
+fn proptest_config() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, FileFailurePersistence};
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("private/proptest-regressions"))
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tidings_accounting::{LedgerTime, Replica, StorageError};
 use tidings_cluster::NodeId;
 use tidings_common::faults;
+use tidings_tracker::metadata::{MetadataError, MetadataService, TableAgreement};
+use tidings_tracker::tables::roster::Expectation;
 use tokio::time::{sleep, timeout};
 
 use super::Private;
-use crate::metadata::{MetadataError, MetadataService, TableAgreement};
-use crate::tables::roster::Expectation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that first hears of others this soon after its start is not ready until it has caught up with them.
@@ -132,11 +132,6 @@ impl Private {
             self.is_starting.store(false, Relaxed);
         }
         Ok(())
-    }
-
-    /// Whether `node` has handed over its copy, and has not run since. `false` if that is unknown.
-    pub fn has_handed_over(&self, node: &NodeId) -> bool {
-        self.handed_over.lock().contains(node)
     }
 
     /// The roster proves a hand-over, but not that it is still the node's last word: the node may have served again

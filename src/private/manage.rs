@@ -7,10 +7,10 @@ use tidings_accounting::Factors;
 use tidings_api::{MAX_PRIVATE_BATCH, SavedUser, TorrentInfo, TorrentSpec, UserAccess, UserSpec};
 use tidings_protocol::private::MIN_PASSKEY_LEN;
 use tidings_protocol::{InfoHash, health_check};
+use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
 
 use super::Private;
-use crate::metadata::{Audit, Index, MetadataError, Mutation};
-use crate::tables::directory::{Adjustment, Grace, Torrent, TorrentKey, User, passkey_digest};
+use crate::directory::{Adjustment, Grace, Torrent, TorrentKey, User, passkey_digest};
 
 /// The IDs that a site may give to torrents.
 const SITE_IDS: Range<u64> = 1..1 << 48;
@@ -79,11 +79,11 @@ pub enum Withdrawal {
     Torrent(String),
 }
 
-pub(super) fn audit() -> Audit {
+pub(crate) fn audit() -> Audit {
     Audit { author: "admin API".into(), reason: String::new() }
 }
 
-pub(super) fn parse_info_hash(text: &str) -> Result<InfoHash, ManageError> {
+pub(crate) fn parse_info_hash(text: &str) -> Result<InfoHash, ManageError> {
     let hash = text.parse().ok().filter(|hash| !health_check::is_reserved(hash));
     hash.ok_or_else(|| ManageError::InfoHash(text.escape_debug().collect()))
 }

@@ -1,108 +1,166 @@
-//! Assembly of private mode.
+//! Private mode in the lifecycle of a node.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use tidings_accounting::{Accounting, AccountingService, Options, Storage};
+use async_trait::async_trait;
+use tidings_accounting::{Accounting, AccountingService, Options, Storage, StorageError};
+use tidings_admin::ClusterView;
+use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
-use tidings_common::task::run_blocking;
-use tidings_common::volume::Volume;
-use tidings_config::Settings;
-use tidings_tracker::metadata::MetadataService;
-use tidings_tracker::private::{ClusterParts, Neighbours, Private, PrivateParts};
-use tidings_tracker::tables::Tables;
+use tidings_common::record_log::LogError;
+use tidings_node::backup::Kept;
+use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
+use tidings_node::server::{Node, StartError};
+use tidings_tracker::access::Access;
+use tidings_tracker::metadata::Metadata;
 use tidings_tracker::workers::Workers;
 
-use super::background::spawn_heap;
-use super::cluster::Cluster;
-use super::core::Core;
-use super::error::StartError;
-use crate::admin::ClusterView;
+use crate::directory::Directory;
+use crate::{ClusterParts, HandoverError, Neighbours, Private, PrivateParts};
 
 /// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
 /// checkpoint, so it is reached only if the disk fails or cannot keep up.
 const MAX_UNSETTLED_ANNOUNCES: usize = 1_000_000;
+/// Time for another node to confirm the last announces. With the handoff, it fits the usual grace period of a minute.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens and verifies the files of the ledger, which are beside the tables. Returns `None` in public mode.
-pub(super) async fn open(tables: &Tables) -> Result<Option<Storage>, StartError> {
-    if tables.directory.is_none() {
-        return Ok(None);
-    }
-    let volume: Arc<dyn Volume> = tables.metadata.volume().clone();
-    Ok(Some(run_blocking(move || Storage::open(volume)).await?))
+struct Files {
+    directory: Directory,
+    storage: Storage,
 }
 
-/// Starts private mode, and serves it to the other nodes. Returns `None` in public mode.
-pub(super) async fn start(
-    settings: &Settings,
-    core: &Core,
-    tables: &Tables,
-    storage: Option<Storage>,
-    cluster_key: &[u8; 16],
-    cluster: Option<(&Cluster, &MetadataService)>,
-    workers: &Workers,
-) -> Result<Option<Arc<Private>>, StartError> {
-    let Some((directory, storage)) = tables.directory.clone().zip(storage) else { return Ok(None) };
-    let options = Options {
-        checkpoint_interval: settings.private.checkpoint_interval,
-        max_unsettled: MAX_UNSETTLED_ANNOUNCES,
-        batch_delay: settings.announce.batch_delay,
-    };
-    let parts = PrivateParts {
-        tables,
-        directory,
-        storage,
-        options,
-        clock: core.common.clock.clone(),
-        cluster_key: *cluster_key,
-        cluster: cluster.map(|(cluster, it)| ClusterParts { links: cluster.view().links, metadata: it.clone() }),
-        process: rand::random(),
-    };
-    let private = Private::start(settings, parts).await?;
-    supervise(workers, private.accounting.clone());
-    spawn_heap(workers, core, Some(private.accounting.clone()));
-    if let Some((cluster, _)) = cluster {
-        cluster.services().register(AccountingService(private.accounting.clone()));
-        // The node that writes to a site collects the unknown torrents of all nodes.
-        cluster.services().register(private.unregistered.clone());
-    }
-    Ok(Some(private))
+/// Opens the tables of private mode in `metadata`, and verifies the files of the ledger beside them. Blocks on disk I/O.
+///
+/// # Errors
+/// If the files are locked or unreadable.
+pub fn open(metadata: &mut Metadata, access: &Access) -> Result<Box<dyn PrivateFiles>, StartError> {
+    let directory = Directory::open(metadata, access.bans())?;
+    let storage = Storage::open(metadata.volume().clone()).map_err(storage_error)?;
+    Ok(Box::new(Files { directory, storage }))
 }
 
-/// Starts the worker that tracks whether the node has the cluster's data. A new standalone node has it at once.
-pub(super) async fn start_lifecycle(
-    workers: &Workers,
-    settings: &Settings,
-    private: &Arc<Private>,
-    cluster: Option<&Cluster>,
-) {
-    let current: Arc<dyn Fn() -> Neighbours + Send + Sync> = match cluster.map(Cluster::view) {
-        Some(view) => {
-            // Clients may already be waiting, and the first health check comes later.
-            private.is_excluded.store(view.is_revoked.load(Relaxed), Relaxed);
-            let has_joined = settings.cluster.issuer.is_some();
-            let me = NodeId::from(settings.node.id.as_str());
-            Arc::new(move || neighbours(&view, &me, has_joined))
+fn storage_error(error: StorageError) -> StartError {
+    let is_transient = match &error {
+        StorageError::Log(LogError::Io { error, .. }) => StartError::is_transient_io(error),
+        // A stopping node may close its logs shortly after it has released the data directory.
+        StorageError::Log(LogError::InUse { .. }) => true,
+        _ => false,
+    };
+    StartError::Feature { error: error.into(), is_transient }
+}
+
+#[async_trait]
+impl PrivateFiles for Files {
+    async fn start(self: Box<Self>, node: NodeParts<'_>) -> Result<Arc<dyn PrivateMode>, StartError> {
+        let options = Options {
+            checkpoint_interval: node.settings.private.checkpoint_interval,
+            max_unsettled: MAX_UNSETTLED_ANNOUNCES,
+            batch_delay: node.settings.announce.batch_delay,
+        };
+        let cluster = node.cluster.map(|(cluster, metadata)| {
+            let ClusterView { links, is_revoked, .. } = cluster.view();
+            ClusterParts { links, metadata: metadata.clone(), is_revoked }
+        });
+        let parts = PrivateParts {
+            tables: node.tables,
+            directory: self.directory,
+            storage: self.storage,
+            options,
+            clock: node.core.common.clock.clone(),
+            cluster_key: *node.cluster_key,
+            cluster,
+            process: rand::random(),
+        };
+        let private = Private::start(node.settings, parts).await?;
+        supervise(node.workers, private.accounting.clone());
+        if let Some((cluster, _)) = node.cluster {
+            cluster.services().register(AccountingService(private.accounting.clone()));
+            // The node that writes to a site collects the unknown torrents of all nodes.
+            cluster.services().register(private.unregistered.clone());
         }
-        None => Arc::new(Neighbours::default),
-    };
-    // The worker tries again, and health conditions report a failing disk.
-    let _ = private.update_lifecycle(&current()).await;
-    workers.spawn("grace-timers", private.clone(), Private::run_grace_timers);
-    workers.spawn("private-lifecycle", (private.clone(), current), |(private, it)| private.run_lifecycle(it));
+        Ok(private)
+    }
+
+    fn has_other_ledger(&self, page: &BackupPage) -> bool {
+        self.storage.has_other_ledger(page)
+    }
+
+    fn restore(&mut self, page: &BackupPage) -> Result<(), StartError> {
+        self.storage.restore(page).map_err(storage_error)
+    }
+
+    fn accept_loss(&mut self) -> Result<Kept, StartError> {
+        self.storage.mark_complete(rand::random()).map_err(storage_error)?;
+        let Directory { users, torrents, .. } = &self.directory;
+        Ok(Kept { users: users.snapshot().row_count(), torrents: torrents.snapshot().row_count() })
+    }
 }
 
-pub(super) fn neighbours(view: &ClusterView, me: &NodeId, has_joined: bool) -> Neighbours {
-    let mut alive: BTreeSet<_> = view.links.all().iter().map(|link| link.target().id.clone()).collect();
+#[async_trait]
+impl PrivateMode for Private {
+    /// Starts the worker that tracks whether the node has the cluster's data. A new standalone node has it at once.
+    async fn before_serving(self: Arc<Self>, node: NodeParts<'_>) {
+        let current: Arc<dyn Fn() -> Neighbours + Send + Sync> = match node.cluster {
+            Some((cluster, metadata)) => {
+                // Passkeys may have been added or revoked while this node was down.
+                cluster.wait_for_tables(metadata).await;
+                let view = cluster.view();
+                let has_joined = node.settings.cluster.issuer.is_some();
+                let me = NodeId::from(self.me.as_str());
+                Arc::new(move || neighbours(&view, &me, has_joined))
+            }
+            None => Arc::new(Neighbours::default),
+        };
+        // The worker tries again, and health conditions report a failing disk.
+        let _ = self.update_lifecycle(&current()).await;
+        node.workers.spawn("grace-timers", self.clone(), Self::run_grace_timers);
+        node.workers.spawn("private-lifecycle", (self, current), |(private, it)| private.run_lifecycle(it));
+    }
+
+    async fn after_serving(&self) {
+        if self.hand_over(HANDOVER_TIMEOUT).await == Err(HandoverError::Pending) {
+            tracing::warn!(
+                event = "handover_incomplete",
+                "no other node has confirmed that it has all users and totals; keep this node's data directory"
+            );
+        }
+    }
+
+    async fn failed(&self) {
+        self.accounting.exited().await;
+    }
+
+    fn is_blank(&self, others: &BTreeSet<NodeId>) -> bool {
+        let replicas = self.accounting.replicas();
+        let is_new = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.profile.is_new);
+        !self.has_tables() && self.accounting.is_new() && others.iter().all(is_new)
+    }
+
+    fn unsettled_len(&self) -> usize {
+        self.accounting.unsettled_len()
+    }
+}
+
+impl Private {
+    /// Returns the private mode of a node, or `None` if it is public.
+    pub fn of(node: &Node) -> Option<Arc<Self>> {
+        let private: Arc<dyn Any + Send + Sync> = node.private()?;
+        private.downcast().ok()
+    }
+}
+
+fn neighbours(view: &ClusterView, me: &NodeId, has_joined: bool) -> Neighbours {
     let Some(membership) = view.membership.upgrade() else {
-        return Neighbours { alive, is_seed_missing: true, ..Neighbours::default() };
+        return Neighbours { alive: view.other_nodes(me), is_seed_missing: true, ..Neighbours::default() };
     };
-    // A node that has joined with a token is never the first.
+    // A node that has joined with a token is never the first. This is read before the nodes, so that a seed that is
+    // reached meanwhile is among them.
     let is_seed_missing = has_joined || membership.is_seed_missing();
-    // A seed that has just been reached has no link yet.
+    let alive = view.other_nodes(me);
     let members = membership.members().borrow().clone();
-    alive.extend(members.0.iter().filter(|member| member.alive && member.id != *me).map(|member| member.id.clone()));
     let stopped = members.0.iter().filter(|member| member.has_stopped());
     Neighbours { alive, stopped: stopped.map(|member| member.id.clone()).collect(), is_seed_missing }
 }

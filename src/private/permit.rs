@@ -1,30 +1,36 @@
 //! An authorized announce, on its way to accounting and to its swarm.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join};
-use tidings_accounting::{AccountId, Recorded, Report};
-use tidings_protocol::private::{ByteCounters, UserAnnounce, UserClient};
+use futures_util::future::{BoxFuture, OptionFuture, join};
+use tidings_accounting::{Recorded, Report};
+use tidings_protocol::private::{ByteCounters, UserAnnounce};
 use tidings_protocol::{Announce, Event, TrackerMessage};
 use tidings_telemetry::outcome::Reason;
+use tidings_telemetry::trace::names::span;
+use tidings_telemetry::trace::{ErrorType, RequestTrace, Wait};
+use tidings_tracker::access::Refusal;
+use tidings_tracker::gate::{Authorizer, Exchange, Permit, Served};
+use tidings_tracker::router::Router;
 
 use super::Private;
-use crate::access::Refusal;
-use crate::router::Unavailable;
+use super::authorize::Decision;
 
-/// What to do for an authorized announce.
-pub(crate) struct Permit {
-    pub(super) private: Arc<Private>,
-    /// Whose peer it is.
-    pub(super) client: UserClient,
-    pub(super) effect: Effect,
-    /// What to record, if anything.
-    pub(super) entry: Option<(AccountId, Report)>,
+/// The error of a write that was not attempted, because the node is down or has left.
+const NOT_CONNECTED: &str = tidings_cluster::link::LinkError::NotConnected.kind();
+
+/// The permit of a user's announce.
+pub(crate) struct UserPermit {
+    pub private: Arc<Private>,
+    pub decision: Decision,
+    /// The result of accounting, once the announce has been served.
+    pub recorded: Option<Recorded>,
 }
 
 /// What an announce does to its swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(crate) enum Effect {
     /// The peer joins or stays, and gets other peers.
     Join,
     /// The peer is kept out, although its announce succeeds.
@@ -41,23 +47,11 @@ pub(super) enum Effect {
 
 /// Why a peer is kept out of a swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Warning {
+pub(crate) enum Warning {
     Pending,
     Rejected,
     Postponed,
     DownloadSlots,
-}
-
-/// The result of an authorized announce.
-pub(crate) struct Served<T> {
-    /// `None` if the client gets an empty reply.
-    pub reply: Option<T>,
-    pub tracker_id: Option<String>,
-    pub warning: Option<TrackerMessage>,
-    /// The least completed count to report, whatever the swarm remembers.
-    pub completed: u32,
-    /// Why the announce has had less effect than its success suggests.
-    pub shortfall: Option<Reason>,
 }
 
 impl Effect {
@@ -88,26 +82,51 @@ impl Warning {
     }
 }
 
-impl<T> Served<T> {
-    /// Wraps the reply to an announce that needs no permit.
-    pub(crate) const fn public(reply: T) -> Self {
-        Self { reply: Some(reply), tracker_id: None, warning: None, completed: 0, shortfall: None }
+impl Permit for UserPermit {
+    fn serve<'a>(
+        &'a mut self,
+        announce: Announce,
+        exchange: &'a mut Exchange,
+        router: &'a Router,
+    ) -> BoxFuture<'a, Result<Served, Refusal>> {
+        Box::pin(self.record_and_route(announce, exchange, router))
+    }
+
+    /// Whether a node that is connected has failed to store the announce. One that is down is reported as such.
+    fn has_failed(&self) -> bool {
+        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return false };
+        timeline.writes.iter().filter_map(|write| write.error).any(|error| error != NOT_CONNECTED)
+    }
+
+    /// Adds the spans of accounting, which ran beside the routing.
+    fn add_spans(&self, trace: &mut RequestTrace, dispatched: Duration) {
+        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return };
+        let during = dispatched..timeline.sealed;
+        trace.waited(Wait { name: span::ACCOUNTING_BATCH, during, node: None, error: None });
+        for write in timeline.writes.iter().filter(|write| write.error != Some(NOT_CONNECTED)) {
+            trace.waited(Wait {
+                name: if write.node.is_some() { span::ACCOUNTING_REPLICATE } else { span::ACCOUNTING_WRITE },
+                during: write.during.clone(),
+                node: write.node.as_ref().map(ToString::to_string),
+                error: write.error.map(ErrorType::Other),
+            });
+        }
+        trace.steps().restart();
     }
 }
 
-impl Permit {
-    /// Records the announce and, at the same time, sends it to its swarm with `route`. Also returns the result of
-    /// accounting, for traces.
-    pub(crate) async fn serve<T, F>(
-        self,
+impl UserPermit {
+    /// Records the announce and, at the same time, sends it to its swarm.
+    async fn record_and_route(
+        &mut self,
         announce: Announce,
-        route: impl FnOnce(Announce, Option<Box<UserAnnounce>>) -> F,
-    ) -> (Result<Served<T>, Refusal>, Option<Recorded>)
-    where
-        F: Future<Output = Result<T, Unavailable>>,
-    {
-        let user = UserAnnounce { client: self.client, counters: self.counters_for_events() };
-        let Self { private, effect, entry, .. } = self;
+        exchange: &mut Exchange,
+        router: &Router,
+    ) -> Result<Served, Refusal> {
+        let user = UserAnnounce { client: self.decision.client, counters: self.counters_for_events() };
+        let private = &self.private;
+        let effect = self.decision.effect;
+        let entry = self.decision.entry.take();
         let time = private.clock.now().wall_seconds();
         let reported = entry.as_ref().map(|(account, report)| (*account, Report { client: None, ..*report }));
         let recording = entry.map(|(account, report)| private.accounting.record_timed(account, report));
@@ -115,23 +134,24 @@ impl Permit {
             Effect::Expel(_) => Announce { event: Event::Stopped, ..announce },
             _ => announce,
         };
-        let routing = effect.reaches_swarm().then(|| route(announce, Some(Box::new(user))));
+        let routing = effect.reaches_swarm().then(|| exchange.route(router, announce, Some(Box::new(user))));
         let (recorded, routed) = join(OptionFuture::from(recording), OptionFuture::from(routing)).await;
+        self.recorded = recorded;
 
-        let mut served = Served { reply: None, tracker_id: None, warning: None, completed: 0, shortfall: None };
-        match recorded.as_ref().map(|recorded| recorded.result).zip(reported.as_ref()) {
+        let mut served = Served::default();
+        match self.recorded.as_ref().map(|recorded| recorded.result).zip(reported.as_ref()) {
             Some((Ok(stamp), (account, report))) => {
                 let receipt = report.receipt(stamp, time);
                 served.tracker_id = Some(private.tracker_ids.issue(*account, report.stream, &receipt));
             }
             Some((Err(_), _)) if effect.is_stop() => served.shortfall = Some(Reason::StopIgnored),
-            Some((Err(unrecorded), _)) => return (Err(unrecorded.into()), recorded),
+            Some((Err(_), _)) => return Err(Refusal::Unrecorded),
             None => {}
         }
         match routed {
             Some(Ok(reply)) => served.reply = Some(reply),
             Some(Err(_)) if effect.is_stop() => served.shortfall = Some(Reason::StopIgnored),
-            Some(Err(unavailable)) => return (Err(unavailable.into()), recorded),
+            Some(Err(unavailable)) => return Err(unavailable.into()),
             None => {}
         }
         match effect {
@@ -144,14 +164,14 @@ impl Permit {
             Effect::LeaveUninformed => served.reply = None,
             Effect::IgnoreStop => served.shortfall = Some(Reason::StopIgnored),
         }
-        (Ok(served), recorded)
+        Ok(served)
     }
 
     fn counters_for_events(&self) -> Option<ByteCounters> {
         if !self.private.has_events {
             return None;
         }
-        let (_, Report { counters, left, .. }) = self.entry.as_ref()?;
+        let (_, Report { counters, left, .. }) = self.decision.entry.as_ref()?;
         Some(ByteCounters { uploaded: counters.uploaded, downloaded: counters.downloaded(), left: *left })
     }
 }

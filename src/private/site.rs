@@ -12,11 +12,12 @@ use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidings_accounting::LedgerTime;
+use tidings_tracker::access::{RawAnnounce, Refusal};
+use tidings_tracker::gate::ClientAnnounce;
 use tokio::sync::watch;
 
-use super::{Private, PrivateAnnounce};
-use crate::access::{RawAnnounce, Refusal};
-use crate::tables::directory::{PasskeyDigest, Progress, passkey_digest};
+use super::Private;
+use crate::directory::{PasskeyDigest, Progress, passkey_digest};
 
 /// Time for the writer to publish its progress, or for another node to take over from it.
 const WRITE_GRACE: Duration = Duration::from_secs(30);
@@ -146,7 +147,7 @@ impl Private {
         if self.is_excluded.load(Relaxed) { Err(SiteDenial::Excluded) } else { Ok(site) }
     }
 
-    pub(super) fn check_client(&self, request: &PrivateAnnounce<'_>, peer_id: &[u8; 20]) -> Result<(), Refusal> {
+    pub(crate) fn check_client(&self, request: &ClientAnnounce<'_>, peer_id: &[u8; 20]) -> Result<(), Refusal> {
         let has_banned_agent = match request.raw {
             RawAnnounce::Http { user_agent, .. } | RawAnnounce::WebSocket { user_agent, .. } => {
                 is_banned_agent(user_agent.unwrap_or_default())

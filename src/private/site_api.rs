@@ -4,31 +4,33 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
+use futures_util::future::BoxFuture;
 use hyper::{Request, StatusCode};
+use tidings_tracker::gate::SiteApi;
 use tokio::time::timeout;
 
-use super::body::RequestBody;
-use crate::private::{Private, SiteDenial, SiteRequest};
+use crate::{Private, SiteDenial, SiteRequest};
 
 const MAX_BODY_BYTES: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Splits `/announce/KEY/PATH`.
-pub(super) fn split(path: &str) -> Option<(&str, &str)> {
+pub(crate) fn split(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix("/announce/")?.split_once('/').filter(|(key, rest)| !key.is_empty() && !rest.is_empty())
 }
 
-/// Whether a request for a path that [`split`] accepts comes from the site.
-pub(super) fn is_authentic(private: &Private, client: Option<IpAddr>, path: &str) -> bool {
-    split(path).is_some_and(|(key, _)| private.authenticate_site(key.as_bytes(), client).is_ok())
+impl SiteApi for Private {
+    fn is_authentic(&self, client: Option<IpAddr>, path: &str) -> bool {
+        split(path).is_some_and(|(key, _)| self.authenticate_site(key.as_bytes(), client).is_ok())
+    }
+
+    fn handle(&self, client: Option<IpAddr>, request: Request<Body>) -> BoxFuture<'_, (StatusCode, String)> {
+        Box::pin(handle(self, client, request))
+    }
 }
 
 /// Handles a request whose path [`split`] accepts. Returns the status and the body.
-pub(super) async fn handle(
-    private: &Private,
-    client: Option<IpAddr>,
-    request: Request<impl RequestBody>,
-) -> (StatusCode, String) {
+async fn handle(private: &Private, client: Option<IpAddr>, request: Request<Body>) -> (StatusCode, String) {
     let (parts, body) = request.into_parts();
     let (key, path) = split(parts.uri.path()).unwrap_or_default();
     if (key, path) == ("health", "ping") {
@@ -45,7 +47,7 @@ pub(super) async fn handle(
             return (status, format!(r#"{{"error":"{denial}"}}"#));
         }
     };
-    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(Body::new(body), MAX_BODY_BYTES)).await else {
+    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await else {
         return (StatusCode::BAD_REQUEST, r#"{"error":"the body is incomplete or too large"}"#.into());
     };
     (site.api)(SiteRequest { method: parts.method.clone(), path: path.trim_end_matches('/').into(), body }).await

@@ -15,7 +15,7 @@ use tidings_protocol::Event;
 const MAX_CLIENTS: usize = 16;
 
 /// The downloads of the users whose slots are limited.
-pub(super) struct Slots {
+pub(crate) struct Slots {
     /// Each list is in the order in which the downloads began.
     by_user: Mutex<HashMap<u32, Vec<Download>>>,
     /// A download that is silent for this many seconds frees its slot.
@@ -32,7 +32,7 @@ struct Download {
 
 /// A client of a user.
 #[derive(Clone, Copy)]
-pub(super) struct Downloader {
+pub(crate) struct Downloader {
     pub stream: u64,
     pub addr: SocketAddr,
 }
@@ -45,13 +45,13 @@ impl Downloader {
 }
 
 impl Slots {
-    pub(super) fn new(ttl: Duration) -> Self {
+    pub(crate) fn new(ttl: Duration) -> Self {
         Self { by_user: Mutex::default(), ttl: ttl.as_secs().try_into().unwrap_or(u32::MAX) }
     }
 
     /// Takes or renews one of the user's `limit` slots, and returns whether there is one. `now` is in seconds since the
     /// Unix epoch.
-    pub(super) fn request(&self, id: AccountId, client: Downloader, limit: u32, now: u32) -> bool {
+    pub(crate) fn request(&self, id: AccountId, client: Downloader, limit: u32, now: u32) -> bool {
         let mut by_user = self.by_user.lock();
         let downloads = by_user.entry(id.user).or_default();
         self.expire(downloads, now);
@@ -65,7 +65,7 @@ impl Slots {
     }
 
     /// Returns what [`Self::request`] would, without taking a slot.
-    pub(super) fn would_grant(&self, id: AccountId, limit: u32, now: u32) -> bool {
+    pub(crate) fn would_grant(&self, id: AccountId, limit: u32, now: u32) -> bool {
         let mut by_user = self.by_user.lock();
         let Some(downloads) = by_user.get_mut(&id.user) else { return has_slot(&[], id.torrent, limit) };
         self.expire(downloads, now);
@@ -73,14 +73,14 @@ impl Slots {
     }
 
     /// Notes that a client has completed or stopped. The slot is free once all its clients have.
-    pub(super) fn release(&self, id: AccountId, client: Downloader) {
+    pub(crate) fn release(&self, id: AccountId, client: Downloader) {
         if let Some(downloads) = self.by_user.lock().get_mut(&id.user) {
             vacate(downloads, id.torrent, client);
         }
     }
 
     /// Follows the decision of another node about a user whose slots are limited.
-    pub(super) fn observe(&self, Entry { account, time, report, .. }: &Entry) {
+    pub(crate) fn observe(&self, Entry { account, time, report, .. }: &Entry) {
         let Some(details) = &report.client else { return };
         let client = Downloader { stream: report.stream, addr: details.addr };
         if !details.is_visible || report.left == 0 || report.event == Event::Stopped {

@@ -13,17 +13,18 @@ use jsonwebtoken::signature::{self, Signer, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
+use tidings_admin::features::Users;
 use tidings_api::{IssuedToken, TokenKey, TokenRequest};
 use tidings_common::clock::Now;
 use tidings_common::faults;
 use tidings_telemetry::outcome::Reason;
+use tidings_tracker::access::Refusal;
+use tidings_tracker::metadata::{Index, Mutation, RowMap};
 
 use super::authenticate::Identity;
 use super::manage::{audit, parse_info_hash};
 use super::{ManageError, Private};
-use crate::access::Refusal;
-use crate::metadata::{Index, Mutation, RowMap};
-use crate::tables::directory::{Grace, Revoked, TokenSecret};
+use crate::directory::{Grace, Revoked, TokenSecret};
 
 /// The `sub` claim of an invite token.
 const INVITE: &str = "invite";
@@ -39,16 +40,16 @@ const CACHE_SECONDS: u64 = 60;
 const MAX_SECRETS: usize = 64;
 
 /// The `kid` header.
-pub(super) struct KeyId {
+pub(crate) struct KeyId {
     secret: u32,
     /// In seconds since the Unix epoch.
     period_end: u64,
     /// The value of [`Revoked::LastSerial`] when the key was handed out.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
 }
 
 impl KeyId {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (secret, rest) = text.split_once('-')?;
         let (period_end, serial) = rest.split_once('-')?;
         Some(Self {
@@ -174,7 +175,7 @@ pub fn fuzz_token(input: &[u8]) {
 }
 
 impl Private {
-    pub(super) fn verify_token(&self, token: &[u8], now: Now) -> Result<Identity, Refusal> {
+    pub(crate) fn verify_token(&self, token: &[u8], now: Now) -> Result<Identity, Refusal> {
         let snapshot = self.directory.token_secrets.snapshot();
         let secrets = snapshot.index();
         let (claims, KeyId { secret, period_end, serial }) = decode(token, |id| Some(*secrets.get(&id)?.secret))?;
@@ -211,7 +212,7 @@ impl Private {
     }
 
     /// Whether a user's credentials under a key with this serial number are revoked.
-    pub(super) fn is_revoked(&self, user: u32, serial: u64) -> bool {
+    pub(crate) fn is_revoked(&self, user: u32, serial: u64) -> bool {
         self.directory.revocation(&Revoked::User(user)).is_some_and(|first_valid| serial < first_valid)
     }
 
@@ -325,7 +326,7 @@ impl Private {
     }
 
     /// Returns the rows that revoke a user's tokens and certificates. The caller must hold `editing`.
-    pub(super) fn revocations_of(&self, user: u32) -> Vec<(Revoked, u64)> {
+    pub(crate) fn revocations_of(&self, user: u32) -> Vec<(Revoked, u64)> {
         let last = self.directory.revocation(&Revoked::LastSerial).unwrap_or_default();
         // The clock only helps to exceed the serial numbers that this node has not heard of.
         let serial = last.saturating_add(1).max(self.unix_seconds());

@@ -12,7 +12,7 @@ use tidings_cluster::link::{Class, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{Request, ServiceId};
 use tidings_protocol::InfoHash;
 
-use crate::tables::directory::TorrentKey;
+use crate::directory::TorrentKey;
 
 /// Maximum number of users whose torrents wait at a node. Further ones are reported at their next announce.
 const MAX_USERS: usize = 256;
@@ -44,11 +44,11 @@ pub struct Unregistered {
 }
 
 impl Unregistered {
-    pub(super) fn new(links: Option<Arc<Links>>) -> Self {
+    pub(crate) fn new(links: Option<Arc<Links>>) -> Self {
         Self { announced: Arc::default(), links }
     }
 
-    pub(super) fn note(&self, user: u32, info_hash: InfoHash) {
+    pub(crate) fn note(&self, user: u32, info_hash: InfoHash) {
         let mut announced = self.announced.lock();
         if announced.len() < MAX_USERS || announced.contains_key(&user) {
             let torrents = announced.entry(user).or_default();

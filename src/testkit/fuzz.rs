@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Response, Version};
 use hyper_util::rt::TokioIo;
 use tidings_accounting::{AccountHistory, AccountId, AccountingRequest, Batch, LedgerTime};
+use tidings_admin::ReportRequest;
 use tidings_api::{
     AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, PopReport, ReplayRequest, Revocation,
     TokenRequest, TorrentsRequest, UsersRequest,
@@ -22,7 +23,8 @@ use tidings_cluster::rpc::{
     write_welcome,
 };
 use tidings_events::Event;
-use tidings_node::admin::ReportRequest;
+use tidings_private::directory::{Torrents, Users};
+use tidings_private::{TrackerIds, fuzz_token, parse_certificate};
 use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
 use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::proxy_protocol::read_client;
@@ -33,10 +35,8 @@ use tidings_tracker::metadata::{Change, MetadataRequest, Schema};
 use tidings_tracker::partition::anti_entropy::scan::ScanCursor;
 use tidings_tracker::partition::anti_entropy::sketch::Sketch;
 use tidings_tracker::partition::record_codec;
-use tidings_tracker::private::{ClientCertificate, TrackerIds, fuzz_token};
 use tidings_tracker::tables::CertificateSchema;
 use tidings_tracker::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
-use tidings_tracker::tables::directory::{Torrents, Users};
 use tidings_webtorrent::protocol as webtorrent;
 
 const MAX_FRAME_BYTES: usize = 1 << 20;
@@ -154,7 +154,7 @@ pub fn credentials(input: &[u8]) {
     let tracker_id = Transfer::from_query(query).map_or(input, |transfer| transfer.tracker_id);
     assert_eq!(TrackerIds::new(&[7; 16]).verify(AccountId::default(), 0, tracker_id), None);
     assert_eq!(Transfer::from_datagram(input).is_ok(), input.len() >= 92);
-    let _ = ClientCertificate::parse(input);
+    let _ = parse_certificate(input);
 }
 
 /// The bodies of the private admin API and of the UNIT3D API parse or are rejected.

@@ -12,7 +12,6 @@ pub mod metadata;
 pub mod net;
 pub mod outcomes;
 pub mod partition;
-pub mod private;
 pub mod router;
 pub mod tables;
 pub mod workers;

@@ -28,10 +28,11 @@ use parking_lot::Mutex;
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlConnectOptions;
 use tidings_config::Unit3d;
+use tidings_node::server::Node;
+use tidings_private::directory::{PasskeyDigest, passkey_digest};
+use tidings_private::{Private, Site, SiteMetrics};
 use tidings_tracker::outcomes::Outcomes;
-use tidings_tracker::private::{Private, Site, SiteMetrics};
 use tidings_tracker::router::Router;
-use tidings_tracker::tables::directory::{PasskeyDigest, passkey_digest};
 use tidings_tracker::workers::Workers;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
@@ -122,8 +123,9 @@ impl Config {
         Ok(Some(Self { settings: settings.clone(), database, key: passkey_digest(key.as_bytes()) }))
     }
 
-    /// Attaches the adapter to a node. Its workers run on the current runtime until `workers` stops.
-    pub fn start(self, private: &Arc<Private>, router: &Router, outcomes: &Arc<Outcomes>, workers: &Workers) {
+    /// Attaches the adapter to a private node. Its workers run on the current runtime until `workers` stops.
+    pub fn start(self, node: &Node, workers: &Workers) {
+        let Some(private) = Private::of(node) else { return };
         let key = self.key;
         let networks = self.settings.api_networks.clone();
         let metrics = Arc::<SiteMetrics>::default();
@@ -132,8 +134,8 @@ impl Config {
         let adapter = Arc::new(Adapter {
             config: self,
             private: private.clone(),
-            router: router.clone(),
-            outcomes: outcomes.clone(),
+            router: node.router().clone(),
+            outcomes: node.context().outcomes.clone(),
             metrics: metrics.clone(),
             rates: Mutex::new(reports::Rates::new(private.wall_time())),
             write_failure: failure_sender,

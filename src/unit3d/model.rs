@@ -4,7 +4,7 @@ use serde::Deserialize;
 use tidings_accounting::Factors;
 use tidings_api::UserAccess;
 use tidings_config::{DonorBenefits, Unit3d};
-use tidings_tracker::tables::directory::{
+use tidings_private::directory::{
     Group, Passkey, Restrictions, Torrent, TorrentKey, TorrentStatus, User, passkey_digest,
 };
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings_tracker::tables::directory::Torrent;
+use tidings_private::directory::Torrent;
 
 use crate::credit::markers::{HISTORY, MARKER_TYPE, TORRENTS, USERS};
 use crate::database::{Connection, Error, Result, list};

@@ -9,9 +9,9 @@ use serde_bytes::ByteBuf;
 use tidings_accounting::AccountId;
 use tidings_common::task::run_blocking;
 use tidings_config::Unit3d;
+use tidings_private::HeldReread;
+use tidings_private::directory::{Group, Torrent, TorrentKey, TorrentStatus, Torrents, User, Users};
 use tidings_tracker::metadata::{Index, Mutation, Schema, Table, TableSnapshot};
-use tidings_tracker::private::HeldReread;
-use tidings_tracker::tables::directory::{Group, Torrent, TorrentKey, TorrentStatus, Torrents, User, Users};
 use tokio::time::{Instant, sleep};
 
 use crate::api::audit;
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn info_hash_is_deleted_only_if_all_its_torrents_are() {
         use TorrentStatus::{Approved, Pending, Removed};
-        use tidings_tracker::tables::directory::Restrictions;
+        use tidings_private::directory::Restrictions;
         for (statuses, served_id) in [
             ([Approved, Approved], 1),
             ([Pending, Approved], 2),

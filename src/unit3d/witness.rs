@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use tidings_accounting::AccountId;
-use tidings_tracker::tables::directory::{TableMark, Torrent, Witness};
+use tidings_private::directory::{TableMark, Torrent, Witness};
 
 use crate::database::{Connection, Error, Result, Row, list};
 

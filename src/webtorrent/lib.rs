@@ -9,6 +9,7 @@
 
 mod handoff;
 mod inbox;
+mod node;
 mod outbox;
 mod owner;
 mod owner_client;
@@ -26,20 +27,17 @@ mod websocket;
 use std::sync::Arc;
 
 use tidings_cluster::NodeId;
-use tidings_cluster::link::Services;
 use tidings_config::{AllowedOrigins, Settings};
-use tidings_protocol::{Counts, InfoHash};
 use tidings_tracker::access::{Access, Pool};
-use tidings_tracker::outcomes::{Outcomes, TraceSlot};
+use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::router::Router;
 use tidings_tracker::workers::Workers;
-use tokio::time::sleep;
 
+pub use self::node::start;
 use self::owner::LocalOwner;
-pub use self::owner::Totals;
 use self::owner_client::OwnerClient;
 use self::quota::Quota;
-use self::registry::{RENEW_INTERVAL, Registry};
+use self::registry::Registry;
 use self::relay::Relay;
 pub use self::service::WebTorrentService;
 
@@ -82,13 +80,6 @@ pub struct WebTorrent {
     random: fn() -> u64,
 }
 
-/// What a node knows about the WebRTC swarm of a torrent.
-pub struct SwarmStatus {
-    pub owner: NodeId,
-    /// `None` if the owner did not respond.
-    pub counts: Option<Counts>,
-}
-
 impl WebTorrent {
     /// Starts the owner actor under `supervisor`. It runs on the current runtime, which should be that of a serving
     /// thread, until that shuts down. The automatic limits in `settings` must have been resolved.
@@ -117,49 +108,8 @@ impl WebTorrent {
         }
     }
 
-    /// Serves the requests of other nodes. Call it before the node accepts links: a node that finds the service missing
-    /// takes WebTorrent to be off here until this node restarts.
-    pub fn register_service(self: &Arc<Self>, services: &Services) {
-        services.register(WebTorrentService(self.clone()));
-    }
-
-    /// Spawns the worker that keeps this node's peers registered with their owners. Call it once the node has joined its
-    /// cluster, since it would take itself for the owner of all swarms before.
-    pub fn spawn_renewal(self: &Arc<Self>, workers: &Workers) {
-        workers.spawn("webtorrent-leases", self.clone(), |tracker| async move {
-            loop {
-                tracker.registry.renew().await;
-                sleep(RENEW_INTERVAL).await;
-            }
-        });
-    }
-
     /// Makes the owner actor fail and lose its swarms, so that simulations can check the recovery.
     pub fn kill_owner(&self) {
         self.owner.kill();
-    }
-
-    /// Asks the owner of a torrent's WebRTC swarm for its counts.
-    pub async fn swarm_status(&self, info_hash: InfoHash) -> SwarmStatus {
-        let selection = self.registry.count(info_hash.into(), &mut TraceSlot::Missed).await;
-        SwarmStatus {
-            owner: self.registry.owner_of(info_hash.into()),
-            counts: selection.ok().map(|selection| selection.counts),
-        }
-    }
-
-    /// Returns the totals of the swarms that this node owns, without waiting for an actor.
-    pub fn owned(&self) -> Totals {
-        self.registry.owned()
-    }
-
-    /// Returns the number of open WebSockets.
-    pub fn sockets(&self) -> usize {
-        self.relay.sockets()
-    }
-
-    /// Returns the number of peers on this node's sockets.
-    pub fn peers(&self) -> usize {
-        self.quota.peers()
     }
 }

@@ -13,7 +13,7 @@ use tidings_cluster::KeyDir;
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{Format, Tree};
 use tidings_config::Settings;
-use tidings_node::server::Node;
+use tidings_node::server::{Launch, Node};
 use tidings_pki as pki;
 use tidings_testkit::binary::command;
 use tidings_testkit::clock::{TestClock, now_millis};
@@ -82,7 +82,8 @@ impl Host {
         settings.node.data_dir = Some(self.path("data"));
         settings.private.enabled = is_private;
         let runtime = Runtime::new().unwrap();
-        let node = runtime.block_on(Node::start(settings, self.clock(later), None)).unwrap();
+        let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
+        let node = runtime.block_on(Node::launch(launch, settings, self.clock(later), None)).unwrap();
         Running { runtime, node }
     }
 

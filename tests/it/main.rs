@@ -7,6 +7,7 @@ mod backup;
 mod cli;
 mod console;
 mod docs;
+mod frozen_rpc;
 mod frozen_storage;
 mod fuzz;
 mod http;

@@ -8,7 +8,9 @@ use tidings_node::server::Node;
 use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
-use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, STARTED, STOPPED, head};
+use tidings_testkit::udp_client::{
+    Announce, CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, STARTED, STOPPED, head, leecher,
+};
 use tidings_testkit::wait::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment};
-use crate::admin::state::AdminState;
+use crate::state::AdminState;
 
 const DEFAULT_LIMIT: usize = 1000;
 

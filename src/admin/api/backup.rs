@@ -5,10 +5,9 @@ use std::sync::Arc;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use tidings_accounting::{AccountId, BackupPage};
-use tidings_api::{MESSAGE_PACK, Problem};
+use tidings_api::{AccountId, BackupPage, MESSAGE_PACK, Problem};
 use tidings_common::identity::Label;
 use tidings_telemetry::trace::{SpanExt, names};
 use tidings_tracker::metadata::{MetadataError, TableCursor, TablePart};
@@ -17,15 +16,14 @@ use tracing::{Instrument, field};
 use utoipa::IntoParams;
 
 use super::error::ApiError;
-use super::private::wait_until_caught_up;
 use super::{AuthResponses, Authorized};
-use crate::admin::context::Context;
-use crate::admin::response::uncached;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::response::uncached;
+use crate::state::AdminState;
 
 /// A part of a backup. All tables come before the accounts.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct BackupPart {
+pub struct BackupPart {
     /// The same in all parts.
     #[serde(rename = "site")]
     pub label: Label,
@@ -37,7 +35,7 @@ pub(crate) struct BackupPart {
 }
 
 #[derive(Deserialize, Serialize)]
-pub(crate) enum Contents {
+pub enum Contents {
     Table(TablePart),
     Accounts(BackupPage),
 }
@@ -93,7 +91,7 @@ pub(super) async fn get_backup(
         let part = read(&state.context, cursor).await?;
         match &part.contents {
             Contents::Table(table) => span.record("tidings.records", table.change_count() as i64),
-            Contents::Accounts(page) => span.record("tidings.accounts", page.account_count() as i64),
+            Contents::Accounts(page) => span.record("tidings.accounts", page.accounts.len() as i64),
         };
         Ok::<_, ApiError>(rmp_serde::to_vec_named(&part).map_err(|_| MetadataError::Malformed)?)
     };
@@ -104,7 +102,7 @@ pub(super) async fn get_backup(
         }
         Err(error) => {
             span.fail(error_type(&error));
-            error.response()
+            error.into_response()
         }
     }
 }
@@ -129,32 +127,32 @@ impl Cursor {
 }
 
 async fn first(context: &Context) -> Result<Cursor, ApiError> {
-    if let Some(private) = context.http.private.as_ref().filter(|private| private.is_complete()) {
-        wait_until_caught_up(private).await?;
+    if let Some(users) = context.users.as_ref().filter(|users| users.is_complete()) {
+        users.wait_until_caught_up().await?;
     }
     Ok(Cursor::Table(TableCursor::default()))
 }
 
 fn check_source(context: &Context) -> Result<(), ApiError> {
-    if context.http.private.as_ref().is_some_and(|private| !private.is_complete()) {
+    if context.users.as_ref().is_some_and(|users| !users.is_complete()) {
         return Err(ApiError::Loading);
     }
     Ok(())
 }
 
 async fn read(context: &Context, cursor: Cursor) -> Result<BackupPart, ApiError> {
-    let private = context.http.private.as_ref();
+    let users = context.users.as_ref();
     check_source(context)?;
     let (contents, next) = match cursor {
         Cursor::Table(cursor) => {
             let metadata = context.tables.metadata.clone();
             let part = run_blocking(move || metadata.backup_part(&cursor)).await?;
-            let accounts = private.map(|_| Cursor::Accounts(AccountId::default()));
+            let accounts = users.map(|_| Cursor::Accounts(AccountId::default()));
             let next = part.next.clone().map(Cursor::Table).or(accounts);
             (Contents::Table(part), next)
         }
         Cursor::Accounts(from) => {
-            let page = private.ok_or(ApiError::Cursor)?.accounting.backup_page(from).await?;
+            let page = users.ok_or(ApiError::Cursor)?.backup_page(from).await?;
             let next = page.next.map(Cursor::Accounts);
             (Contents::Accounts(page), next)
         }

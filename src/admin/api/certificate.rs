@@ -9,7 +9,7 @@ use tidings_tracker::frontend::http::{CertificateInfo, SharedCertificate};
 use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::admin::state::AdminState;
+use crate::state::AdminState;
 
 /// Get the shared HTTPS certificate.
 #[utoipa::path(get, path = "/api/v1/certificate", responses((status = OK, body = CertificateReport)))]

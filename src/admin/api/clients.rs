@@ -7,9 +7,9 @@ use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{BusyClient, ClientProgram, ClientsReport};
 
-use crate::admin::context::Context;
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::response::ok;
+use crate::state::AdminState;
 
 const MAX_CLIENTS: usize = 20;
 

@@ -6,18 +6,17 @@ use std::time::Duration;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, Problem};
 use tidings_cluster::gossip::clocks::ClockReading;
-use tidings_tracker::private::HandoverError;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, blocking, clients};
-use crate::admin::context::{ClusterView, Context};
-use crate::admin::response::{ok, text};
-use crate::admin::state::AdminState;
-use crate::admin::{health, members};
+use crate::context::{ClusterView, Context};
+use crate::response::{ok, text};
+use crate::state::AdminState;
+use crate::{health, members};
 
 /// Shorter than the life of a connection to the admin server.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
@@ -48,15 +47,15 @@ pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -
     let context = state.context.clone();
     // A task, so that a client that hangs up does not leave the node announced as leaving.
     let leave = tokio::spawn(async move {
-        if let Some(private) = &context.http.private {
-            private.prepare_to_leave(HANDOVER_TIMEOUT).await?;
+        if let Some(users) = &context.users {
+            users.prepare_to_leave(HANDOVER_TIMEOUT).await?;
         }
         context.leave.notify_one();
         Ok(())
     });
-    match leave.await.unwrap_or(Err(HandoverError::Pending)) {
+    match leave.await.unwrap_or(Err(ApiError::Stopping)) {
         Ok(()) => text(StatusCode::OK, "leaving\n"),
-        Err(error) => ApiError::from(error).response(),
+        Err(error) => error.into_response(),
     }
 }
 

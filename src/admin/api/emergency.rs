@@ -11,8 +11,8 @@ use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// Get the state of emergency mode.
 #[utoipa::path(get, path = "/api/v1/emergency", responses((status = OK, body = EmergencyReport)))]

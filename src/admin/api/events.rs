@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use tidings_api::{EventsReport, NodeEvent};
 use tidings_telemetry::events::{self, Event};
 
-use crate::admin::context::Context;
-use crate::admin::fanout::{Received, ReportRequest, Reports};
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{Received, ReportRequest, Reports};
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// Maximum number of events that a node sends to another.
 const MAX_REMOTE_EVENTS: usize = 96;
@@ -25,19 +25,19 @@ pub(super) async fn list_events(State(state): State<Arc<AdminState>>) -> Respons
 /// One node's contribution to an [`EventsReport`].
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalEvents {
+pub(crate) struct LocalEvents {
     events: Vec<Event>,
 }
 
 impl LocalEvents {
-    pub(in crate::admin) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut events = events::last();
         let older = events.len().saturating_sub(MAX_REMOTE_EVENTS);
         Self { events: events.split_off(older) }
     }
 }
 
-pub(in crate::admin) async fn gather(context: &Context) -> EventsReport {
+pub(crate) async fn gather(context: &Context) -> EventsReport {
     let local = async { Some(LocalEvents { events: events::last() }) };
     let Reports { received, missing } = Reports::gather(context, ReportRequest::Events, local).await;
     let mut all = Vec::new();

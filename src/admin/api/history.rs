@@ -7,10 +7,10 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_api::{HISTORY_POINTS, HistoryPoint, HistoryReport, NodeHistory};
 
-use crate::admin::context::Context;
-use crate::admin::fanout::{Received, ReportRequest, Reports};
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{Received, ReportRequest, Reports};
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// Get the announce rate, latency, errors, replication lag and failovers of all nodes for the last hour.
 #[utoipa::path(get, path = "/api/v1/history", responses((status = OK, body = HistoryReport)))]
@@ -21,17 +21,17 @@ pub(super) async fn get_history(State(state): State<Arc<AdminState>>) -> Respons
 /// One node's contribution to a [`HistoryReport`].
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalHistory {
+pub(crate) struct LocalHistory {
     points: Vec<HistoryPoint>,
 }
 
 impl LocalHistory {
-    pub(in crate::admin) fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         Self { points: context.load.history() }
     }
 }
 
-pub(in crate::admin) async fn gather(context: &Context) -> HistoryReport {
+pub(crate) async fn gather(context: &Context) -> HistoryReport {
     let local = async { Some(LocalHistory::new(context)) };
     let Reports { received, missing } = Reports::gather(context, ReportRequest::History, local).await;
     let mut nodes = Vec::new();

@@ -14,10 +14,9 @@ pub(super) mod history;
 pub(super) mod lookup;
 mod node;
 pub(super) mod nodes;
-mod openapi;
+pub mod openapi;
 pub(super) mod partitions;
 mod plans;
-pub(super) mod private;
 mod replay;
 mod site;
 pub(super) mod summary;
@@ -35,19 +34,19 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 use tidings_api::Problem;
 use utoipa::IntoResponses;
 
-use self::error::ApiError;
+pub use self::error::ApiError;
 use super::response::{ok, problem};
 use super::state::AdminState;
 
 const MAX_BODY_BYTES: usize = 2 << 20;
 
-openapi::routes!(
+crate::routes!(
     acl::list_acls,
     acl::get_acl,
     acl::update_acl,
@@ -69,20 +68,6 @@ openapi::routes!(
     partitions::list_partitions,
     plans::list_plans,
     plans::publish_plan,
-    private::list_users,
-    private::save_users,
-    private::get_user,
-    private::delete_user,
-    private::list_accounts,
-    private::list_torrents,
-    private::save_torrents,
-    private::delete_torrent,
-    private::get_factors,
-    private::set_factors,
-    private::get_token_key,
-    private::rotate_token_key,
-    private::issue_token,
-    private::revoke,
     replay::replay,
     site::report_site,
     swarm::get_swarm,
@@ -94,7 +79,7 @@ openapi::routes!(
 );
 
 /// Extractor that requires the token, even from trusted hosts. It runs before the body is read.
-struct Authorized;
+pub struct Authorized;
 
 impl FromRequestParts<Arc<AdminState>> for Authorized {
     type Rejection = Response;
@@ -106,8 +91,7 @@ impl FromRequestParts<Arc<AdminState>> for Authorized {
 
 /// Error responses of handlers that take [`Authorized`].
 #[derive(IntoResponses)]
-#[expect(dead_code, reason = "only used in the OpenAPI document")]
-enum AuthResponses {
+pub enum AuthResponses {
     /// Missing or invalid token
     #[response(status = UNAUTHORIZED, content_type = "application/problem+json")]
     InvalidToken(Problem),
@@ -116,8 +100,8 @@ enum AuthResponses {
     NoTokenFile(Problem),
 }
 
-/// Extractor for a request body of at most [`MAX_BODY_BYTES`].
-struct LimitedBody(Bytes);
+/// Extractor for a request body of at most 2 MiB.
+pub struct LimitedBody(pub Bytes);
 
 impl<S: Sync> FromRequest<S> for LimitedBody {
     type Rejection = Response;
@@ -130,8 +114,7 @@ impl<S: Sync> FromRequest<S> for LimitedBody {
 
 /// Error responses of handlers that take a [`LimitedBody`].
 #[derive(IntoResponses)]
-#[expect(dead_code, reason = "only used in the OpenAPI document")]
-enum BodyResponses {
+pub enum BodyResponses {
     /// Invalid request body
     #[response(status = BAD_REQUEST, content_type = "application/problem+json")]
     Invalid(Problem),
@@ -141,7 +124,7 @@ enum BodyResponses {
 }
 
 /// Parses a JSON request body. serde would also take an array for a struct, and assign its elements by position.
-fn parse_object<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(serde_json::Error::custom("expected an object"));
     }
@@ -149,15 +132,15 @@ fn parse_object<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
 }
 
 /// Returns a path parameter. One that is not UTF-8 becomes empty, which every handler rejects with its own error.
-fn segment(path: Result<Path<String>, PathRejection>) -> String {
+pub fn segment(path: Result<Path<String>, PathRejection>) -> String {
     path.map(|Path(segment)| segment).unwrap_or_default()
 }
 
 /// Runs a handler that parses a large body or accesses the disk on the blocking pool.
-async fn blocking<T: Serialize>(handler: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Response {
+pub async fn blocking<T: Serialize>(handler: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Response {
     let response = tokio::task::spawn_blocking(|| match handler() {
         Ok(report) => ok(&report),
-        Err(error) => problem(error.status(), &error.to_string()),
+        Err(error) => error.into_response(),
     });
-    response.await.unwrap_or_else(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is stopping"))
+    response.await.unwrap_or_else(|_| ApiError::Stopping.into_response())
 }

@@ -15,10 +15,10 @@ use tidings_telemetry::process::ProcessStats;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
-use crate::admin::context::Context;
-use crate::admin::metrics;
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::metrics;
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// Get this node's addresses, counts, limits and snapshot status.
 #[utoipa::path(get, path = "/api/v1/node", responses((status = OK, body = NodeReport)))]

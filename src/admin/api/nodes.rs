@@ -8,11 +8,11 @@ use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, 
 
 use super::summary::{self, millis};
 use super::webtorrent;
-use crate::admin::context::Context;
-use crate::admin::fanout::{self, MemberReport, ReportError, ReportRequest};
-use crate::admin::health;
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::health;
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// List all nodes with their summaries. Nodes that time out are listed as not responding.
 #[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]

@@ -7,9 +7,9 @@ use axum::response::Response;
 use tidings_api::{Handoff, NodePartitions, NodesReport, PartitionsReport};
 use tidings_cluster::RoutingTable;
 
-use crate::admin::context::Context;
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// List the partitions of every node and the handoffs in progress.
 #[utoipa::path(get, path = "/api/v1/partitions", responses((status = OK, body = PartitionsReport)))]
@@ -17,7 +17,7 @@ pub(super) async fn list_partitions(State(state): State<Arc<AdminState>>) -> Res
     ok(&report(&state.context, &*state.nodes().await))
 }
 
-pub(in crate::admin) fn report(context: &Context, all: &NodesReport) -> PartitionsReport {
+pub(crate) fn report(context: &Context, all: &NodesReport) -> PartitionsReport {
     let mut nodes = match context.router.routes() {
         Some(routes) => from_table(&routes.table),
         None => {

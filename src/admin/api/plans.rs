@@ -10,7 +10,7 @@ use tidings_api::{PlanRequest, PlansReport, Problem, check_note};
 use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::admin::state::AdminState;
+use crate::state::AdminState;
 
 /// List the published change plans.
 #[utoipa::path(

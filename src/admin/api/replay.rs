@@ -10,8 +10,8 @@ use tidings_api::{MAX_REPLAY_BATCH, MESSAGE_PACK, Problem, ReplayReport, ReplayR
 use tidings_tracker::workers::run_blocking;
 
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use crate::response::{ok, problem};
+use crate::state::AdminState;
 
 /// Merge peer records from announce events into the cluster.
 ///

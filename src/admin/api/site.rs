@@ -8,7 +8,7 @@ use tidings_api::PopReport;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::admin::state::AdminState;
+use crate::state::AdminState;
 
 /// Report the state of this node's PoP, for display in `/api/v1/nodes`.
 #[utoipa::path(
@@ -25,7 +25,7 @@ pub(super) async fn report_site(
 ) -> Response {
     blocking(move || {
         let report = parse(&body)?;
-        *state.context.site.lock() = Some(report.clone());
+        *state.context.pop.lock() = Some(report.clone());
         Ok(report)
     })
     .await

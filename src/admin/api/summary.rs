@@ -15,15 +15,15 @@ use tidings_telemetry::{process, slo};
 use tidings_tracker::net::families;
 
 use super::{clients, webtorrent};
-use crate::admin::context::{ClusterView, Context};
-use crate::admin::load::{LOAD_WINDOW, MINUTE};
-use crate::admin::{health, metrics};
+use crate::context::{ClusterView, Context};
+use crate::load::{LOAD_WINDOW, MINUTE};
 use crate::setup::acl_change;
+use crate::{health, metrics};
 
 /// Maximum number of links in a summary. Further links are omitted.
 const MAX_LINKS: usize = 1024;
 
-pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
+pub(crate) fn local(context: &Context) -> NodeSummary {
     let load = context.load.load(LOAD_WINDOW);
     let totals = metrics::totals(&context.router.owners().load());
     let sum = |count: fn(&tidings_swarm::Totals) -> usize| totals.iter().map(count).sum::<usize>() as u64;
@@ -54,7 +54,7 @@ pub(in crate::admin) fn local(context: &Context) -> NodeSummary {
         unreplicated_replies: context.outcomes.unreplicated.load(Relaxed),
         memory_bytes: process::resident_bytes(),
         listeners: Some(listeners(context)),
-        site: context.site.lock().clone(),
+        site: context.pop.lock().clone(),
         peers: sum(|totals| totals.leechers + totals.partial_seeds + totals.seeders),
         ..NodeSummary::default()
     };

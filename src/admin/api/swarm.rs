@@ -13,12 +13,12 @@ use tidings_protocol::{Counts, InfoHash, InfoHashError};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
 use tidings_tracker::partition::Partitions;
 use tidings_tracker::router::Unavailable;
-use tidings_webtorrent::SwarmStatus;
 
-use crate::admin::context::Context;
-use crate::admin::fanout;
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout;
+use crate::features::SwarmStatus;
+use crate::response::{ok, problem};
+use crate::state::AdminState;
 
 /// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
 const MAX_AGE_SAMPLES: usize = 10_000;

@@ -13,10 +13,10 @@ use tidings_tracker::partition::{OwnerIndex, Partitions};
 use tokio::time::timeout;
 
 use super::webtorrent;
-use crate::admin::context::Context;
-use crate::admin::fanout::{self, ReportRequest, Reports};
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{self, ReportRequest, Reports};
+use crate::response::ok;
+use crate::state::AdminState;
 
 const MAX_SWARMS: usize = 20;
 
@@ -29,14 +29,14 @@ pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Respons
 /// One node's contribution to a [`SwarmsReport`].
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalSwarms {
+pub(crate) struct LocalSwarms {
     swarms: Vec<BusySwarm>,
     webtorrent: Option<WebTorrentSummary>,
 }
 
 impl LocalSwarms {
     /// Queries this node's owners. Returns `None` if one fails or times out.
-    pub(in crate::admin) async fn find(context: &Context) -> Option<Self> {
+    pub(crate) async fn find(context: &Context) -> Option<Self> {
         let owners = context.router.owners();
         let requests = (0..owners.load().len()).map(|owner| {
             let keys = owners.clone();
@@ -50,7 +50,7 @@ impl LocalSwarms {
     }
 }
 
-pub(in crate::admin) async fn gather(context: &Context) -> SwarmsReport {
+pub(crate) async fn gather(context: &Context) -> SwarmsReport {
     let Reports { received, missing } =
         Reports::gather(context, ReportRequest::Swarms, LocalSwarms::find(context)).await;
     let parts: Vec<_> = received.into_iter().map(|it| it.report).collect();

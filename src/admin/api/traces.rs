@@ -15,10 +15,10 @@ use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummar
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::admin::context::Context;
-use crate::admin::fanout::{self, Received, ReportRequest, Reports};
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{self, Received, ReportRequest, Reports};
+use crate::response::{ok, problem};
+use crate::state::AdminState;
 
 const DEFAULT_LIMIT: u16 = 100;
 const MAX_LIMIT: u16 = 1000;
@@ -78,7 +78,7 @@ pub(super) async fn get_trace(
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::admin) enum TracesError {
+pub(crate) enum TracesError {
     #[error("invalid trace id {0:?}: expected 32 hexadecimal digits")]
     Id(String),
     #[error(
@@ -93,7 +93,7 @@ pub(in crate::admin) enum TracesError {
 /// One node's contribution to a [`TracesReport`].
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalTraces {
+pub(crate) struct LocalTraces {
     retained: bool,
     pub(super) traces: Vec<TraceSummary>,
 }
@@ -101,7 +101,7 @@ pub(in crate::admin) struct LocalTraces {
 /// One node's contribution to a [`TraceReport`].
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalSpans {
+pub(crate) struct LocalSpans {
     retained: bool,
     version: String,
     parts: TraceParts,
@@ -120,7 +120,7 @@ fn missing_suffix(missing: &[String]) -> String {
     if missing.is_empty() { String::new() } else { format!("; no response from {}", missing.join(", ")) }
 }
 
-pub(in crate::admin) async fn gather(context: &Context, query: &TraceQuery) -> TracesReport {
+pub(crate) async fn gather(context: &Context, query: &TraceQuery) -> TracesReport {
     let TraceQuery { filter, node } = query;
     let request = ReportRequest::FindTraces(filter.clone());
     let Reports { received, missing } =
@@ -135,7 +135,7 @@ pub(in crate::admin) async fn gather(context: &Context, query: &TraceQuery) -> T
 }
 
 /// Collects a trace and its linked traces from all nodes.
-pub(in crate::admin) async fn find(context: &Context, id: &str) -> Result<TraceReport, TracesError> {
+pub(crate) async fn find(context: &Context, id: &str) -> Result<TraceReport, TracesError> {
     let trace = parse_trace_id(id).ok_or_else(|| TracesError::Id(id.to_owned()))?;
     let mut report = TraceReport { trace: trace.to_string(), ..TraceReport::default() };
     let mut linked = add_spans(&mut report, parts(context, vec![trace.to_bytes()]).await);
@@ -187,7 +187,7 @@ async fn parts(context: &Context, mut traces: Vec<[u8; 16]>) -> Reports<LocalSpa
 
 impl LocalTraces {
     /// Returns this node's recent traces, or `None` on timeout.
-    pub(in crate::admin) async fn find(context: &Context, mut filter: TraceFilter) -> Option<Self> {
+    pub(crate) async fn find(context: &Context, mut filter: TraceFilter) -> Option<Self> {
         filter.limit = filter.limit.min(MAX_LIMIT.into());
         let traces = read_traces(context, move |traces| traces.recent(&filter)).await?;
         Some(Self { retained: traces.is_some(), traces: traces.unwrap_or_default() })
@@ -196,7 +196,7 @@ impl LocalTraces {
 
 impl LocalSpans {
     /// Returns this node's spans of the given traces, or `None` on timeout.
-    pub(in crate::admin) async fn find(context: &Context, ids: Vec<[u8; 16]>) -> Option<Self> {
+    pub(crate) async fn find(context: &Context, ids: Vec<[u8; 16]>) -> Option<Self> {
         let parts = read_traces(context, move |traces| {
             let ids = ids.into_iter().take(MAX_LINKED);
             ids.map(|id| traces.parts(TraceId::from_bytes(id))).collect::<Option<Vec<_>>>()
@@ -224,14 +224,14 @@ async fn read_traces<T: Send + 'static>(
 
 /// The query string of a list of traces.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::admin) struct TraceQuery {
+pub(crate) struct TraceQuery {
     filter: TraceFilter,
     /// Keep only the traces that this node recorded, or whose detail names it.
     node: Option<String>,
 }
 
 impl TraceQuery {
-    pub(in crate::admin) fn parse(query: &str) -> Result<Self, TracesError> {
+    pub(crate) fn parse(query: &str) -> Result<Self, TracesError> {
         let mut filter = TraceFilter { limit: DEFAULT_LIMIT.into(), ..TraceFilter::default() };
         let mut node = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -254,7 +254,7 @@ impl TraceQuery {
     }
 
     /// Returns the cache slot, from 0 to 15. Only lists that select by kind and have the default limit are cached.
-    pub(in crate::admin) fn cache_index(&self) -> Option<usize> {
+    pub(crate) fn cache_index(&self) -> Option<usize> {
         let TraceFilter { slow, failed, refused, cluster, ref attribute, limit } = self.filter;
         let index = [slow, failed, refused, cluster].into_iter().fold(0, |index, kind| 2 * index + usize::from(kind));
         (limit == usize::from(DEFAULT_LIMIT) && attribute.is_none() && self.node.is_none()).then_some(index)

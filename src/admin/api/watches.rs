@@ -11,10 +11,10 @@ use tidings_tracker::outcomes::{MAX_WATCH, Subject};
 
 use super::lookup::NamedSubject;
 use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
-use crate::admin::context::Context;
-use crate::admin::fanout::{ReportRequest, Reports};
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use crate::context::Context;
+use crate::fanout::{ReportRequest, Reports};
+use crate::response::{ok, problem};
+use crate::state::AdminState;
 
 /// Start or renew a watch: until it expires, all nodes trace the announces of its subject.
 #[utoipa::path(
@@ -62,7 +62,7 @@ pub(super) async fn start_watch(
 }
 
 /// Returns whether this node now traces the subject.
-pub(in crate::admin) fn start_local(context: &Context, id: u64, subject: Subject, duration_seconds: u32) -> bool {
+pub(crate) fn start_local(context: &Context, id: u64, subject: Subject, duration_seconds: u32) -> bool {
     let duration = Duration::from_secs(duration_seconds.into());
     let retains_traces = context.outcomes.traces().is_on() && context.settings.telemetry.trace_buffer_size > 0;
     retains_traces && context.outcomes.watches.start(id, subject, duration, context.clock.uptime()).is_ok()

@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::response::Response;
 use tidings_api::WorkersReport;
 
-use crate::admin::response::ok;
-use crate::admin::state::AdminState;
+use crate::response::ok;
+use crate::state::AdminState;
 
 /// List this node's background workers and their status.
 #[utoipa::path(get, path = "/api/v1/workers", responses((status = OK, body = WorkersReport)))]

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tidings_api::{Condition, ConditionGroup, NodesReport};
 
-use crate::admin::runbook;
+use crate::runbook;
 
 pub(super) fn list(report: &NodesReport) -> Markup {
     html! {

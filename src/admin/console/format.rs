@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use maud::{Markup, html};
 
-pub(super) fn table_head(columns: &[&str]) -> Markup {
+pub fn table_head(columns: &[&str]) -> Markup {
     html! { thead { tr { @for name in columns { th scope="col" { (name) } } } } }
 }
 
@@ -18,7 +18,7 @@ pub(super) fn number(value: f64) -> String {
 }
 
 /// Formats an integer with thousands separators.
-pub(super) fn count(value: u64) -> String {
+pub fn count(value: u64) -> String {
     let digits = value.to_string();
     let mut out = String::new();
     for (at, digit) in digits.chars().enumerate() {
@@ -39,7 +39,7 @@ pub(super) fn millis(value: Option<f64>) -> String {
 }
 
 /// Formats a duration in its two largest units.
-pub(super) fn uptime(seconds: u64) -> String {
+pub fn uptime(seconds: u64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;
     let days = seconds / 86_400;

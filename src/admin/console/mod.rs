@@ -15,6 +15,6 @@ mod region_map;
 mod routes;
 mod swarms;
 mod traces;
-mod users;
 
+pub use format::{count, table_head, uptime};
 pub(super) use routes::router;

@@ -9,7 +9,7 @@ use tidings_telemetry::slo;
 
 use super::format::{count, millis, number, table_head, uptime};
 use super::{charts, conditions, region_map};
-use crate::admin::{ClusterTotals, Context};
+use crate::{ClusterTotals, Context};
 
 /// `host` is the name or address by which the browser reaches this node.
 pub(super) fn content(context: &Context, host: &str, report: &NodesReport, history: &HistoryReport) -> Markup {

@@ -9,21 +9,21 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, RawQuery, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures_util::stream::{self, Stream};
-use maud::Markup;
+use maud::{Markup, html};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::page::{View, page};
-use super::{events, lookup, network, overview, partitions, swarms, traces, users};
-use crate::admin::api;
-use crate::admin::api::lookup::{LookupError, LookupQuery};
-use crate::admin::response::{text, uncached};
-use crate::admin::state::AdminState;
+use super::{events, lookup, network, overview, partitions, swarms, traces};
+use crate::api;
+use crate::api::lookup::{LookupError, LookupQuery};
+use crate::response::{text, uncached};
+use crate::state::AdminState;
 
 /// Maximum number of concurrent event streams.
 const MAX_STREAMS: usize = 16;
@@ -40,7 +40,7 @@ struct Console {
     streams: Arc<Semaphore>,
 }
 
-pub(in crate::admin) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
+pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
     let console = Arc::new(Console { state, streams: Arc::new(Semaphore::new(MAX_STREAMS)) });
     let asset = |content_type, bytes: &'static str| {
         get(move || async move { with_security_headers(content_type, bytes.into()) })
@@ -113,7 +113,7 @@ impl Console {
             View::Events => events::content(&*state.events().await, query),
             View::Swarms => swarms::content(&*state.swarms().await),
             View::Lookup => lookup::content(&LookupQuery::default(), None),
-            View::Users => users::private_mode_off(),
+            View::Users => private_mode_off(),
             View::Traces => {
                 let found = state.traces(query).await;
                 traces::list(query, found.as_deref().map_err(ToString::to_string))
@@ -150,15 +150,16 @@ async fn lookup(
     console.html(View::Lookup, None, &content)
 }
 
-async fn users(
-    State(console): State<Arc<Console>>,
-    query: Result<Query<users::UserQuery>, QueryRejection>,
-) -> Response {
-    let content = match console.state.context.http.private.as_ref() {
-        Some(private) => users::content(private, &query.map(|Query(query)| query).unwrap_or_default()).await,
-        None => users::private_mode_off(),
+async fn users(State(console): State<Arc<Console>>, uri: Uri) -> Response {
+    let content = match console.state.context.users.as_ref() {
+        Some(users) => users.console_page(&uri).await,
+        None => private_mode_off(),
     };
     console.html(View::Users, None, &content)
+}
+
+fn private_mode_off() -> Markup {
+    html! { h1 { "Users" } p { "Private mode is off." } }
 }
 
 /// Streams a view's content as server-sent events.

@@ -7,7 +7,7 @@ use tidings_api::Severity;
 use tidings_pki::DAY;
 
 use super::kind::{Kind, Raised};
-use crate::admin::context::{ClusterView, Context};
+use crate::context::{ClusterView, Context};
 
 /// Remaining validity below which a certificate from an offline CA is reported.
 const OFFLINE_WARNING: Duration = Duration::from_hours(30 * 24);

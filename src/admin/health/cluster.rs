@@ -12,8 +12,8 @@ use tidings_swarm::MAX_SKEW;
 
 use super::kind::{Kind, Raised, link_subject};
 use super::onsets::{RECONNECT_GRACE, RESTART_GRACE};
-use crate::admin::context::{ClusterView, Context, FaultLayer, NetworkFault};
-use crate::admin::members;
+use crate::context::{ClusterView, Context, FaultLayer, NetworkFault};
+use crate::members;
 
 /// Longer than any terrestrial path.
 const SLOW_BETWEEN_REGIONS: Duration = Duration::from_secs(1);
@@ -73,11 +73,11 @@ enum Exit {
 impl Exit {
     fn of(context: &Context, view: &ClusterView, id: &NodeId) -> Self {
         let has_stopped = view.status.proven.load().get(id).is_some_and(Member::has_stopped);
-        match &context.http.private {
+        match &context.users {
             None if has_stopped => Self::Stopped,
             // Gossip knows it up to a second earlier, during which a graceful restart must not raise an error.
             Some(_) if has_stopped && context.tables.roster.records_handover(id.as_str()) => Self::HandedOver,
-            Some(private) if private.has_handed_over(id) => Self::HandedOver,
+            Some(users) if users.has_handed_over(id) => Self::HandedOver,
             _ => Self::Unknown,
         }
     }

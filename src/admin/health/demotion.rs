@@ -4,7 +4,7 @@ use tidings_api::{MemberState, MemberStatus};
 use tidings_cluster::{Demotion, Level, NodeId};
 
 use super::kind::{Kind, Raised};
-use crate::admin::context::{ClusterView, Context};
+use crate::context::{ClusterView, Context};
 
 /// Further witnesses are only counted.
 const NAMED_WITNESSES: usize = 4;

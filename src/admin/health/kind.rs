@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidings_api::{Condition, Severity};
 
 use super::onsets::Onsets;
-use crate::admin::runbook;
+use crate::runbook;
 
 /// The place of a kind in the order from causes to effects. Only an earlier stage explains a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ macro_rules! kinds {
     ($($variant:ident, $name:literal, $severity:ident, $stage:ident;)*) => {
         /// The type of a condition. The runbook explains each.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(super) enum Kind {
+        pub enum Kind {
             $($variant,)*
         }
 
@@ -153,12 +153,12 @@ impl Kind {
 }
 
 /// Returns the subject that stands for the link between two nodes, which is the same from both ends.
-pub(super) fn link_subject(one: &str, other: &str) -> String {
+pub fn link_subject(one: &str, other: &str) -> String {
     format!("{}/{}", one.min(other), one.max(other))
 }
 
 /// The conditions of one evaluation on one node.
-pub(super) struct Raised<'a> {
+pub struct Raised<'a> {
     /// The node's ID.
     pub me: &'a str,
     conditions: Vec<Condition>,
@@ -172,17 +172,17 @@ impl<'a> Raised<'a> {
     }
 
     /// Raises a condition about this node.
-    pub(super) fn own(&mut self, kind: Kind, cause: String) -> &mut Condition {
+    pub fn own(&mut self, kind: Kind, cause: String) -> &mut Condition {
         self.about(kind, self.me, cause)
     }
 
     /// Raises a condition about any subject.
-    pub(super) fn about(&mut self, kind: Kind, subject: &str, cause: String) -> &mut Condition {
+    pub fn about(&mut self, kind: Kind, subject: &str, cause: String) -> &mut Condition {
         self.conditions.push_mut(kind.condition(self.me, subject.into(), cause))
     }
 
     /// Raises a condition that routine restarts raise too. It is only a warning until it has lasted for `grace`.
-    pub(super) fn transient(&mut self, kind: Kind, subject: &str, cause: String, grace: Duration) -> &mut Condition {
+    pub fn transient(&mut self, kind: Kind, subject: &str, cause: String, grace: Duration) -> &mut Condition {
         self.graces.push((self.conditions.len(), grace));
         self.about(kind, subject, cause)
     }

@@ -8,7 +8,7 @@ use super::causes;
 use super::kind::{Kind, Stage, link_subject};
 
 /// Returns the conditions of the cluster, each cause followed by its effects. `me` is the node that has collected the reports.
-pub(in crate::admin) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
+pub(crate) fn merge(me: &str, nodes: &[NodeRow]) -> Vec<Condition> {
     let mut reporters: Vec<_> = nodes.iter().filter_map(|node| Some((&node.id, node.report.as_ref()?))).collect();
     reporters.sort_by_key(|(id, _)| *id != me);
     let mut conditions = Vec::new();

@@ -11,24 +11,24 @@ mod kind;
 mod merge;
 mod node;
 mod onsets;
-pub(crate) mod outliers;
-mod private;
+pub mod outliers;
 mod requests;
 mod serving;
 mod setup;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_api::Condition;
 use tokio::time::sleep;
 
-use self::kind::{Kind, Raised};
+pub use self::kind::{Kind, Raised, link_subject};
 pub(super) use self::merge::merge;
+pub use self::node::{BACKGROUND_STALL, check_disk, raise_damaged};
 use self::onsets::Onsets;
+pub use self::onsets::RESTART_GRACE;
 use self::outliers::Outliers;
 use self::serving::Contact;
 use super::context::Context;
@@ -53,10 +53,10 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     let mut raised = Raised::new(&context.settings.node.id);
     let load = context.load.load(LOAD_WINDOW);
     let is_starved = node::check_cpu(&load, &mut raised);
-    node::check(context, is_starved, &mut raised);
-    if let Some(private) = &context.http.private {
-        private::check(private, context.cluster.is_some(), &mut raised);
+    for feature in context.features() {
+        feature.check(context, is_starved, &mut raised);
     }
+    node::check(context, is_starved, &mut raised);
     if let Some(view) = &context.cluster {
         serving::check(context, view, &mut raised);
         certificate::check(context, view, &mut raised);
@@ -76,7 +76,7 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
 }
 
 /// Logs the conditions that last, and supplies what requests and gossip need to know. Never returns.
-pub(crate) async fn monitor(context: Arc<Context>) {
+pub async fn monitor(context: Arc<Context>) {
     let mut log = ConditionLog::default();
     for check in 0u64.. {
         if check.is_multiple_of(CHECKS_PER_ROUTE_READING) {
@@ -86,9 +86,6 @@ pub(crate) async fn monitor(context: Arc<Context>) {
         if let Some(view) = &context.cluster {
             let is_own = |condition: &Condition| condition.subject == context.settings.node.id;
             view.clocks.set_starved(conditions.iter().any(|it| Kind::CpuStarved.is(it) && is_own(it)));
-            if let Some(private) = &context.http.private {
-                private.is_excluded.store(view.is_revoked.load(Relaxed), Relaxed);
-            }
         }
         log.update(&conditions);
         sleep(CHECK_INTERVAL).await;

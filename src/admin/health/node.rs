@@ -11,16 +11,15 @@ use tidings_common::disk::DiskMonitor;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use super::kind::{Kind, Raised};
-use crate::admin::context::Context;
-use crate::admin::load::Load;
-use crate::admin::metrics;
+use crate::context::Context;
+use crate::load::Load;
+use crate::metrics;
 
 /// Shares of time for which the threads are late. A busy thread still runs its timers promptly.
 const STARVED_WARNING: f64 = 0.5;
 const STARVED_ERROR: f64 = 0.8;
-/// Announces wait for the journal, but not for snapshots.
-const JOURNAL_STALL: Duration = Duration::from_secs(1);
-const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
+/// Time after which a write counts as stalled if no announce waits for it.
+pub const BACKGROUND_STALL: Duration = Duration::from_secs(5);
 /// Free space that is required regardless of the size of the snapshots.
 const MIN_FREE_BYTES: u64 = 16 << 20;
 
@@ -41,25 +40,12 @@ pub(super) fn check_cpu(&Load { delayed, is_stalled, .. }: &Load, raised: &mut R
 pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>) {
     let me = raised.me;
     let now = context.clock.uptime();
-    let mut check_disk = |disk: &DiskMonitor, file: &str, stall: Duration| {
-        let longest = disk.longest(now);
-        if let Some(error) = disk.error() {
-            raised.own(Kind::DiskFailing, format!("{me} cannot write its {file} to node.data_dir: {error}"));
-        } else if longest >= stall && !is_starved {
-            let seconds = longest.as_secs_f64();
-            raised.own(Kind::DiskStalled, format!("{me} has waited {seconds:.1} s for its disk to write the {file}"));
-        }
-    };
-    if let Some(private) = &context.http.private {
-        check_disk(private.accounting.journal_disk(), "accounting journal", JOURNAL_STALL);
-        check_disk(private.accounting.checkpoint_disk(), "accounts", SNAPSHOT_STALL);
-    }
     if let Some(snapshots) = &context.snapshots {
-        check_disk(&snapshots.writes, "snapshot", SNAPSHOT_STALL);
+        check_disk(&snapshots.writes, "snapshot", BACKGROUND_STALL, now, is_starved, raised);
         check_free_space(snapshots, raised);
     }
     // In private mode, this is one of the shortfalls.
-    if context.http.private.is_none()
+    if context.users.is_none()
         && let Some(path) = context.tables.metadata.damage()
     {
         raise_damaged(&path, context.cluster.is_some(), raised);
@@ -78,12 +64,32 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));
         raised.about(Kind::EmergencyMode, "cluster", cause);
     }
-    if context.site.lock().as_ref().is_some_and(|site| site.depreferenced) {
+    if context.pop.lock().as_ref().is_some_and(|site| site.depreferenced) {
         raised.own(Kind::SiteDepreferenced, format!("the PoP of {me} is depreferenced: traffic goes to other PoPs"));
     }
 }
 
-pub(super) fn raise_damaged(path: &Path, is_clustered: bool, raised: &mut Raised<'_>) {
+/// Raises a condition if the writes of a `file` fail, or if one has taken `stall` or longer. `now` is the uptime.
+pub fn check_disk(
+    disk: &DiskMonitor,
+    file: &str,
+    stall: Duration,
+    now: Duration,
+    is_starved: bool,
+    raised: &mut Raised<'_>,
+) {
+    let me = raised.me;
+    let longest = disk.longest(now);
+    if let Some(error) = disk.error() {
+        raised.own(Kind::DiskFailing, format!("{me} cannot write its {file} to node.data_dir: {error}"));
+    } else if longest >= stall && !is_starved {
+        let seconds = longest.as_secs_f64();
+        raised.own(Kind::DiskStalled, format!("{me} has waited {seconds:.1} s for its disk to write the {file}"));
+    }
+}
+
+/// Reports that damage to the file at `path` has cost this node data, which makes it unready.
+pub fn raise_damaged(path: &Path, is_clustered: bool, raised: &mut Raised<'_>) {
     let remedy = if is_clustered {
         "it repairs itself from a node with an intact copy; if there is none, see `tidings cluster restore`"
     } else {

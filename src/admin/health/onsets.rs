@@ -8,7 +8,7 @@ use tidings_api::ConditionId;
 /// Time for the nodes to notice a start or a stop, and to connect.
 pub(super) const RECONNECT_GRACE: Duration = Duration::from_secs(10);
 /// Time for a node to restart, or to fetch its data afterwards.
-pub(super) const RESTART_GRACE: Duration = Duration::from_secs(60);
+pub const RESTART_GRACE: Duration = Duration::from_secs(60);
 
 /// The transient conditions that have held without a break.
 #[derive(Debug, Default)]

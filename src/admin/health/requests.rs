@@ -7,7 +7,7 @@ use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::kind::{Kind, Raised};
 use super::onsets::RESTART_GRACE;
-use crate::admin::load::RequestCounts;
+use crate::load::RequestCounts;
 
 /// Fewer failures than this are not evidence.
 const MIN_FAILURES: u64 = 3;

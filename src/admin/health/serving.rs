@@ -11,7 +11,7 @@ use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, Raised};
 use super::onsets::{RECONNECT_GRACE, RESTART_GRACE};
-use crate::admin::context::{ClusterView, Context};
+use crate::context::{ClusterView, Context};
 
 /// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,
 /// gossip detects that in half this time, and this node must stay ready for their clients.

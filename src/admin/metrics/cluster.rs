@@ -8,8 +8,8 @@ use tidings_cluster::link::{ClassStatus, LinkState, LinkStatus};
 use tidings_telemetry::exposition::Exposition;
 use tidings_telemetry::metrics as metric;
 
-use crate::admin::context::{ClusterView, Context};
-use crate::admin::members;
+use crate::context::{ClusterView, Context};
+use crate::members;
 
 pub(super) fn gather(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     manager(out, context, cluster);

@@ -1,7 +1,6 @@
 //! `/metrics`: collects the counters of all components without waiting on any, so a stuck owner cannot block a scrape.
 
 mod cluster;
-mod private;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,10 +18,9 @@ use tidings_tracker::frontend::http::HttpMetrics;
 use tidings_tracker::net::kernel_queue;
 use tidings_tracker::partition::OwnerHandle;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
-use tidings_webtorrent::WebTorrent;
 
-use crate::admin::context::Context;
-use crate::admin::health;
+use crate::context::Context;
+use crate::health;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
@@ -58,13 +56,11 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     if let Some(view) = &context.cluster {
         cluster::gather(&mut out, context, view);
     }
-    if let Some(private) = context.http.private.as_ref() {
-        private::gather(&mut out, private);
+    for feature in context.features() {
+        feature.metrics(&mut out);
     }
-    if let Some(tracker) = &context.webtorrent {
-        webtorrent(&mut out, tracker);
-    }
-    events(&mut out, context);
+    let replayed = context.replayed.lock().by_result();
+    out.by_label(&metric::REPLAYED_RECORDS, replayed.map(|(result, count)| ([result], count as f64)));
     if let Some((counts, limit)) = context.udp.traces.counts() {
         let outcomes = [("exported", &counts.exported), ("queue_full", &counts.queue_full), ("failed", &counts.failed)];
         let spans = outcomes.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
@@ -82,7 +78,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
 fn damaged_files(out: &mut Exposition, context: &Context) {
     let counts = [
         ("tables", Some(context.tables.metadata.damage_count())),
-        ("ledger", context.http.private.as_ref().map(|it| it.accounting.metrics().damaged.load(Relaxed))),
+        ("ledger", context.users.as_ref().map(|it| it.damaged_files())),
         ("snapshots", context.snapshots.as_ref().map(|status| status.damaged_files.load(Relaxed))),
     ];
     out.by_label(&metric::DAMAGED_FILES, counts.into_iter().filter_map(|(data, count)| Some(([data], count? as f64))));
@@ -175,12 +171,6 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
     }
 }
 
-fn webtorrent(out: &mut Exposition, tracker: &WebTorrent) {
-    out.single(&metric::WEBTORRENT_SOCKETS, tracker.sockets() as f64);
-    out.single(&metric::WEBTORRENT_SWARMS, tracker.owned().swarms as f64);
-    out.single(&metric::WEBTORRENT_PEERS, tracker.peers() as f64);
-}
-
 fn swarms(out: &mut Exposition, context: &Context) {
     let totals = totals(&context.router.owners().load());
     let by_family = FAMILIES.iter().map(|&family| (family.label(), totals[family as usize]));
@@ -231,17 +221,6 @@ fn snapshots(out: &mut Exposition, status: &SnapshotStatus) {
     out.single(&metric::SNAPSHOT_CORRUPT_FILES, count(&status.corrupt_files));
     out.single(&metric::DATA_DISK_SIZE, count(&status.disk_bytes));
     out.single(&metric::DATA_DISK_AVAILABLE, count(&status.disk_available_bytes));
-}
-
-fn events(out: &mut Exposition, context: &Context) {
-    let sample = |(label, count): (&'static str, u64)| ([label], count as f64);
-    out.by_label(&metric::REPLAYED_RECORDS, context.replayed.lock().by_result().map(sample));
-    let Some(metrics) = context.events.as_ref().map(|queue| &queue.metrics) else { return };
-    out.single(&metric::EVENTS_WRITTEN, metrics.written.load(Relaxed) as f64);
-    out.single(&metric::EVENTS_DELIVERED, metrics.delivered.load(Relaxed) as f64);
-    out.by_label(&metric::EVENTS_DROPPED, metrics.dropped().map(sample));
-    out.single(&metric::EVENTS_BACKLOG, metrics.backlog.load(Relaxed) as f64);
-    out.single(&metric::EVENTS_SIZE, metrics.bytes.load(Relaxed) as f64);
 }
 
 fn process(out: &mut Exposition, stats: &ProcessStats) {

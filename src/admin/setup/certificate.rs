@@ -12,7 +12,7 @@ use super::rules::Scope;
 const MAX_EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);
 
 /// A summary of the chain that a node serves.
-pub(crate) struct Chain {
+pub struct Chain {
     link: Link,
     /// Whether the certificate is in Certificate Transparency logs. Such a one is never signed by a root.
     is_public: bool,
@@ -37,7 +37,7 @@ enum Link {
 
 impl Chain {
     /// Returns `None` if the first certificate cannot be parsed.
-    pub(crate) fn parse(chain: &[CertificateDer<'_>]) -> Option<Self> {
+    pub fn parse(chain: &[CertificateDer<'_>]) -> Option<Self> {
         let [first, rest @ ..] = chain else { return None };
         let leaf = decode(first)?;
         let is_self_signed = |it: &X509Certificate<'_>| it.subject().as_raw() == it.issuer().as_raw();
@@ -69,7 +69,7 @@ impl Chain {
         })
     }
 
-    pub(crate) fn add_to(&self, facts: &mut Facts) {
+    pub fn add_to(&self, facts: &mut Facts) {
         let link = match self.link {
             Link::SelfSigned => "self-signed",
             Link::NoIntermediate => "served without an intermediate",
@@ -82,12 +82,12 @@ impl Chain {
     }
 
     /// `now` is the time since the Unix epoch.
-    pub(crate) fn is_valid_at(&self, now: Duration) -> bool {
+    pub fn is_valid_at(&self, now: Duration) -> bool {
         (self.not_before..=self.not_after).contains(&now)
     }
 
     /// Returns the faults that need no comparison with other nodes.
-    pub(crate) fn warnings(&self, now: Duration) -> Vec<String> {
+    pub fn warnings(&self, now: Duration) -> Vec<String> {
         let date = |time: Duration| humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + time);
         let notice = MAX_EXPIRY_NOTICE.min(self.not_after.saturating_sub(self.not_before) / 6);
         let mut warnings = Vec::new();

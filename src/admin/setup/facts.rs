@@ -12,23 +12,23 @@ use toml::Value;
 use super::rules::{Rule, STORAGE, Scope};
 
 /// The name of the fact about the keys with which nodes accept each other's connection IDs.
-pub(crate) const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
+pub const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
 
 /// Keeps anyone without the cluster's secret from testing guesses against a fingerprint. Fingerprints are only sent to
 /// other nodes, and never shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FingerprintKey([u8; 16]);
+pub struct FingerprintKey([u8; 16]);
 
 impl FingerprintKey {
-    pub(crate) fn new(secret: &[u8; 16]) -> Self {
+    pub fn new(secret: &[u8; 16]) -> Self {
         Self(siphasher::sip128::SipHasher24::new_with_key(secret).hash(b"tidings: key for facts").as_bytes())
     }
 
-    pub(crate) fn hasher(self) -> SipHasher24 {
+    pub fn hasher(self) -> SipHasher24 {
         SipHasher24::new_with_key(&self.0)
     }
 
-    pub(crate) fn fingerprint(self, value: impl Hash) -> u64 {
+    pub fn fingerprint(self, value: impl Hash) -> u64 {
         let mut hasher = self.hasher();
         value.hash(&mut hasher);
         hasher.finish()
@@ -77,24 +77,24 @@ impl Facts {
     }
 
     /// Adds a fact that is not secret.
-    pub(crate) fn add(&mut self, name: &str, scope: Scope, text: impl ToString) {
+    pub fn add(&mut self, name: &str, scope: Scope, text: impl ToString) {
         self.values.insert(name.into(), Fact { text: text.to_string(), fingerprint: None });
         self.scopes.insert(name.into(), scope);
     }
 
     /// Adds a secret or a large value that all nodes must share. Only `summary` is ever shown; it may be empty.
-    pub(crate) fn add_fingerprint(&mut self, name: &str, summary: &str, fingerprint: u64) {
+    pub fn add_fingerprint(&mut self, name: &str, summary: &str, fingerprint: u64) {
         self.values.insert(name.into(), Fact { text: summary.into(), fingerprint: Some(fingerprint) });
         self.scopes.insert(name.into(), Scope::Cluster);
     }
 
-    pub(crate) fn extend(&mut self, other: &Self) {
+    pub fn extend(&mut self, other: &Self) {
         self.values.extend(other.values.clone());
         self.scopes.extend(other.scopes.clone());
     }
 
     /// Returns a hash that is equal on nodes with equal facts.
-    pub(crate) fn digest(&self, key: FingerprintKey) -> u64 {
+    pub fn digest(&self, key: FingerprintKey) -> u64 {
         key.fingerprint(&self.values)
     }
 

@@ -22,7 +22,7 @@ const READ_TOKEN: &str = "the read token";
 
 /// What puts a changed file to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Applied {
+pub enum Applied {
     OnReload,
     OnRestart,
 }
@@ -90,17 +90,17 @@ fn hash(path: &Path) -> io::Result<u64> {
 }
 
 /// Files that are loaded together, as they were then.
-pub(crate) struct FileSet(Vec<LoadedFile>);
+pub struct FileSet(Vec<LoadedFile>);
 
 impl FileSet {
     /// Records the files as they are now. It leaves out unreadable ones, whose loader fails unless they are optional.
-    pub(crate) fn read(settings: &Settings, applied: Applied) -> Self {
+    pub fn read(settings: &Settings, applied: Applied) -> Self {
         let files = paths(settings, applied).into_iter();
         Self(files.filter_map(|(name, path)| LoadedFile::read(name, path).ok()).collect())
     }
 
     /// Adds the content of the files that all nodes must share.
-    pub(crate) fn add_to(&self, facts: &mut Facts, key: FingerprintKey) {
+    pub fn add_to(&self, facts: &mut Facts, key: FingerprintKey) {
         for LoadedFile { name, loaded, .. } in &self.0 {
             if Rule::of(name) == Rule::Content || name == READ_TOKEN {
                 facts.add_fingerprint(&format!("the content of {name}"), "", key.fingerprint(loaded));
@@ -200,7 +200,7 @@ impl SettingsFile {
 }
 
 /// All files that a node has loaded, and does not load again by itself.
-pub(crate) struct LoadedFiles {
+pub struct LoadedFiles {
     pub settings: Option<SettingsFile>,
     pub on_restart: FileSet,
     pub on_reload: FileSet,
@@ -212,7 +212,7 @@ pub(crate) struct LoadedFiles {
 
 impl LoadedFiles {
     /// Describes each change that is not in use, with its remedy. Blocks on file I/O.
-    pub(crate) fn pending(&mut self) -> Vec<String> {
+    pub fn pending(&mut self) -> Vec<String> {
         let mut pending = self.on_reload.changes("send SIGHUP");
         if pending.is_empty() {
             // The change has been undone.

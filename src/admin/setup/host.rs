@@ -18,7 +18,7 @@ const INTERNET_MTU: u32 = 1500;
 const SYSCTLS: [(&str, u64); 2] = [("net.core.somaxconn", 1024), ("net.netfilter.nf_conntrack_max", 4096)];
 
 /// Adds what can be read now. A failure, as for lack of descriptors, leaves the fact out.
-pub(crate) fn add_host_facts(facts: &mut Facts) {
+pub fn add_host_facts(facts: &mut Facts) {
     if let Some(limit) = getrlimit(Resource::Nofile).current {
         facts.add("the open file limit", Scope::Limit { enough: 16_384 }, limit);
     }

@@ -21,38 +21,35 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-pub(crate) use self::certificate::Chain;
+pub use self::certificate::Chain;
 pub use self::comparison::{Difference, NodeFacts, compare};
-pub use self::facts::Facts;
-pub(crate) use self::facts::{CONNECTION_ID_KEYS, FingerprintKey};
-pub use self::files::SettingsFile;
-pub(crate) use self::files::{Applied, FileSet, LoadedFiles};
-pub(crate) use self::host::add_host_facts;
-pub(crate) use self::past::{Past, acl_change};
+pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey};
+pub use self::files::{Applied, FileSet, LoadedFiles, SettingsFile};
+pub use self::host::add_host_facts;
+pub use self::past::{Past, acl_change};
 pub use self::rules::{RULES, Rule, Scope};
-pub(crate) use self::values::with_values;
-pub use self::warnings::Warnings;
-pub(crate) use self::warnings::exposed_secrets;
+pub use self::values::with_values;
+pub use self::warnings::{Warnings, exposed_secrets};
 
 /// The state of a node's set-up.
 pub struct Setup {
-    pub(crate) key: FingerprintKey,
+    pub key: FingerprintKey,
     /// The facts that cannot change while the process runs.
-    pub(crate) fixed: Facts,
+    pub fixed: Facts,
     /// The facts about the access list files in use, which are costly to compute.
-    pub(crate) lists: ArcSwap<Facts>,
+    pub lists: ArcSwap<Facts>,
     /// Locked during file I/O.
-    pub(crate) files: Mutex<LoadedFiles>,
-    pub(crate) warnings: Mutex<Warnings>,
+    pub files: Mutex<LoadedFiles>,
+    pub warnings: Mutex<Warnings>,
     /// The facts of the live members, including this node, by digest.
-    pub(crate) known: ArcSwap<BTreeMap<u64, Arc<Facts>>>,
-    pub(crate) findings: ArcSwap<Findings>,
-    pub(crate) past: Past,
+    pub known: ArcSwap<BTreeMap<u64, Arc<Facts>>>,
+    pub findings: ArcSwap<Findings>,
+    pub past: Past,
 }
 
 /// The result of the last inspection.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub struct Findings {
     pub differences: Vec<Difference>,
     /// Changes on disk that are not in use, each with its remedy.
     pub pending: Vec<String>,

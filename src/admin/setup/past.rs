@@ -1,10 +1,9 @@
 //! Compares a node with its own past, which shows the changes that have reached all nodes.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,7 @@ const VOLATILE: &str = "net.netfilter.nf_conntrack_max";
 const KEY: &str = "the placement key";
 
 /// What a node has run so far, and how that has changed in the last hour.
-pub(crate) struct Past {
+pub struct Past {
     /// `None` without a data directory.
     file: Option<PathBuf>,
     /// Replaces the facts in use, whose limits are fitted to the memory that the node has found at its start.
@@ -53,7 +52,7 @@ impl Past {
     /// Reads what the last run has left, without writing. An unreadable file means that there is no past.
     ///
     /// `settings` are as the operator has given them. `secret` is the cluster's placement key.
-    pub(crate) fn read(settings: &Settings, secret: &[u8; 16]) -> Self {
+    pub fn read(settings: &Settings, secret: &[u8; 16]) -> Self {
         let file = settings.node.data_dir.as_ref().map(|dir| dir.join(FILE));
         let content = file.as_ref().and_then(|file| fs::read(file).ok());
         let record = content.and_then(|content| serde_json::from_slice(&content).ok());
@@ -68,7 +67,7 @@ impl Past {
     ///
     /// # Errors
     /// If the file cannot be written. The changes are then known only until the node stops.
-    pub(crate) fn observe(&self, facts: &Facts, now_millis: u64) -> io::Result<()> {
+    pub fn observe(&self, facts: &Facts, now_millis: u64) -> io::Result<()> {
         let mut current = facts.values.clone();
         current.extend(self.configured.values.clone());
         current.remove(VOLATILE);
@@ -100,7 +99,7 @@ impl Past {
     }
 
     /// Returns the changes of the last hour, newest first.
-    pub(crate) fn changes(&self, now_millis: u64) -> Vec<RecentChange> {
+    pub fn changes(&self, now_millis: u64) -> Vec<RecentChange> {
         let record = self.record.load();
         let recent = record.changes.iter().filter_map(|change| {
             let age_seconds = recent_age(change.time_unix_millis, now_millis)?;
@@ -113,7 +112,7 @@ impl Past {
 /// Sums up the last hour of a replicated list's `history`, which is newest first, without revealing any entry.
 ///
 /// Unlike a comparison of sizes, the history does not mistake a node that catches up for a change.
-pub(crate) fn acl_change(list: AclName, history: &[AclChange], now_millis: u64) -> Option<RecentChange> {
+pub fn acl_change(list: AclName, history: &[AclChange], now_millis: u64) -> Option<RecentChange> {
     let age = |change: &AclChange| recent_age(change.time_unix_millis, now_millis);
     let age_seconds = history.iter().find_map(age)?;
     let mut parts = Vec::new();

@@ -8,7 +8,7 @@ use super::rules::Rule;
 /// Returns `text`, followed by the values of the settings that it names as `section.key`.
 ///
 /// Readers may lack the token, so only numbers, durations, sizes and booleans are quoted.
-pub(crate) fn with_values(text: &str, settings: &Settings) -> String {
+pub fn with_values(text: &str, settings: &Settings) -> String {
     let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_' && it != '.');
     let names: Vec<&str> = words.map(|word| word.trim_matches('.')).filter(|word| word.contains('.')).collect();
     if names.is_empty() {

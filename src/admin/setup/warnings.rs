@@ -19,21 +19,21 @@ impl Warnings {
     }
 
     /// Replaces the warnings that can be fixed while the node runs.
-    pub(crate) fn set_rechecked(&mut self, warnings: Vec<String>) {
+    pub fn set_rechecked(&mut self, warnings: Vec<String>) {
         for warning in warnings.iter().filter(|warning| !self.rechecked.contains(warning)) {
             tracing::warn!("{warning}");
         }
         self.rechecked = warnings;
     }
 
-    pub(crate) fn all(&self) -> Vec<String> {
+    pub fn all(&self) -> Vec<String> {
         self.rechecked.iter().chain(&self.until_restart).cloned().collect()
     }
 }
 
 /// These are only warnings, because container runtimes mount secrets world-readable. Exposed files in
 /// `cluster.keys_dir` are an error, since `tidings cluster keys` creates them private.
-pub(crate) fn exposed_secrets(settings: &Settings) -> Vec<String> {
+pub fn exposed_secrets(settings: &Settings) -> Vec<String> {
     let own = settings.node.data_dir.as_ref().map(|dir| dir.join(SECRET));
     let secrets = [
         &settings.tls.key_file,

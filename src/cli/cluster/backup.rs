@@ -21,6 +21,7 @@ use tidings_tools::runtime::block_on;
 
 use super::node::make_data_dir;
 use super::refuse_newer_node;
+use crate::FEATURES;
 use crate::admin::AdminArgs;
 
 const TERMINAL: &str = "a terminal would corrupt the backup; redirect it, and run kubectl, docker or ssh without -t";
@@ -130,7 +131,7 @@ impl RestoreArgs {
         let Some(path) = &self.file else {
             let settings = config::load_node(config, &[])?;
             prepare_data_dir(&settings)?;
-            let Kept { users, torrents } = backup::accept_loss(&settings).map_err(failure)?;
+            let Kept { users, torrents } = backup::accept_loss(&settings, FEATURES).map_err(failure)?;
             if !settings.private.enabled {
                 return print("The node now goes on with the lists that it still has. Start it.\n").map(drop);
             }
@@ -147,7 +148,7 @@ impl RestoreArgs {
         };
         let dir = prepare_data_dir(&settings)?;
         let origin = if self.force { Origin::Any } else { Origin::SameCluster };
-        let restore = backup.begin(&settings, origin).map_err(failure)?;
+        let restore = backup.begin(&settings, FEATURES, origin).map_err(failure)?;
         let mut report = String::new();
         if let Some(text) = saved_settings {
             write_settings(&file, text).with_context(|| format!("cannot write {}", file.display()))?;

@@ -4,12 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tidings_common::clock::SystemClock;
-use tidings_common::frozen::Format;
+use tidings_common::frozen::{Format, Schema};
 use tidings_common::identity::Label;
 
 use super::net::SystemNet;
 use super::{Class, Dispatch, Link, LinkConfig, LinkLimits, Links, RemoteNode, Security, VERSIONS};
+use crate::rpc;
 use crate::rpc::Hello;
 
 /// Returns the samples of the RPC protocol.
@@ -67,4 +70,16 @@ pub async fn connect(from: &Links, to: &[(&str, &Links)]) {
 /// Whether all classes accept requests.
 pub fn is_up(link: &Link) -> bool {
     link.is_routable() && link.is_connected(Class::Bulk) && link.is_connected(Class::Deltas)
+}
+
+/// Asserts that `T` has its frozen schema and encoding, and decodes the examples of all versions.
+pub fn freeze<T: Serialize + DeserializeOwned>(name: &str) {
+    let format = rpc_format();
+    let schema = Schema::<T>::trace();
+    format.assert_unchanged(&format!("{name}.schema"), schema.text);
+    let file = format!("{name}.msgpack");
+    format.assert_unchanged(&file, rmp_serde::to_vec_named(&schema.examples).unwrap());
+    for sample in format.samples(&file) {
+        assert!(rpc::decode::<Vec<T>>(&sample.bytes).is_ok(), "cannot read {file} of version {}", sample.version);
+    }
 }

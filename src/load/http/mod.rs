@@ -21,8 +21,6 @@ use crate::sockets::{MAX_FAILURES, MAX_QUEUED, SECOND, Sockets, WorkerState};
 use crate::spec::{Spec, Target};
 use crate::workload::Workload;
 
-pub(crate) use Worker;
-
 /// Maximum response size in bytes. Larger responses count as malformed.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Interval between scans for timed-out requests.

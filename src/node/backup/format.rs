@@ -7,11 +7,11 @@ use std::path::{Component, Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use tidings_admin::{BackupPart, Contents};
 use tidings_common::format::{self, VERSION};
 use tidings_common::identity::Label;
 
 use super::{BackupError, io_error};
-use crate::admin::{BackupPart, Contents};
 
 /// The first line, without the format version.
 const SIGNATURE: &str = "tidings backup ";
@@ -62,7 +62,7 @@ impl Summary {
 
     fn add(&mut self, part: &BackupPart) {
         if let Contents::Accounts(page) = &part.contents {
-            *self.accounts.get_or_insert_default() += page.account_count() as u64;
+            *self.accounts.get_or_insert_default() += page.accounts.len() as u64;
         }
     }
 }

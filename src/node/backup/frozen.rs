@@ -1,10 +1,10 @@
 //! The released backup file. The samples of the tables and the ledger cover the changes and histories in it.
 
+use tidings_admin::BackupPart;
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{Format, Schema};
 
 use super::format::{Header, Writer};
-use crate::admin::BackupPart;
 
 #[test]
 fn backup_is_written_as_released() {

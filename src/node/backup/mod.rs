@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use tidings_accounting::StorageError;
+use tidings_admin::BackupPart;
 use tidings_api::{ApiClient, ClientError};
 use tidings_common::files::{TEMPORARY, sync_dir};
 use tidings_common::format::NewerFormat;
@@ -26,9 +26,11 @@ use tidings_tracker::partition::snapshot::DataDirError;
 
 use self::format::{Header, Root, SavedFile, Writer};
 pub use self::format::{Summary, fuzz};
-pub use self::restore::{Backup, Kept, Restore, Restored, accept_loss};
-use crate::admin::BackupPart;
+pub use self::restore::{Backup, Restore, Restored, accept_loss};
 use crate::enrollment::LISTS_FILE;
+use crate::server::StartError;
+pub use crate::server::features::Kept;
+use crate::server::features::MissingFeature;
 
 /// The files in the data directory that identify a node. All others are data or caches.
 const IDENTITY_FILES: [&str; 4] = ["admin-token", "secret", "seeds", LISTS_FILE];
@@ -63,13 +65,15 @@ pub enum BackupError {
     #[error(transparent)]
     DataDir(DataDirError),
     #[error(transparent)]
-    Site(#[from] IdentityError),
+    Identity(#[from] IdentityError),
     #[error(transparent)]
     Keys(#[from] tidings_pki::PkiError),
     #[error(transparent)]
     Tables(#[from] MetadataError),
     #[error(transparent)]
-    Accounts(#[from] StorageError),
+    Files(#[from] StartError),
+    #[error(transparent)]
+    MissingFeature(#[from] MissingFeature),
 }
 
 fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {

@@ -6,7 +6,7 @@ use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidings_accounting::Storage;
+use tidings_admin::{BackupPart, Contents};
 use tidings_cluster::key_dir::CA;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
@@ -20,8 +20,8 @@ use tidings_tracker::tables::Tables;
 
 use super::format::{self, Header, Root, SavedFile, Summary};
 use super::{BackupError, io_error};
-use crate::admin::{BackupPart, Contents};
 use crate::data_dir::{check_data, mode_settings};
+use crate::server::features::{Features, Kept, PrivateFiles};
 
 /// An open backup, of which only the beginning has been read.
 pub struct Backup {
@@ -35,6 +35,7 @@ pub struct Backup {
 pub struct Restore<'a> {
     backup: &'a Backup,
     settings: &'a Settings,
+    features: Features,
     dir: &'a Path,
     data: DataLabel,
     /// The data directory's.
@@ -44,13 +45,6 @@ pub struct Restore<'a> {
     /// What the backup contains.
     pub summary: Summary,
     _lock: DataDir,
-}
-
-/// The rows that a node has when a loss is accepted.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Kept {
-    pub users: usize,
-    pub torrents: usize,
 }
 
 /// What a restore has done, apart from merging.
@@ -109,7 +103,13 @@ impl Backup {
     /// # Errors
     /// If the node is running, the backup is damaged or has another origin, or a file cannot be written. The data is
     /// then unchanged.
-    pub fn begin<'a>(&'a self, settings: &'a Settings, origin: Origin) -> Result<Restore<'a>, BackupError> {
+    pub fn begin<'a>(
+        &'a self,
+        settings: &'a Settings,
+        features: Features,
+        origin: Origin,
+    ) -> Result<Restore<'a>, BackupError> {
+        let features = features.select(settings)?;
         if self.label.mode == Mode::Private && !settings.private.enabled {
             return Err(BackupError::NotPrivate);
         }
@@ -121,9 +121,17 @@ impl Backup {
             // Before the verification, which is slow, so that a kill during it leaves no directory that looks new.
             let label = data.begin_restore(mode_settings(settings), self.label, origin)?;
             match self.verify() {
-                Ok(summary) => {
-                    Ok(Restore { backup: self, settings, dir, data, label, is_repeated, summary, _lock: lock })
-                }
+                Ok(summary) => Ok(Restore {
+                    backup: self,
+                    settings,
+                    features,
+                    dir,
+                    data,
+                    label,
+                    is_repeated,
+                    summary,
+                    _lock: lock,
+                }),
                 Err(error) => {
                     data.cancel_restore()?;
                     Err(error)
@@ -151,16 +159,15 @@ impl Restore<'_> {
     /// If a file cannot be written. The restore must then be repeated.
     pub fn finish(self) -> Result<Restored, BackupError> {
         tidings_pki::with_dir(self.dir, || {
-            let volume = self.data.open()?;
-            let tables = open_tables(self.settings, volume.clone())?;
-            let mut storage = Storage::open(volume)?;
+            let (tables, mut private) = open_tables(self.settings, self.features, self.data.open()?)?;
             let mut restored = self.restore_identity()?;
             let mut table_restore = TableRestore::default();
             self.backup.read(|part| match &part.contents {
                 Contents::Table(part) => Ok(table_restore.add(&tables.metadata, part)?),
                 Contents::Accounts(page) => {
-                    restored.has_other_ledger |= storage.has_other_ledger(page);
-                    Ok(storage.restore(page)?)
+                    let files = private.as_mut().ok_or(BackupError::NotPrivate)?;
+                    restored.has_other_ledger |= files.has_other_ledger(page);
+                    Ok(files.restore(page)?)
                 }
             })?;
             if self.summary.accounts.is_some() {
@@ -220,19 +227,20 @@ impl Restore<'_> {
 ///
 /// # Errors
 /// If the node is running or could not start on the directory, or a file cannot be written.
-pub fn accept_loss(settings: &Settings) -> Result<Kept, BackupError> {
+pub fn accept_loss(settings: &Settings, features: Features) -> Result<Kept, BackupError> {
+    let features = features.select(settings)?;
     let dir = settings.node.data_dir.as_deref().ok_or(BackupError::NoDataDir)?;
     tidings_pki::with_dir(dir, || {
         let _lock = lock(dir)?;
         let volume = check_data(settings)?.ok_or(BackupError::NoDataDir)?.open()?;
-        let tables = open_tables(settings, volume.clone())?;
-        let Some(directory) = &tables.directory else {
+        let (tables, private) = open_tables(settings, features, volume)?;
+        let Some(mut files) = private else {
             tables.metadata.accept_loss()?;
             return Ok(Kept::default());
         };
-        Storage::open(volume)?.mark_complete(rand::random())?;
+        let kept = files.accept_loss()?;
         tables.metadata.mark_complete()?;
-        Ok(Kept { users: directory.users.snapshot().row_count(), torrents: directory.torrents.snapshot().row_count() })
+        Ok(kept)
     })
 }
 
@@ -244,9 +252,13 @@ fn lock(dir: &Path) -> Result<DataDir, BackupError> {
     })
 }
 
-fn open_tables(settings: &Settings, volume: Arc<dyn Volume>) -> Result<Tables, BackupError> {
+fn open_tables(
+    settings: &Settings,
+    features: Features,
+    volume: Arc<dyn Volume>,
+) -> Result<(Tables, Option<Box<dyn PrivateFiles>>), BackupError> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
     let access = Arc::new(Access::new(FileLists::default(), settings, 0, Arc::new(Emergency::new(settings))));
     let metadata = Metadata::on_volume(volume, clock.clone(), rand::random());
-    Ok(Tables::open_in(metadata, &access, &clock, settings.private.enabled)?)
+    Ok(features.open_tables(metadata, &access, &clock)?)
 }

@@ -19,11 +19,10 @@ use std::sync::Arc;
 pub use client::{ClientError, join};
 pub(crate) use revocation::{LISTS_FILE, RevocationMark, SavedLists};
 pub(crate) use seeds::add_remembered_seeds;
+use tidings_admin::Context;
 use tidings_tracker::workers::Workers;
 pub use token::JoinToken;
 use tokio::net::TcpListener;
-
-use crate::admin::Context;
 
 /// Settings that a joining node copies from the issuer.
 pub const CLUSTER_WIDE_SETTINGS: [&str; 13] = [

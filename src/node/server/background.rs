@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_accounting::Accounting;
+use tidings_admin::{self as admin, Context};
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::metadata::Metadata;
@@ -13,8 +13,8 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::core::Core;
+use super::features::PrivateMode;
 use super::{heap, inspection};
-use crate::admin::{self, Context};
 
 const CLIENT_DATA_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -36,8 +36,8 @@ pub(crate) fn spawn_process_workers(
 }
 
 /// Spawns the worker that manages the heap. In private mode, it follows the ledger's checkpoints.
-pub(crate) fn spawn_heap(workers: &Workers, core: &Core, accounting: Option<Arc<Accounting>>) {
-    workers.spawn("heap", (core.routes.clone(), accounting), |(routes, accounting)| heap::run(routes, accounting));
+pub(crate) fn spawn_heap(workers: &Workers, core: &Core, private: Option<Arc<dyn PrivateMode>>) {
+    workers.spawn("heap", (core.routes.clone(), private), |(routes, private)| heap::run(routes, private));
 }
 
 /// Spawns the workers that need a fully assembled node.
@@ -60,9 +60,6 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     workers.spawn("blocked-connections", context.http.clone(), |http| {
         http.connections.clone().close_blocked(http.access.clone())
     });
-    if let Some(webtorrent) = &context.webtorrent {
-        webtorrent.spawn_renewal(workers);
-    }
     if let Some(tls) = context.http.tls.clone().filter(|_| context.settings.tls.shared) {
         workers.spawn("shared-certificate", (context.certificate.clone(), tls), |(shared, tls)| shared.serve(tls));
     }

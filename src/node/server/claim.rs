@@ -1,24 +1,24 @@
-//! The site of a starting node, and how a node without data finds that of its cluster.
+//! The cluster identity of a starting node, and how a node without data finds that of its cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_cluster::{Conflict, Difference, Disagreement, NodeId};
+use tidings_admin::{ClusterView, Context};
+use tidings_cluster::{Conflict, Difference, Disagreement};
 use tidings_common::identity::{Claim, ClusterId, DataLabel, IdentityError, Label};
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_tracker::tables::Tables;
 use tokio::time::sleep;
 
-use super::private::neighbours;
+use super::features::PrivateMode;
 use super::secret::Secret;
-use crate::admin::{ClusterView, Context};
 use crate::data_dir::mode_settings;
 
 const ADOPTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The site that a node runs as.
-pub(crate) struct Site {
+/// The cluster identity that a node runs with.
+pub(crate) struct ClaimedIdentity {
     pub label: Label,
     /// `None` without a data directory.
     pub volume: Option<Arc<dyn Volume>>,
@@ -26,8 +26,8 @@ pub(crate) struct Site {
     pub is_derived: bool,
 }
 
-impl Site {
-    /// Nodes that begin with the same key derive the same site, so they need not agree on one.
+impl ClaimedIdentity {
+    /// Nodes that begin with the same key derive the same cluster identity, so they need not agree on one.
     pub(super) fn claim(
         settings: &Settings,
         data: Option<DataLabel>,
@@ -51,16 +51,25 @@ impl Site {
 
     /// Whether the node has nothing to lose by giving way in this conflict.
     pub(super) fn may_yield(&self, conflict: &Conflict, tables: &Tables) -> bool {
-        self.is_derived && other_site(conflict).is_some() && tables.is_blank()
+        self.is_derived && other_identity(conflict).is_some() && tables.is_blank()
     }
 
-    /// Waits until the node meets the site that it should be a part of instead.
-    pub(super) async fn find_other(&self, context: &Context, view: &ClusterView) -> ClusterId {
+    /// Waits until the node meets the cluster identity that it should adopt instead.
+    pub(super) async fn find_other(
+        &self,
+        context: &Context,
+        view: &ClusterView,
+        private: Option<&dyn PrivateMode>,
+    ) -> ClusterId {
         let mut conflicts = view.conflict.clone();
         loop {
             let conflict = conflicts.borrow_and_update().clone();
-            match conflict.filter(|conflict| self.may_yield(conflict, &context.tables)).as_ref().and_then(other_site) {
-                Some((id, disagreement)) if is_newcomer(context, view, disagreement) => return id,
+            match conflict
+                .filter(|conflict| self.may_yield(conflict, &context.tables))
+                .as_ref()
+                .and_then(other_identity)
+            {
+                Some((id, disagreement)) if is_newcomer(context, view, private, disagreement) => return id,
                 Some(_) => sleep(ADOPTION_CHECK_INTERVAL).await,
                 None if conflicts.changed().await.is_ok() => {}
                 None => std::future::pending().await,
@@ -69,7 +78,7 @@ impl Site {
     }
 }
 
-const fn other_site(conflict: &Conflict) -> Option<(ClusterId, &Disagreement)> {
+const fn other_identity(conflict: &Conflict) -> Option<(ClusterId, &Disagreement)> {
     match conflict {
         Conflict::Disagreement(it @ Disagreement { difference: Difference::Identity { theirs, .. }, .. }) => {
             Some((*theirs, it))
@@ -78,15 +87,18 @@ const fn other_site(conflict: &Conflict) -> Option<(ClusterId, &Disagreement)> {
     }
 }
 
-/// Whether nothing shows that the derived site exists. If it does, the other one is the stranger.
-fn is_newcomer(context: &Context, view: &ClusterView, disagreement: &Disagreement) -> bool {
+/// Whether nothing shows that the derived cluster identity exists. If it does, the other one is the stranger.
+fn is_newcomer(
+    context: &Context,
+    view: &ClusterView,
+    private: Option<&dyn PrivateMode>,
+    disagreement: &Disagreement,
+) -> bool {
     let me = &context.settings.node.id;
-    let alive = neighbours(view, &me.as_str().into(), false).alive;
-    let Some(private) = &context.http.private else {
+    let alive = view.other_nodes(&me.as_str().into());
+    let Some(private) = private else {
         let is_alone = alive.is_empty() && context.tables.roster.list().into_iter().all(|(id, _)| id == *me);
         return is_alone || disagreement.outvoted;
     };
-    let replicas = private.accounting.replicas();
-    let is_new = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.profile.is_new);
-    !private.has_tables() && private.accounting.is_new() && alive.iter().all(is_new)
+    private.is_blank(&alive)
 }

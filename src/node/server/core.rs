@@ -13,12 +13,11 @@ use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Supervisor, SupervisorArguments,
-    SupervisorMessage,
+    AnnounceSink, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Supervisor,
+    SupervisorArguments, SupervisorMessage,
 };
 use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, StaleCache};
 use tidings_tracker::workers::WorkerRegistry;
-use tidings_webtorrent::WebTorrent;
 
 /// Maximum number of remote swarms in the stale cache.
 const MAX_STALE_SWARMS: usize = 65_536;
@@ -32,8 +31,6 @@ pub struct Core {
     pub router: Router,
     /// `None` on a standalone node.
     pub routes: Option<SharedRoutes>,
-    /// `None` unless `announce.webtorrent` is set.
-    pub webtorrent: Option<Arc<WebTorrent>>,
     pub workers: WorkerRegistry,
     /// Maximum number of requests in flight to one owner.
     pub in_flight: usize,
@@ -50,6 +47,8 @@ impl Core {
         me: Option<&NodeDescriptor>,
         clock: Arc<dyn Clock>,
         traces: Traces,
+        sink: Option<Arc<dyn AnnounceSink>>,
+        workers: WorkerRegistry,
     ) -> Self {
         let hash = KeyedHash::new(placement);
         let partitions = PartitionCount::new(settings.cluster.partitions);
@@ -80,7 +79,7 @@ impl Core {
                 .clone()
                 .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
             outcomes: Arc::new(outcomes),
-            events: settings.events.enabled.then(Arc::default),
+            sink,
         });
 
         let owners = Arc::new(Owners::new(hash, partitions));
@@ -90,8 +89,7 @@ impl Core {
             common,
             router,
             routes,
-            webtorrent: None,
-            workers: WorkerRegistry::default(),
+            workers,
             in_flight: limits.max_in_flight,
             hint_bytes: limits.max_hint_queue_size,
         }
@@ -143,7 +141,7 @@ fn cluster_routing(
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
         traces: common.outcomes.traces().clone(),
-        events: common.events.clone(),
+        sink: common.sink.clone(),
         metrics: RouterMetrics::default(),
     })
 }

@@ -3,43 +3,19 @@
 use std::io::{self, ErrorKind};
 
 use hyper::header::InvalidHeaderName;
-use tidings_accounting::StorageError;
 use tidings_api::TokenError;
 use tidings_cluster::KeyDirError;
 use tidings_common::identity::IdentityError;
 use tidings_common::record_log::LogError;
-use tidings_events::ExportError;
 use tidings_tracker::access::ListError;
 use tidings_tracker::frontend::http::TlsError;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::partition::snapshot::DataDirError;
 
 use super::cluster::ClusterError;
+use super::features::MissingFeature;
 use super::secret::SecretError;
 use super::sockets::{BindError, UnixBindError};
-
-/// Whether a retry with the same settings may succeed.
-fn is_transient(error: &io::Error) -> bool {
-    let by_number = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::EIO].map(Some).contains(&error.raw_os_error());
-    by_number
-        || matches!(
-            error.kind(),
-            ErrorKind::AddrInUse
-                | ErrorKind::AddrNotAvailable
-                | ErrorKind::NetworkDown
-                | ErrorKind::NetworkUnreachable
-                | ErrorKind::HostUnreachable
-                | ErrorKind::StorageFull
-                | ErrorKind::QuotaExceeded
-                | ErrorKind::FileTooLarge
-                | ErrorKind::ResourceBusy
-                | ErrorKind::StaleNetworkFileHandle
-                | ErrorKind::TimedOut
-                | ErrorKind::Interrupted
-                | ErrorKind::WouldBlock
-                | ErrorKind::OutOfMemory
-        )
-}
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -52,9 +28,10 @@ pub enum StartError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     #[error(transparent)]
-    Accounting(#[from] StorageError),
-    #[error(transparent)]
-    Events(#[from] ExportError),
+    MissingFeature(#[from] MissingFeature),
+    /// An optional feature has failed. If it `is_transient`, a retry with the same settings may succeed.
+    #[error("{error}")]
+    Feature { error: Box<dyn std::error::Error + Send + Sync>, is_transient: bool },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("announce.proxy_header is not a valid header name: {0}")]
@@ -66,7 +43,7 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Site(#[from] IdentityError),
+    Identity(#[from] IdentityError),
     #[error(transparent)]
     AdminToken(#[from] TokenError),
     /// The operating system denied a thread, a socket option or a similar resource.
@@ -77,6 +54,30 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Returns true if an operation that has failed with `error` may succeed when it is retried.
+    pub fn is_transient_io(error: &io::Error) -> bool {
+        let by_number =
+            [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::EIO].map(Some).contains(&error.raw_os_error());
+        by_number
+            || matches!(
+                error.kind(),
+                ErrorKind::AddrInUse
+                    | ErrorKind::AddrNotAvailable
+                    | ErrorKind::NetworkDown
+                    | ErrorKind::NetworkUnreachable
+                    | ErrorKind::HostUnreachable
+                    | ErrorKind::StorageFull
+                    | ErrorKind::QuotaExceeded
+                    | ErrorKind::FileTooLarge
+                    | ErrorKind::ResourceBusy
+                    | ErrorKind::StaleNetworkFileHandle
+                    | ErrorKind::TimedOut
+                    | ErrorKind::Interrupted
+                    | ErrorKind::WouldBlock
+                    | ErrorKind::OutOfMemory
+            )
+    }
+
     /// Whether a retry with the same settings may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
@@ -86,16 +87,14 @@ impl StartError {
             | Self::Secret(SecretError::Read { error, .. } | SecretError::Write { error, .. })
             | Self::DataDir(DataDirError::Unusable { error, .. } | DataDirError::Unreadable { error, .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Read { error, .. }))
-            | Self::Site(IdentityError::Log(LogError::Io { error, .. }))
+            | Self::Identity(IdentityError::Log(LogError::Io { error, .. }))
             | Self::AdminToken(TokenError::Io { error, .. })
-            | Self::Events(ExportError::Dir { error, .. })
             | Self::Metadata(MetadataError::Storage(LogError::Io { error, .. }))
-            | Self::Accounting(StorageError::Log(LogError::Io { error, .. }))
-            | Self::System(error) => is_transient(error),
+            | Self::System(error) => Self::is_transient_io(error),
+            Self::Feature { is_transient, .. } => *is_transient,
             // A stopping node may close its logs shortly after it has released the data directory.
             Self::DataDir(DataDirError::InUse { .. })
-            | Self::Site(IdentityError::Log(LogError::InUse { .. }))
-            | Self::Accounting(StorageError::Log(LogError::InUse { .. }))
+            | Self::Identity(IdentityError::Log(LogError::InUse { .. }))
             | Self::Metadata(MetadataError::InUse { .. })
             | Self::Cluster(ClusterError::Keys(KeyDirError::Clock { .. })) => true,
             Self::Cluster(ClusterError::LocalAddress { .. }) => false,
@@ -104,13 +103,12 @@ impl StartError {
             }
             Self::AccessList(_)
             | Self::Metadata(_)
-            | Self::Events(_)
             | Self::Tls(_)
             | Self::ProxyHeader(_)
             | Self::Secret(_)
             | Self::DataDir(DataDirError::Newer(_))
-            | Self::Site(_)
-            | Self::Accounting(_)
+            | Self::Identity(_)
+            | Self::MissingFeature(_)
             | Self::AdminToken(_)
             | Self::Actor(_) => false,
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidings_admin::setup::{Applied, FileSet, FingerprintKey, Setup};
 use tidings_cluster::KeyDir;
 use tidings_common::clock::Clock;
 use tidings_common::format::{self, FormatError};
@@ -13,14 +14,13 @@ use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
 
+use super::claim::ClaimedIdentity;
 use super::cluster::{Cluster, Keys};
 use super::error::{ReloadError, StartError};
 use super::frontends::Frontends;
 use super::inspection::list_facts;
 use super::secret::Secret;
-use super::site::Site;
 use crate::data_dir::check_data;
-use crate::setup::{Applied, FileSet, FingerprintKey, Setup};
 
 /// The files read at startup.
 pub(crate) struct Files {
@@ -30,7 +30,7 @@ pub(crate) struct Files {
     pub data_dir: Option<DataDir>,
     pub keys: Option<(Keys, KeyDir)>,
     pub secret: Secret,
-    pub site: Site,
+    pub claim: ClaimedIdentity,
     pub tls: Option<Arc<Tls>>,
 }
 
@@ -56,11 +56,11 @@ impl Files {
             tls.load_client_cas(file)?;
         }
         let tls = tls.map(Arc::new);
-        let site = Site::claim(settings, data, &secret, adopted)?;
+        let claim = ClaimedIdentity::claim(settings, data, &secret, adopted)?;
         if let Some(dir) = &data_dir {
-            dir.claim(site.label)?;
+            dir.claim(claim.label)?;
         }
-        Ok(Self { on_reload, lists, data_dir, keys, secret, site, tls })
+        Ok(Self { on_reload, lists, data_dir, keys, secret, claim, tls })
     }
 }
 

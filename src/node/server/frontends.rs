@@ -9,10 +9,10 @@ use tidings_protocol::ExternalAddrs;
 use tidings_protocol::answered_by::AnsweredBy;
 use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::{
-    Connections, FullScrape, FullScrapeSlots, HttpContext, HttpMetrics, HttpOptions, Tls,
+    Connections, FullScrape, FullScrapeSlots, HttpContext, HttpMetrics, HttpOptions, Tls, UpgradeHandler,
 };
 use tidings_tracker::frontend::udp::{ConnectionIds, UdpContext};
-use tidings_tracker::private::Private;
+use tidings_tracker::gate::Authorizer;
 use tidings_tracker::router::FullScrapes;
 
 use super::core::Core;
@@ -43,12 +43,18 @@ impl FrontendParts {
 }
 
 impl Frontends {
-    /// With `private`, both frontends require credentials.
-    pub(crate) fn new(settings: &Settings, core: &Core, parts: FrontendParts, private: Option<Arc<Private>>) -> Self {
+    /// With an `authorizer`, both frontends require credentials.
+    pub(crate) fn new(
+        settings: &Settings,
+        core: &Core,
+        parts: FrontendParts,
+        authorizer: Option<Arc<dyn Authorizer>>,
+        upgrades: Option<Arc<dyn UpgradeHandler>>,
+    ) -> Self {
         let FrontendParts { connection_ids, options, access, tls } = parts;
-        let udp = udp_context(settings, core, connection_ids, access.clone(), private.clone());
-        let http = http_context(options, core, access, private, tls, settings.announce.full_scrape);
-        Self { udp: Arc::new(udp), http: Arc::new(http) }
+        let udp = udp_context(settings, core, connection_ids, access.clone(), authorizer.clone());
+        let http = http_context(options, core, access, authorizer, tls, settings.announce.full_scrape);
+        Self { udp: Arc::new(udp), http: Arc::new(HttpContext { upgrades, ..http }) }
     }
 }
 
@@ -57,7 +63,7 @@ fn udp_context(
     core: &Core,
     connection_ids: Arc<ArcSwap<ConnectionIds>>,
     access: Arc<Access>,
-    private: Option<Arc<Private>>,
+    authorizer: Option<Arc<dyn Authorizer>>,
 ) -> UdpContext {
     let announce = &settings.announce;
     UdpContext {
@@ -73,7 +79,7 @@ fn udp_context(
         clock: core.common.clock.clone(),
         traces: core.common.outcomes.traces().clone(),
         outcomes: core.common.outcomes.clone(),
-        private,
+        authorizer,
     }
 }
 
@@ -82,7 +88,7 @@ pub fn http_context(
     options: HttpOptions,
     core: &Core,
     access: Arc<Access>,
-    private: Option<Arc<Private>>,
+    authorizer: Option<Arc<dyn Authorizer>>,
     tls: Option<Arc<Tls>>,
     full_scrape: bool,
 ) -> HttpContext {
@@ -97,8 +103,8 @@ pub fn http_context(
     let connections = Arc::new(Connections::new(&options, core.common.outcomes.clone(), metrics.clone()));
     HttpContext {
         statistics: OnceLock::new(),
-        private,
-        upgrades: core.webtorrent.clone().map(|webtorrent| webtorrent as _),
+        authorizer,
+        upgrades: None,
         options,
         router: core.router.clone(),
         access,

@@ -18,11 +18,12 @@ use std::time::Duration;
 
 use procfs::ProcResult;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
-use tidings_accounting::Accounting;
 use tidings_tracker::net::{advise_huge_pages, trim_heap};
 use tidings_tracker::partition::SharedRoutes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::features::PrivateMode;
 
 /// Memory touched before its mapping is found stays on small pages until the kernel collapses them.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ impl Checkpoints {
 }
 
 /// Never returns. Missing `/proc` or huge pages are not a failure.
-pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Accounting>>) {
+pub(crate) async fn run(routes: Option<SharedRoutes>, private: Option<Arc<dyn PrivateMode>>) {
     let mut ticks = interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut advised = Vec::new();
@@ -65,7 +66,7 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Acc
     let mut trim_at = None;
     let mut check_at = None;
     let mut checkpoints = Checkpoints::default();
-    let wants_huge_pages = accounting.is_none();
+    let wants_huge_pages = private.is_none();
     if !wants_huge_pages {
         // Some systems provide them without a request. A kernel that refuses this has none.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -75,7 +76,7 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, accounting: Option<Arc<Acc
         if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
             trim_at = Some(now + TRIM_DELAY);
         }
-        let has_settled = accounting.as_ref().is_some_and(|it| checkpoints.has_ended(it.unsettled_len()));
+        let has_settled = private.as_ref().is_some_and(|it| checkpoints.has_ended(it.unsettled_len()));
         let trim = trim_at.take_if(|at| *at <= now).is_some() || has_settled;
         if trim || check_at.is_some_and(|at| at <= now) {
             let task = spawn_blocking(move || {

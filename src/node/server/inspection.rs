@@ -1,4 +1,4 @@
-//! The worker that inspects this node's [set-up](crate::setup), and compares it with the other members'.
+//! The worker that inspects this node's [set-up](tidings_admin::setup), and compares it with the other members'.
 //!
 //! Gossip carries only a digest of each node's facts. A node fetches the facts of each digest once, so a cluster in
 //! which nothing changes exchanges none.
@@ -11,6 +11,11 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tidings_admin::setup::{
+    Applied, CONNECTION_ID_KEYS, Chain, Difference, Facts, FileSet, Findings, FingerprintKey, LoadedFiles, NodeFacts,
+    Past, Scope, SettingsFile, Setup, Warnings, add_host_facts, compare, exposed_secrets,
+};
+use tidings_admin::{ClusterView, Context, ReportRequest};
 use tidings_cluster::link::Class;
 use tidings_cluster::{Member, Members, NodeId, rpc};
 use tidings_config::Settings;
@@ -23,11 +28,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::cluster::Keys;
 use super::restarts::Restarts;
 use super::secret::Secret;
-use crate::admin::{ClusterView, Context, ReportRequest};
-use crate::setup::{
-    Applied, CONNECTION_ID_KEYS, Chain, Difference, Facts, FileSet, Findings, FingerprintKey, LoadedFiles, NodeFacts,
-    Past, Scope, SettingsFile, Setup, Warnings, add_host_facts, compare, exposed_secrets,
-};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which a difference or a changed file must last, since files are replaced and reloaded one after another.

@@ -4,11 +4,12 @@
 //! node's state. Simulations and tests build these parts individually.
 
 mod background;
+mod claim;
 pub mod cluster;
 pub mod core;
 pub mod descriptors;
 mod error;
-mod events;
+pub mod features;
 mod files;
 pub mod frontends;
 mod heap;
@@ -16,12 +17,10 @@ mod inspection;
 mod memory;
 mod network;
 mod owner_restarts;
-mod private;
 mod pseudonyms;
 mod restarts;
 mod scaling;
 mod secret;
-mod site;
 mod sockets;
 mod startup_retry;
 mod threads;
@@ -34,10 +33,14 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use ractor::ActorRef;
+use tidings_admin as admin;
+pub use tidings_admin::Addrs;
+use tidings_admin::setup::{Past, SettingsFile, Warnings};
 use tidings_api::Token;
 use tidings_cluster::{Conflict, KeyDir};
 use tidings_common::clock::Clock;
 use tidings_common::identity::ClusterId;
+use tidings_common::task::run_blocking;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::TraceExport;
@@ -47,17 +50,17 @@ use tidings_tracker::metadata::Metadata;
 use tidings_tracker::net::inherited::{self, InheritedSockets};
 use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
 use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
-use tidings_tracker::private::{HandoverError, Private};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
-use tidings_tracker::workers::Workers;
-use tidings_webtorrent::WebTorrent;
+use tidings_tracker::workers::{WorkerRegistry, Workers};
 
+use self::claim::ClaimedIdentity;
 use self::cluster::Keys;
 pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource};
 pub use self::core::Core;
 pub(crate) use self::error::ReloadError;
 pub use self::error::StartError;
+use self::features::{EventStream, Features, NodeParts, PrivateFiles, PrivateMode, WebTorrentTracker};
 pub(crate) use self::files::Installed;
 use self::files::{Files, Reloaded};
 use self::frontends::FrontendParts;
@@ -65,26 +68,22 @@ pub(crate) use self::frontends::Frontends;
 use self::owner_restarts::OwnerRestarts;
 use self::pseudonyms::ClientKeys;
 pub use self::secret::{Secret, SecretError};
-use self::site::Site;
 pub use self::sockets::BindError;
 use self::sockets::Sockets;
 use self::startup_retry::StartupRetry;
 use self::threads::Threads;
-use crate::admin;
-pub use crate::admin::Addrs;
-use crate::setup::{Past, SettingsFile, Warnings};
 
 /// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
 /// size and throughput.
 const OWNERS_PER_THREAD: usize = 2;
-/// Time for another node to confirm the last announces. With the handoff, it fits the usual grace period of a minute.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const OWNER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the process knows about a node before starting it.
 #[derive(Default)]
 pub struct Launch {
-    /// The site that [`Node::other_site`] has returned before a restart.
+    /// The optional features that the binary was built with.
+    pub features: Features,
+    /// The cluster identity that [`Node::other_identity`] has returned before a restart.
     pub adopted: Option<ClusterId>,
     /// The source of the settings, which is watched for changes.
     pub settings_file: Option<SettingsFile>,
@@ -94,12 +93,13 @@ pub struct Launch {
 /// A running node.
 pub struct Node {
     context: Arc<admin::Context>,
-    site: Site,
+    claim: ClaimedIdentity,
     frontends: Frontends,
     supervisor: ActorRef<SupervisorMessage>,
     snapshots: Option<Snapshots>,
     threads: Threads,
     cluster: Option<Cluster>,
+    private: Option<Arc<dyn PrivateMode>>,
     admin: Option<admin::Server>,
     /// The issuer and certificate renewal. Stopped first, so that no node joins through one that is leaving.
     enrollment: Workers,
@@ -111,7 +111,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node, using the current runtime as its control runtime. Tracing is off without an `export`.
+    /// Starts a node without optional features, using the current runtime as its control runtime.
+    /// Tracing is off without an `export`.
     ///
     /// # Errors
     /// If a file, socket or thread is unavailable, or the cluster rejects the node. Parts already started are stopped.
@@ -128,19 +129,20 @@ impl Node {
     /// # Errors
     /// The same.
     pub async fn launch(
-        Launch { adopted, settings_file, mut warnings }: Launch,
+        Launch { features, adopted, settings_file, mut warnings }: Launch,
         mut settings: Settings,
         clock: Arc<dyn Clock>,
         export: Option<&TraceExport>,
     ) -> Result<Self, StartError> {
+        let features = features.select(&settings)?;
         let configured = settings.clone();
         settings.limits.fit_into(memory::available());
         crate::enrollment::add_remembered_seeds(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock, adopted)).await?;
-        let site = files.site;
-        let identify = async || Ok(Identity::new(&settings, &files.secret, site.label, &*clock, &mut warnings).await?);
+        let claim = files.claim;
+        let identify = async || Ok(Identity::new(&settings, &files.secret, claim.label, &*clock, &mut warnings).await?);
         let identity = retry.attempt(identify).await?;
         let tokens = load_tokens(&settings, &mut warnings)?;
         tracing::debug!(event = "files_loaded", "files loaded");
@@ -155,16 +157,17 @@ impl Node {
         let key = &files.secret.placement;
         let client_keys = ClientKeys::new(&files.secret, identity.is_some());
         let traces = client_keys.tracer(export, clock.clone());
-        let mut core = Core::new(&settings, key, identity.as_ref().map(|identity| &identity.me), clock, traces);
+        let workers = WorkerRegistry::default();
+        let exporter = workers.group();
+        let events = retry.attempt(async || start_events(features, &settings, &clock, &client_keys, &exporter)).await?;
+        let me = identity.as_ref().map(|identity| &identity.me);
+        let core = Core::new(&settings, key, me, clock, traces, events.clone().map(|it| it as _), workers);
 
         let access = Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone());
         let access = Arc::new(access.with_bans(core.common.bans.clone()).with_pseudonyms(client_keys.of_busiest));
-        let tables = retry.attempt(async || open_tables(&site, &settings, &access, &core)).await?;
-        let storage = retry.attempt(async || private::open(&tables).await).await?;
+        let (tables, private) = retry.attempt(async || open_tables(features, &claim, &access, &core).await).await?;
         let frontends = FrontendParts::new(&settings, client_keys.connection_ids, access.clone(), files.tls.clone())?;
         let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
-        let exporter = core.workers.group();
-        retry.attempt(async || events::start(&settings, &core, frontends.connection_ids.clone(), &exporter)).await?;
 
         let mut threads = Threads::start(sockets, &core.workers)?;
         let restarts = OwnerRestarts::default();
@@ -172,36 +175,30 @@ impl Node {
         let control_loop = Arc::new(EventLoop::new("control".into()));
         background::spawn_process_workers(&background, &core, &control_loop, files.tls, settings.private.enabled);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
-        core.webtorrent = start_webtorrent(&settings, &core, access, &threads);
+        let webtorrent = start_webtorrent(features, &settings, &core, access, &threads);
 
         // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
         // pulls fetch only what is not on disk.
         let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts, &background).await?;
-        let cluster = start_cluster(&settings, &core, identity, files.keys, &restarts).await?;
-        let metadata = cluster.as_ref().map(|it| it.attach_tables(&tables, &settings, &core.common.outcomes));
-        let replication = cluster.as_ref().zip(metadata.as_ref());
-        let accounting = core.workers.group();
-        let private = private::start(&settings, &core, &tables, storage, key, replication, &accounting).await?;
-        if let Some(cluster) = &cluster {
-            wait_until_joined(&settings, cluster, &site, &tables, private.as_deref()).await?;
-        }
-        if let Some(private) = &private {
-            private::start_lifecycle(&accounting, &settings, private, cluster.as_ref()).await;
+        let cluster = start_cluster(&settings, &core, identity, files.keys, &restarts, webtorrent.clone()).await?;
+        let (private, accounting) = join(&settings, &core, &tables, key, cluster.as_ref(), &claim, private).await?;
+        if let Some(webtorrent) = webtorrent.clone() {
+            webtorrent.spawn_renewal(&background);
         }
 
-        let frontends = Frontends::new(&settings, &core, frontends, private);
+        let authorizer = private.clone().map(|it| it as _);
+        let frontends = Frontends::new(&settings, &core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
         threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor)?;
         tracing::debug!(event = "frontends_serving", tls = frontends.http.tls.is_some(), "frontends serving");
 
         let context = Arc::new(admin::Context {
             settings,
-            label: site.label,
+            label: claim.label,
             addrs,
             threads: threads.len(),
             router: core.router.clone(),
             udp: frontends.udp.clone(),
             http: frontends.http.clone(),
-            webtorrent: core.webtorrent.clone(),
             outboxes: threads.outboxes().cloned().collect(),
             udp_receive_bytes: threads.udp_receive_bytes(),
             event_loops: threads.event_loops().cloned().chain([control_loop]).collect(),
@@ -217,11 +214,13 @@ impl Node {
             certificate: Arc::new(SharedCertificate::new(&files.secret.placement, tables.certificate.clone())),
             tables,
             workers: core.workers.clone(),
-            site: Mutex::default(),
+            pop: Mutex::default(),
             leave: Arc::default(),
             clock: core.common.clock.clone(),
             incarnation,
-            events: core.common.events.clone(),
+            events: events.map(|it| it as _),
+            users: private.clone().map(|it| it as _),
+            webtorrent: webtorrent.map(|it| it as _),
             replayed: Mutex::default(),
         });
         background::spawn_node_workers(&background, &context, cluster.as_ref());
@@ -232,12 +231,13 @@ impl Node {
         Ok(Self {
             enrollment: crate::enrollment::start(&context, join_listener),
             context,
-            site,
+            claim,
             frontends,
             supervisor,
             snapshots,
             threads,
             cluster,
+            private,
             admin,
             background,
             accounting,
@@ -251,6 +251,11 @@ impl Node {
 
     pub fn router(&self) -> &Router {
         &self.context.router
+    }
+
+    /// Returns private mode, or `None` on a public tracker.
+    pub fn private(&self) -> Option<Arc<dyn PrivateMode>> {
+        self.private.clone()
     }
 
     /// Returns handles to the node's components, as used by the admin API.
@@ -280,7 +285,7 @@ impl Node {
     /// Waits until an actor crashes without which the node must stop, and returns its name for a message.
     pub async fn failed(&self) -> &'static str {
         let manager = OptionFuture::from(self.cluster.as_ref().map(Cluster::manager_failed));
-        let ledger = OptionFuture::from(self.context.http.private.as_ref().map(|private| private.accounting.exited()));
+        let ledger = OptionFuture::from(self.private.as_ref().map(|private| private.failed()));
         tokio::select! {
             Some(()) = manager => "partition manager",
             Some(()) = ledger => "ledger",
@@ -298,11 +303,11 @@ impl Node {
         network::lost().await;
     }
 
-    /// Waits until a node without data finds that its cluster is another site than its key implies. It must then stop,
-    /// and [launch](Self::launch) in that one.
-    pub async fn other_site(&self) -> ClusterId {
+    /// Waits until a node without data finds that its cluster has another identity than its key implies. It must then
+    /// stop, and [launch](Self::launch) with that one.
+    pub async fn other_identity(&self) -> ClusterId {
         match &self.context.cluster {
-            Some(view) => self.site.find_other(&self.context, view).await,
+            Some(view) => self.claim.find_other(&self.context, view, self.private.as_deref()).await,
             None => std::future::pending().await,
         }
     }
@@ -349,14 +354,8 @@ impl Node {
         self.background.stop().await;
         self.threads.stop_frontends().await;
         tracing::debug!(event = "frontends_stopped", "frontends stopped");
-        if let Some(private) = self.context.http.private.as_ref() {
-            let result = private.hand_over(HANDOVER_TIMEOUT).await;
-            if result == Err(HandoverError::Pending) {
-                tracing::warn!(
-                    event = "handover_incomplete",
-                    "no other node has confirmed that it has all users and totals; keep this node's data directory"
-                );
-            }
+        if let Some(private) = &self.private {
+            private.after_serving().await;
         }
         self.accounting.stop().await;
 
@@ -468,7 +467,7 @@ async fn bind_sockets(
 /// Lets the statistics page and other nodes report on this one.
 fn attach_reports(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
     if context.settings.announce.public_stats {
-        context.http.statistics.get_or_init(|| Box::new(crate::stats::statistics(context)));
+        context.http.statistics.get_or_init(|| Box::new(tidings_admin::stats::statistics(context)));
     }
     if let Some(cluster) = cluster {
         cluster.services().register(admin::ReportService::new(context));
@@ -489,34 +488,6 @@ async fn start_owners(
     Ok(supervisor)
 }
 
-/// Returns `None` unless `announce.webtorrent` is set.
-fn start_webtorrent(
-    settings: &Settings,
-    core: &Core,
-    access: Arc<Access>,
-    threads: &Threads,
-) -> Option<Arc<WebTorrent>> {
-    if !settings.announce.webtorrent {
-        return None;
-    }
-    let me = settings.node.id.as_str().into();
-    let outcomes = core.common.outcomes.clone();
-    let parts = tidings_webtorrent::Parts { me, router: core.router.clone(), access, outcomes, random: rand::random };
-    // The first serving thread is active under any load.
-    let thread = threads.owner_threads().next()?;
-    let _runtime = thread.runtime.enter();
-    Some(Arc::new(WebTorrent::start(settings, parts, core.workers.group())))
-}
-
-fn open_tables(site: &Site, settings: &Settings, access: &Arc<Access>, core: &Core) -> Result<Tables, StartError> {
-    let clock = &core.common.clock;
-    let metadata = match site.volume.clone() {
-        Some(volume) => Metadata::on_volume(volume, clock.clone(), rand::random()),
-        None => Metadata::new(None, clock.clone(), rand::random()),
-    };
-    Ok(Tables::open_in(metadata, access, clock, settings.private.enabled)?)
-}
-
 /// Returns `None` for a standalone node.
 async fn start_cluster(
     settings: &Settings,
@@ -524,32 +495,89 @@ async fn start_cluster(
     identity: Option<Identity>,
     keys: Option<(Keys, KeyDir)>,
     restarts: &OwnerRestarts,
+    webtorrent: Option<Arc<dyn WebTorrentTracker>>,
 ) -> Result<Option<Cluster>, StartError> {
     let Some((identity, routes)) = identity.zip(core.routes.clone()) else { return Ok(None) };
-    let cluster = Cluster::start(settings, core, ClusterParts::new(settings, identity, keys, routes, core)).await?;
+    let parts = ClusterParts::new(settings, identity, keys, routes, core);
+    let cluster = Cluster::start(settings, core, parts, webtorrent).await?;
     restarts.set_manager(cluster.manager().clone());
     Ok(Some(cluster))
 }
 
-async fn wait_until_joined(
+/// Waits until the node has joined its cluster, if it has one. Private mode starts first, so that the others find it.
+/// Also returns the workers of private mode.
+async fn join(
     settings: &Settings,
-    cluster: &Cluster,
-    site: &Site,
+    core: &Core,
     tables: &Tables,
-    private: Option<&Private>,
-) -> Result<(), StartError> {
-    match cluster.wait_until_joined().await {
-        Err(ClusterError::Refused(conflict)) if site.may_yield(&conflict, tables) => {}
-        result => result?,
+    cluster_key: &[u8; 16],
+    cluster: Option<&Cluster>,
+    claim: &ClaimedIdentity,
+    files: Option<Box<dyn PrivateFiles>>,
+) -> Result<(Option<Arc<dyn PrivateMode>>, Workers), StartError> {
+    let metadata = cluster.map(|cluster| cluster.attach_tables(tables, settings, &core.common.outcomes));
+    let workers = core.workers.group();
+    let node =
+        NodeParts { settings, core, tables, cluster_key, cluster: cluster.zip(metadata.as_ref()), workers: &workers };
+    let private = OptionFuture::from(files.map(|files| files.start(node))).await.transpose()?;
+    if private.is_some() {
+        background::spawn_heap(&workers, core, private.clone());
     }
-    // Not earlier, so that a node that is refused stores nothing.
-    cluster.attach_roster(tables, settings);
-    if let Some(metadata) = private.and_then(|private| private.metadata.as_ref()) {
-        // Passkeys may have been added or revoked while this node was down.
-        cluster.wait_for_tables(metadata).await;
+    if let Some(cluster) = cluster {
+        match cluster.wait_until_joined().await {
+            Err(ClusterError::Refused(conflict)) if claim.may_yield(&conflict, tables) => {}
+            result => result?,
+        }
+        // Not earlier, so that a node that is refused stores nothing.
+        cluster.attach_roster(tables, settings);
+        tracing::debug!(event = "cluster_built", "cluster components started");
     }
-    tracing::debug!(event = "cluster_built", "cluster components started");
-    Ok(())
+    if let Some(private) = private.clone() {
+        private.before_serving(node).await;
+    }
+    Ok((private, workers))
+}
+
+/// Returns `None` unless `events.enabled` is set.
+fn start_events(
+    features: Features,
+    settings: &Settings,
+    clock: &Arc<dyn Clock>,
+    keys: &ClientKeys,
+    workers: &Workers,
+) -> Result<Option<Arc<dyn EventStream>>, StartError> {
+    features.events.map(|start| start(settings, clock.clone(), keys.connection_ids.clone(), workers)).transpose()
+}
+
+/// Returns `None` unless `announce.webtorrent` is set.
+fn start_webtorrent(
+    features: Features,
+    settings: &Settings,
+    core: &Core,
+    access: Arc<Access>,
+    threads: &Threads,
+) -> Option<Arc<dyn WebTorrentTracker>> {
+    let start = features.webtorrent?;
+    // The first serving thread is active under any load.
+    let thread = threads.owner_threads().next()?;
+    let _runtime = thread.runtime.enter();
+    Some(start(settings, core, access))
+}
+
+/// Uses the blocking pool, so that a signal can end a start that has large files to verify.
+async fn open_tables(
+    features: Features,
+    claim: &ClaimedIdentity,
+    access: &Arc<Access>,
+    core: &Core,
+) -> Result<(Tables, Option<Box<dyn PrivateFiles>>), StartError> {
+    let clock = core.common.clock.clone();
+    let access = access.clone();
+    let metadata = match claim.volume.clone() {
+        Some(volume) => Metadata::on_volume(volume, clock.clone(), rand::random()),
+        None => Metadata::new(None, clock.clone(), rand::random()),
+    };
+    run_blocking(move || features.open_tables(metadata, &access, &clock)).await
 }
 
 /// Starts the snapshot thread and waits for the restore. Returns `None` without a data directory.

@@ -6,12 +6,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use socket2::Type;
+use tidings_admin::Addrs;
 use tidings_config as config;
 use tidings_tracker::frontend::http::HttpListener;
 use tidings_tracker::net::inherited::InheritedSockets;
 use tidings_tracker::net::{bind, families};
-
-use crate::admin::Addrs;
 
 /// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]

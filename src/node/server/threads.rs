@@ -209,8 +209,8 @@ impl Ticker {
                     self.udp.access.report_fill(owner.fill(), now);
                 }
             }
-            if let Some(private) = &self.udp.private {
-                self.udp.access.report_fill(private.accounting.fill(), now);
+            if let Some(authorizer) = &self.udp.authorizer {
+                self.udp.access.report_fill(authorizer.fill(), now);
             }
         }
     }

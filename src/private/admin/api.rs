@@ -4,13 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{FromRequestParts, Path, Query};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
-use serde::{Deserialize, Serialize};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
 use tidings_accounting::{AccountId, Factors, LedgerTime, Page};
+use tidings_admin::AdminState;
+use tidings_admin::api::{
+    ApiError, AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment,
+};
+use tidings_admin::response::ok;
 use tidings_api::{
     AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest,
     SavedUser, SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo,
@@ -18,16 +23,13 @@ use tidings_api::{
 };
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::Index;
-use tidings_tracker::private::Private;
-use tidings_tracker::tables::directory::{Adjustment, User};
 use tidings_tracker::workers::run_blocking;
 use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, IntoResponses};
 
-use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment};
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use super::error::{RequestError, unavailable};
+use crate::Private;
+use crate::directory::{Adjustment, User};
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,7 +37,7 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DEFAULT_LIMIT: usize = 100;
 const MAX_TOKEN_ID_BYTES: usize = 256;
 
-/// Extractor that requires the token and private mode.
+/// Extractor that requires the token, and a node that has the current users.
 pub(super) struct Enabled(Arc<Private>);
 
 impl FromRequestParts<Arc<AdminState>> for Enabled {
@@ -43,13 +45,16 @@ impl FromRequestParts<Arc<AdminState>> for Enabled {
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<AdminState>) -> Result<Self, Response> {
         Authorized::from_request_parts(parts, state).await?;
-        match &state.context.http.private {
-            None => Err(problem(StatusCode::NOT_FOUND, "private mode is off: set private.enabled = true")),
-            Some(private) if private.is_excluded.load(Relaxed) => Err(ApiError::Revoked.response()),
-            // An empty list would be taken for the truth, and a write would duplicate what exists.
-            Some(private) if !private.has_tables() => Err(ApiError::Loading.response()),
-            Some(private) => Ok(Self(private.clone())),
+        let Extension(private) =
+            Extension::<Arc<Private>>::from_request_parts(parts, state).await.map_err(IntoResponse::into_response)?;
+        if private.is_excluded.load(Relaxed) {
+            return Err(ApiError::from(RequestError::Revoked).into_response());
         }
+        // An empty list would be taken for the truth, and a write would duplicate what exists.
+        if !private.has_tables() {
+            return Err(ApiError::Loading.into_response());
+        }
+        Ok(Self(private))
     }
 }
 
@@ -93,13 +98,12 @@ type PageResult = Result<Query<PageQuery>, QueryRejection>;
 type PathResult = Result<Path<String>, PathRejection>;
 
 fn page<T: std::str::FromStr>(query: PageResult) -> Result<(Option<T>, usize), ApiError> {
-    let Query(PageQuery { after, limit }) = query.map_err(|_| ApiError::Page)?;
+    let Query(PageQuery { after, limit }) = query.map_err(|_| RequestError::Page)?;
     let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_PRIVATE_BATCH).contains(limit));
-    Ok((after.map(|after| after.parse()).transpose().map_err(|_| ApiError::Page)?, limit.ok_or(ApiError::Page)?))
-}
-
-async fn respond<T: Serialize>(result: impl Future<Output = Result<T, ApiError>>) -> Response {
-    result.await.map_or_else(|error| error.response(), |report| ok(&report))
+    Ok((
+        after.map(|after| after.parse()).transpose().map_err(|_| RequestError::Page)?,
+        limit.ok_or(RequestError::Page)?,
+    ))
 }
 
 fn totals(it: tidings_accounting::Totals) -> Totals {
@@ -136,10 +140,10 @@ pub(super) async fn wait_until_caught_up(private: &Private) -> Result<(), ApiErr
 }
 
 /// Adds the totals to users, which must be sorted by ID.
-pub(in crate::admin) async fn describe(private: &Private, users: Vec<(u32, User)>) -> Result<Vec<UserInfo>, ApiError> {
+pub(super) async fn describe(private: &Private, users: Vec<(u32, User)>) -> Result<Vec<UserInfo>, ApiError> {
     wait_until_caught_up(private).await?;
     let Some(((first, _), (last, _))) = users.first().zip(users.last()) else { return Ok(Vec::new()) };
-    let sums = private.accounting.user_totals(*first..=*last).await?;
+    let sums = private.accounting.user_totals(*first..=*last).await.map_err(unavailable)?;
     let now = private.unix_seconds();
     let describe = |(id, user): (u32, User)| UserInfo {
         id,
@@ -161,11 +165,7 @@ pub(in crate::admin) async fn describe(private: &Private, users: Vec<(u32, User)
     Ok(users.into_iter().map(describe).collect())
 }
 
-pub(in crate::admin) async fn user_page(
-    private: &Private,
-    after: Option<u32>,
-    limit: usize,
-) -> Result<UserPage, ApiError> {
+pub(super) async fn user_page(private: &Private, after: Option<u32>, limit: usize) -> Result<UserPage, ApiError> {
     let rows = private.directory.users.snapshot().index().by_id.page(after.as_ref(), limit + 1);
     let mut users: Vec<_> = rows.into_iter().map(|(id, user)| (id, User::clone(&user))).collect();
     let next = (users.len() > limit).then(|| users[limit - 1].0);
@@ -176,12 +176,9 @@ pub(in crate::admin) async fn user_page(
 /// List users and their totals.
 #[utoipa::path(get, path = "/api/v1/private/users", params(Bearer, PageQuery),
     responses((status = OK, body = UserPage), AuthResponses, Errors))]
-pub(super) async fn list_users(Enabled(private): Enabled, query: PageResult) -> Response {
-    respond(async {
-        let (after, limit) = page(query)?;
-        user_page(&private, after, limit).await
-    })
-    .await
+pub(super) async fn list_users(Enabled(private): Enabled, query: PageResult) -> Result<Response, ApiError> {
+    let (after, limit) = page(query)?;
+    Ok(ok(&user_page(&private, after, limit).await?))
 }
 
 /// Create or update users, and replace passkeys.
@@ -190,7 +187,7 @@ pub(super) async fn list_users(Enabled(private): Enabled, query: PageResult) -> 
 pub(super) async fn save_users(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         // serde's messages quote values, which may be passkeys.
-        let request: UsersRequest = parse_object(&body).map_err(|it| ApiError::Users(it.line(), it.column()))?;
+        let request: UsersRequest = parse_object(&body).map_err(|it| RequestError::Users(it.line(), it.column()))?;
         Ok(private.save_users(request.users)?)
     })
     .await
@@ -200,8 +197,9 @@ pub(super) async fn save_users(Enabled(private): Enabled, LimitedBody(body): Lim
 #[utoipa::path(get, path = "/api/v1/private/users/{user}",
     params(("user" = String, Path, description = "ID or name"), Bearer),
     responses((status = OK, body = UserInfo), AuthResponses, Errors))]
-pub(super) async fn get_user(Enabled(private): Enabled, user: PathResult) -> Response {
-    respond(async { Ok(describe(&private, vec![private.find_user(&segment(user))?]).await?.pop()) }).await
+pub(super) async fn get_user(Enabled(private): Enabled, user: PathResult) -> Result<Response, ApiError> {
+    let user = private.find_user(&segment(user))?;
+    Ok(ok(&describe(&private, vec![user]).await?.pop()))
 }
 
 /// Delete a user. The totals are kept under the user's ID.
@@ -216,31 +214,33 @@ pub(super) async fn delete_user(Enabled(private): Enabled, user: PathResult) -> 
 #[utoipa::path(get, path = "/api/v1/private/users/{user}/accounts",
     params(("user" = String, Path, description = "ID or name"), Bearer, PageQuery),
     responses((status = OK, body = AccountPage), AuthResponses, Errors))]
-pub(super) async fn list_accounts(Enabled(private): Enabled, user: PathResult, query: PageResult) -> Response {
-    respond(async {
-        let (user, User { incarnation, .. }) = private.find_user(&segment(user))?;
-        let (after, limit) = page::<u64>(query)?;
-        wait_until_caught_up(&private).await?;
-        let from = AccountId::new(user, after.map_or(0, |after| after.saturating_add(1)));
-        let mut page = Page { accounts: Vec::new(), next: Some(from) };
-        while let Some(from) = page.next.filter(|_| page.accounts.is_empty()) {
-            page = private.accounting.page(from..=AccountId::last_of(user), LedgerTime::ZERO).await?;
-            page.accounts.retain(|(id, _)| id.incarnation == incarnation);
-        }
-        let has_more = page.accounts.len() > limit || page.next.is_some();
-        let torrents = page.accounts.iter().take(limit).map(|(id, _)| id.torrent).collect();
-        let mut info_hashes = run_blocking(move || private.info_hashes_of(&torrents)).await;
-        let accounts = page.accounts.into_iter().take(limit).map(|(id, account)| AccountInfo {
-            torrent: id.torrent,
-            info_hash: info_hashes.remove(&id.torrent),
-            totals: totals(account.totals),
-            completed_at: account.completed_at.map(u64::from),
-            last_announce_at: account.latest().map(|latest| latest.time.into()),
-        });
-        let accounts: Vec<_> = accounts.collect();
-        Ok(AccountPage { next: accounts.last().map(|last| last.torrent).filter(|_| has_more), accounts })
-    })
-    .await
+pub(super) async fn list_accounts(
+    Enabled(private): Enabled,
+    user: PathResult,
+    query: PageResult,
+) -> Result<Response, ApiError> {
+    let (user, User { incarnation, .. }) = private.find_user(&segment(user))?;
+    let (after, limit) = page::<u64>(query)?;
+    wait_until_caught_up(&private).await?;
+    let from = AccountId::new(user, after.map_or(0, |after| after.saturating_add(1)));
+    let mut page = Page { accounts: Vec::new(), next: Some(from) };
+    while let Some(from) = page.next.filter(|_| page.accounts.is_empty()) {
+        page = private.accounting.page(from..=AccountId::last_of(user), LedgerTime::ZERO).await.map_err(unavailable)?;
+        page.accounts.retain(|(id, _)| id.incarnation == incarnation);
+    }
+    let has_more = page.accounts.len() > limit || page.next.is_some();
+    let torrents = page.accounts.iter().take(limit).map(|(id, _)| id.torrent).collect();
+    let mut info_hashes = run_blocking(move || private.info_hashes_of(&torrents)).await;
+    let accounts = page.accounts.into_iter().take(limit).map(|(id, account)| AccountInfo {
+        torrent: id.torrent,
+        info_hash: info_hashes.remove(&id.torrent),
+        totals: totals(account.totals),
+        completed_at: account.completed_at.map(u64::from),
+        last_announce_at: account.latest().map(|latest| latest.time.into()),
+    });
+    let accounts: Vec<_> = accounts.collect();
+    let next = accounts.last().map(|last| last.torrent).filter(|_| has_more);
+    Ok(ok(&AccountPage { next, accounts }))
 }
 
 /// List registered torrents.
@@ -325,7 +325,7 @@ pub(super) async fn revoke(Enabled(private): Enabled, LimitedBody(body): Limited
             Revocation::TokenId(id) if (1..=MAX_TOKEN_ID_BYTES).contains(&id.len()) && !id.starts_with("eyJ") => {
                 private.revoke_token(id.clone())?;
             }
-            Revocation::TokenId(_) => return Err(ApiError::TokenId),
+            Revocation::TokenId(_) => return Err(RequestError::TokenId.into()),
             Revocation::User(user) => private.revoke_user(private.find_user(user)?.0)?,
         }
         Ok(revocation)

@@ -3,11 +3,11 @@
 use bytesize::ByteSize;
 use maud::{Markup, html};
 use serde::Deserialize;
+use tidings_admin::console::{count, table_head, uptime};
 use tidings_api::{UserInfo, UserPage};
-use tidings_tracker::private::Private;
 
-use super::format::{count, table_head, uptime};
-use crate::admin::api::private::{describe, user_page};
+use super::api::{describe, user_page};
+use crate::Private;
 
 const PAGE_LEN: usize = 50;
 
@@ -17,10 +17,6 @@ pub(super) struct UserQuery {
     #[serde(default)]
     user: String,
     after: Option<u32>,
-}
-
-pub(super) fn private_mode_off() -> Markup {
-    html! { h1 { "Users" } p { "Private mode is off." } }
 }
 
 pub(super) async fn content(private: &Private, query: &UserQuery) -> Markup {

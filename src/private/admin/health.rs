@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use tidings_admin::health::{BACKGROUND_STALL, Kind, RESTART_GRACE, Raised, check_disk, link_subject, raise_damaged};
 use tidings_api::Severity;
-use tidings_tracker::private::{CreditFault, HeldReread, Private, Shortfall};
 
-use super::kind::{Kind, Raised, link_subject};
-use super::node::raise_damaged;
-use super::onsets::RESTART_GRACE;
+use crate::{CreditFault, HeldReread, Private, Shortfall};
 
-pub(super) fn check(private: &Private, is_clustered: bool, raised: &mut Raised<'_>) {
+/// Announces wait for the journal, but not for checkpoints.
+const JOURNAL_STALL: Duration = Duration::from_secs(1);
+
+pub(super) fn check(private: &Private, is_clustered: bool, is_starved: bool, raised: &mut Raised<'_>) {
     let me = raised.me;
+    let now = private.clock.uptime();
+    check_disk(private.accounting.journal_disk(), "accounting journal", JOURNAL_STALL, now, is_starved, raised);
+    check_disk(private.accounting.checkpoint_disk(), "accounts", BACKGROUND_STALL, now, is_starved, raised);
     for shortfall in private.shortfalls() {
         match shortfall {
             Shortfall::Empty => {

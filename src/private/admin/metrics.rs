@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidings_accounting::Metrics;
 use tidings_telemetry::exposition::Exposition;
 use tidings_telemetry::metrics as metric;
-use tidings_tracker::private::{Private, SiteMetrics};
+
+use crate::{Private, SiteMetrics};
 
 pub(super) fn gather(out: &mut Exposition, private: &Private) {
     let sample = |(label, count): (&'static str, &AtomicU64)| ([label], count.load(Relaxed) as f64);

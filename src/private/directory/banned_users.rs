@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidings_tracker::access::Bans;
+use tidings_tracker::metadata::RowMap;
 
-use super::directory::{Group, UserIndex};
-use crate::access::Bans;
-use crate::metadata::RowMap;
+use super::{Group, UserIndex};
 
 /// Keeps [`Bans`] up to date. Only a row bans a user: one that is missing may not have arrived yet.
 pub(super) struct BannedUsers {

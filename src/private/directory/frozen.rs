@@ -12,26 +12,28 @@ use tidings_common::clock::Clock;
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{self, Format, Tree};
 use tidings_config::Settings;
+use tidings_tracker::access::{Access, Emergency, FileLists};
+use tidings_tracker::metadata::testing::{START, WallClock, audit};
+use tidings_tracker::metadata::{ChangeHeader, Metadata, Mutation, Schema, Table};
+use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::roster::Expectation;
 
-use super::Tables;
-use super::directory::{
+use super::restrictions::Writer;
+use super::{
     Adjustment, Directory, Grace, Grant, Group, Progress, Revoked, TableMark, TokenSecret, Torrent, User, Witness,
     passkey_digest,
 };
-use super::restrictions::Writer;
-use super::roster::Expectation;
-use crate::access::{Access, Emergency, FileLists};
-use crate::metadata::tests::{START, WallClock, audit};
-use crate::metadata::{ChangeHeader, Mutation, Schema, Table};
 
 const FACTORS: Factors = Factors { upload: 200, download: 50 };
 const GRACE: Grace = Grace { until: START + 60_000, seconds: 60 };
 
-fn open(dir: &Path) -> Tables {
+fn open(dir: &Path) -> (Tables, Directory) {
     let settings = Settings::default();
     let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
     let clock: Arc<dyn Clock> = WallClock::at(START);
-    Tables::open(Some(dir), &access, &clock, 0x0123_4567_89ab_cdef, true).unwrap()
+    let mut metadata = Metadata::new(Some(dir), clock.clone(), 0x0123_4567_89ab_cdef);
+    let directory = Directory::open(&mut metadata, access.bans()).unwrap();
+    (Tables::open_in(metadata, &access, &clock).unwrap(), directory)
 }
 
 fn put<S: Schema>(table: &Table<S>, key: S::Key, value: S::Value) {
@@ -98,8 +100,8 @@ fn fill_directory(directory: &Directory) {
     }
 }
 
-fn fill(tables: &Tables) {
-    let Tables { metadata, acls, emergency, certificate, plans, roster, directory } = tables;
+fn fill(tables: &Tables, directory: &Directory) {
+    let Tables { metadata, acls, emergency, certificate, plans, roster } = tables;
     for list in AclName::ALL {
         let entries = match list {
             AclName::DeniedTorrents | AclName::AllowedTorrents => ["aa", "bb", "cc"].map(|byte| byte.repeat(20)),
@@ -129,7 +131,7 @@ fn fill(tables: &Tables) {
     let running = Expectation::Running { region: "eu".into(), address: "192.0.2.1:7072".into(), has_handed_over: true };
     roster.set("eu-1".into(), Some(running)).unwrap();
     roster.set("eu-2".into(), Some(Expectation::Removed)).unwrap();
-    fill_directory(directory.as_ref().unwrap());
+    fill_directory(directory);
     metadata.mark_complete().unwrap();
 }
 
@@ -137,18 +139,18 @@ fn fill(tables: &Tables) {
 fn tables_are_written_and_read_as_released() {
     let format = Format::new("tables", VERSION);
     let dir = TempDir::new().unwrap();
-    let written = open(dir.path());
-    fill(&written);
+    let (written, directory) = open(dir.path());
+    fill(&written, &directory);
     format.assert_tree_unchanged("data", dir.path());
     for sample in format.trees("data", || Tree::read(dir.path())) {
         let dir = TempDir::new().unwrap();
         sample.write(dir.path());
-        let read = open(dir.path());
+        let (read, directory) = open(dir.path());
         assert_eq!(read.metadata.damage(), None);
         assert!(read.metadata.is_complete());
         // The digest covers every row and tombstone.
         assert_eq!(read.metadata.digest(), written.metadata.digest());
-        assert_eq!(read.directory.unwrap().users.snapshot().index().find(1), Some(&user()));
+        assert_eq!(directory.users.snapshot().index().find(1), Some(&user()));
     }
 }
 

@@ -1,20 +1,28 @@
 //! The tables of private mode: users, registered torrents, and the keys and revocations of tokens.
 
+mod banned_users;
+#[cfg(test)]
+mod frozen;
+mod grace;
+mod progress;
+mod restrictions;
+mod user;
+
 use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 use tidings_accounting::{AccountId, Factors};
+use tidings_tracker::access::Bans;
+use tidings_tracker::metadata::{Index, Metadata, MetadataError, RowMap, Schema, Table};
 
-use super::banned_users::BannedUsers;
-pub use super::grace::Grace;
-pub use super::progress::{Progress, TableMark, Witness};
-pub use super::restrictions::Restrictions;
-use super::restrictions::{Level, Writer};
-pub use super::user::{Adjustment, Passkey, User, UserIndex};
-use crate::access::Bans;
-use crate::metadata::{Index, Metadata, MetadataError, RowMap, Schema, Table};
+use self::banned_users::BannedUsers;
+pub use self::grace::Grace;
+pub use self::progress::{Progress, TableMark, Witness};
+pub use self::restrictions::Restrictions;
+use self::restrictions::{Level, Writer};
+pub use self::user::{Adjustment, Passkey, User, UserIndex};
 
 /// The first half of a passkey's SHA-256. Passkeys themselves are not stored.
 pub type PasskeyDigest = ByteArray<16>;
@@ -250,7 +258,11 @@ pub struct Directory {
 }
 
 impl Directory {
-    pub(super) fn open(metadata: &mut Metadata, bans: &Arc<Bans>) -> Result<Self, MetadataError> {
+    /// Opens the tables in `metadata`, and keeps `bans` up to date.
+    ///
+    /// # Errors
+    /// If the files are locked or unreadable.
+    pub fn open(metadata: &mut Metadata, bans: &Arc<Bans>) -> Result<Self, MetadataError> {
         let for_users = Arc::new(BannedUsers::new(bans.clone()));
         let for_groups = for_users.clone();
         Ok(Self {

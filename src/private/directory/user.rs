@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use tidings_accounting::Factors;
 use tidings_api::UserAccess;
+use tidings_tracker::metadata::{Index, RowMap};
 
-use super::directory::PasskeyDigest;
+use super::PasskeyDigest;
 use super::grace::Grace;
 use super::restrictions::{Level, Restrictions, Writer};
-use crate::metadata::{Index, RowMap};
 
 /// Maximum number of passkeys per user, including those in their grace period.
 const MAX_PASSKEYS: usize = 4;

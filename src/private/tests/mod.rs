@@ -1,5 +1,6 @@
 //! The decisions of [`Private::authorize`], as tables of cases.
 
+mod bans;
 mod frozen;
 mod withdrawals;
 
@@ -9,17 +10,17 @@ use std::time::Duration;
 use tidings_accounting::{AccountId, Factors, Options, Storage};
 use tidings_api::{TokenRequest, TorrentSpec, UserAccess};
 use tidings_common::volume::Memory;
-use tidings_protocol::TrackerMessage;
-use tidings_protocol::{Announce, Event, PeerAddr};
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr, TrackerMessage};
+use tidings_tracker::access::{Access, Admission, Emergency, FileLists, RawAnnounce};
+use tidings_tracker::gate::{AnnounceUrl, Authorizer, Channel, ClientAnnounce, Credential};
+use tidings_tracker::metadata::Mutation;
+use tidings_tracker::metadata::testing::{START, WallClock, audit};
+use tidings_tracker::tables::Tables;
 
 use super::authorize::Decision;
 use super::permit::{Effect, Warning};
 use super::*;
-use crate::access::{Access, Admission, Emergency, FileLists, RawAnnounce};
-use crate::metadata::Mutation;
-use crate::metadata::tests::{START, WallClock, audit};
-use crate::tables::Tables;
-use crate::tables::directory::{Grace, Group, Passkey, Restrictions, Torrent, TorrentStatus, User, passkey_digest};
+use crate::directory::{Grace, Group, Passkey, Restrictions, Torrent, TorrentStatus, User, passkey_digest};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const HOUR_MILLIS: u64 = 3_600_000;
@@ -64,7 +65,7 @@ impl Request {
         Self { passkey: Some(passkey), ..self }
     }
 
-    fn parsed<T>(self, with: impl FnOnce(&PrivateAnnounce<'_>) -> T) -> T {
+    fn parsed<T>(self, with: impl FnOnce(&ClientAnnounce<'_>) -> T) -> T {
         let left = self.left.map(|left| format!("&left={left}")).unwrap_or_default();
         let query = format!("peer_id=-TR4100-0123456789ab&uploaded=5&downloaded=7{left}");
         let announce = Announce {
@@ -74,12 +75,12 @@ impl Request {
             seeder: self.left == Some(0),
             num_want: 50,
         };
-        with(&PrivateAnnounce {
+        with(&ClientAnnounce {
             announce: &announce,
             raw: RawAnnounce::Http { query: query.as_bytes(), user_agent: Some(self.agent.as_bytes()) },
             ip: self.ip,
             credential: self.passkey.map_or(Credential::None, |it| Credential::Secret(it.as_bytes(), self.channel)),
-            url: super::AnnounceUrl { host: b"tracker.test", path: b"/announce" },
+            url: AnnounceUrl { host: b"tracker.test", path: b"/announce" },
         })
     }
 }
@@ -114,9 +115,11 @@ fn private_with(settings: &config::Settings, users: Vec<User>) -> Arc<Private> {
 }
 
 fn private_on(clock: Arc<dyn Clock>, settings: &config::Settings, users: Vec<User>) -> Arc<Private> {
-    let tables = Tables::open(None, &access(settings), &clock, 1, true).unwrap();
+    let access = access(settings);
+    let mut metadata = Metadata::new(None, clock.clone(), 1);
+    let directory = Directory::open(&mut metadata, access.bans()).unwrap();
+    let tables = Tables::open_in(metadata, &access, &clock).unwrap();
     tables.metadata.mark_complete().unwrap();
-    let directory = tables.directory.clone().unwrap();
     directory.users.write(Mutation::Put((1..).zip(users).collect()), audit()).unwrap();
     let torrents = [
         (APPROVED, TorrentStatus::Approved, 100),
@@ -283,7 +286,7 @@ fn nobody_uses_up_the_allowance_of_another_user() {
     for (flood, burst, is_user) in strangers.into_iter().chain(users) {
         let access = access(&settings);
         let admission = Admission::new(&access, Duration::from_secs(1));
-        let refusal = |request: Request| request.parsed(|it| private.authorize(it, &admission).verdict.err());
+        let refusal = |request: Request| request.parsed(|it| private.clone().authorize(it, &admission).verdict.err());
         let request = Request { passkey: flood, ..START_DOWNLOAD };
         let refusals: Vec<_> = (0..100).map(|_| refusal(request)).collect();
         assert_eq!(refusals.iter().filter(|it| !is_limited(**it)).count(), burst, "{flood:?}");

@@ -4,7 +4,7 @@ use tidings_api::UserSpec;
 use tidings_common::clock::Now;
 
 use super::*;
-use crate::private::grace_timers::Timers;
+use crate::grace_timers::Timers;
 
 const DAY_MILLIS: i64 = 86_400_000;
 const ERRORS: [i64; 3] = [0, 90 * DAY_MILLIS, -90 * DAY_MILLIS];
@@ -71,7 +71,7 @@ fn revocation_of_certificates_depends_on_no_clock() {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "1");
         params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, unit);
-        ClientCertificate::parse(params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der()).unwrap()
+        parse_certificate(params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der()).unwrap()
     };
     for error in ERRORS {
         let (private, clock) = site();

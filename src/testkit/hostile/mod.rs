@@ -11,7 +11,7 @@ pub mod http;
 pub mod inputs;
 pub mod udp;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use rustls::{ClientConfig, ClientConnection};

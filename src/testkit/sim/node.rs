@@ -13,12 +13,15 @@ use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
 use tidings_config::{Ack, Settings};
+use tidings_events::Queue;
 use tidings_node::server::{Cluster, ClusterParts, Core, Departure, Identity, MemberSource};
 use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
 use tidings_tracker::partition::{ManagerMessage, OwnerIndex, OwnerThread, Owners};
 use tidings_tracker::router::Router;
+use tidings_tracker::workers::WorkerRegistry;
+use tidings_webtorrent::WebTorrent;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{interval, sleep};
 use turmoil::net::UdpSocket;
@@ -138,10 +141,11 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let seed = world.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (node as u64) << 32 ^ restarts;
     let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
     let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
-    let mut core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off());
-    let access =
-        if world.plan.webtorrent { Some(webtorrent::enable(&mut core, &settings, me.id.clone())) } else { None };
-    world.event_queues.lock().extend(core.common.events.clone());
+    let events = settings.events.enabled.then(Arc::<Queue>::default);
+    world.event_queues.lock().extend(events.clone());
+    let sink = events.map(|queue| queue as _);
+    let core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off(), sink, WorkerRegistry::default());
+    let (tracker, access) = world.plan.webtorrent.then(|| webtorrent::start(&core, &settings, me.id.clone())).unzip();
     let (restarted, restarted_owners) = mpsc::unbounded_channel();
     let on_restart = Arc::new(move |owner| _ = restarted.send(owner));
     let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, on_restart).await?;
@@ -170,7 +174,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         members,
         sealed: None,
     };
-    let cluster = Cluster::start(&settings, &core, parts).await?;
+    let cluster = Cluster::start(&settings, &core, parts, tracker.clone().map(|it| it as _)).await?;
     refill_owners(&cluster, restarted_owners);
     let ledger = world.plan.accounting.then(|| accounting::start(&world, node, &core, &cluster, seed));
     let _accounting = OptionFuture::from(ledger).await;
@@ -185,7 +189,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     cluster.wait_until_joined().await?;
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
-    let websockets = webtorrent::serve(&world, node, &core, &settings, access);
+    let websockets = webtorrent::serve(&world, node, &core, &settings, tracker.clone().zip(access));
     let (stop, stopped) = oneshot::channel();
     let serving = tokio::spawn(frontend.serve(stopped));
 
@@ -196,7 +200,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
             command = received.recv() => match command {
                 Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
                 Some(Command::FailOwner(owner)) => {
-                    fail_owner(&core, owner).await;
+                    fail_owner(&core, tracker.as_deref(), owner).await;
                     custody::excuse_loss(&world, node);
                 }
                 Some(Command::Depart(departure)) => withdrawal = Some(withdraw(&cluster, departure).boxed()),
@@ -234,8 +238,8 @@ async fn tick(world: Arc<World>, node: usize, owners: Arc<Owners>) {
 }
 
 /// Makes an owner actor panic, without a message on standard error. The owner of the WebRTC swarms fails with it.
-async fn fail_owner(core: &Core, owner: OwnerIndex) {
-    if let Some(webtorrent) = &core.webtorrent {
+async fn fail_owner(core: &Core, webtorrent: Option<&WebTorrent>, owner: OwnerIndex) {
+    if let Some(webtorrent) = webtorrent {
         webtorrent.kill_owner();
     }
     let _ = core.router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;

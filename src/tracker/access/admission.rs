@@ -42,7 +42,7 @@ impl<'a> Admission<'a> {
 
     /// Applies the rules for torrents and client software to an announce from the canonical address `ip`.
     #[inline(always)]
-    pub(crate) fn check_announce(
+    pub fn check_announce(
         &self,
         ip: IpAddr,
         info_hash: &InfoHash,
@@ -116,7 +116,7 @@ impl RawAnnounce<'_> {
     }
 
     /// Returns the `User-Agent` of an HTTP request, if it has one.
-    pub(crate) const fn user_agent(&self) -> Option<&[u8]> {
+    pub const fn user_agent(&self) -> Option<&[u8]> {
         match *self {
             Self::Udp { .. } => None,
             Self::Http { user_agent, .. } | Self::WebSocket { user_agent, .. } => user_agent,

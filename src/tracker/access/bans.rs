@@ -14,7 +14,7 @@ pub struct Bans(ArcSwap<BanList>);
 
 /// The blocked networks and banned users at one point in time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BanList {
+pub struct BanList {
     file: Networks,
     table: NetworkIndex,
     exempt: Networks,
@@ -27,7 +27,7 @@ pub(crate) struct BanList {
 impl Bans {
     /// Borrows the current list. Hold the guard only briefly.
     #[inline]
-    pub(crate) fn list(&self) -> Guard<Arc<BanList>> {
+    pub fn list(&self) -> Guard<Arc<BanList>> {
         self.0.load()
     }
 
@@ -51,7 +51,7 @@ impl Bans {
     }
 
     /// Replaces the IDs of the banned users. `was_known` tells whether a user may have had peers before this call.
-    pub(crate) fn set_users(&self, mut users: Vec<u32>, was_known: impl Fn(u32) -> bool) {
+    pub fn set_users(&self, mut users: Vec<u32>, was_known: impl Fn(u32) -> bool) {
         // The input consists of a few sorted runs, which the stable sort merges in linear time.
         users.sort();
         users.dedup();

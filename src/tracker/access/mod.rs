@@ -25,8 +25,7 @@ pub use admission::{Admission, RawAnnounce};
 use arc_swap::{ArcSwap, Guard};
 pub(crate) use bans::BanList;
 pub use bans::Bans;
-pub(crate) use client_stats::ClientStats;
-pub(crate) use client_stats::software;
+pub(crate) use client_stats::{ClientStats, software};
 pub use emergency::Emergency;
 pub use interval::{AnnounceIntervals, Freshness, IntervalReason};
 use ipnet::IpNet;
@@ -197,7 +196,7 @@ impl Access {
         Self { stats: ClientStats::new(names, rand::random), ..self }
     }
 
-    pub(crate) fn bans(&self) -> &Arc<Bans> {
+    pub fn bans(&self) -> &Arc<Bans> {
         &self.bans
     }
 

@@ -73,7 +73,7 @@ pub enum Cost {
 
 impl Cost {
     #[inline]
-    pub(crate) fn of_announce(event: Event) -> Self {
+    pub fn of_announce(event: Event) -> Self {
         if event == Event::Stopped { Self::Stop } else { Self::Request }
     }
 }

@@ -1,6 +1,5 @@
 //! Why a request is not served, in the words that its client gets.
 
-use tidings_accounting::Unrecorded;
 use tidings_protocol::TrackerMessage;
 use tidings_protocol::private::MissingParameter;
 use tidings_protocol::query::QueryError;
@@ -79,12 +78,6 @@ impl From<MissingParameter> for Refusal {
     }
 }
 
-impl From<Unrecorded> for Refusal {
-    fn from(_: Unrecorded) -> Self {
-        Self::Unrecorded
-    }
-}
-
 impl Refusal {
     /// Returns what the client is told.
     pub const fn message(self) -> TrackerMessage {
@@ -130,7 +123,7 @@ impl Refusal {
     }
 
     /// Whether the sender is refused whatever it asks for.
-    pub(crate) const fn is_about_sender(self) -> bool {
+    pub const fn is_about_sender(self) -> bool {
         matches!(self.reason(), Reason::BlockedNetwork | Reason::ClientRateLimit)
     }
 

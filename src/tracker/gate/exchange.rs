@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_accounting::Recorded;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, Source, TrackerMessage};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::{key, span};
-use tidings_telemetry::trace::{Caller, ErrorType, RequestTrace, SamplingReason, Wait};
+use tidings_telemetry::trace::{Caller, ErrorType, SamplingReason};
 
+use super::{Permit, Served};
 use crate::access::Refusal;
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
-use crate::private::{Permit, Served};
 use crate::router::{Router, Unavailable};
 
 /// An admitted request. Its outcome is recorded exactly once: by [`finish`](Self::finish) after the reply is written, by
@@ -21,10 +20,9 @@ pub struct Exchange {
     outcomes: Arc<Outcomes>,
     request: Request,
     caller: Caller,
-    permit: Option<Permit>,
+    permit: Option<Box<dyn Permit>>,
     pub trace: TraceSlot,
     routed: Option<Routed>,
-    recorded: Option<Recorded>,
     is_ended: bool,
 }
 
@@ -41,10 +39,10 @@ impl Exchange {
         outcomes: Arc<Outcomes>,
         caller: Caller,
         request: Request,
-        permit: Option<Permit>,
+        permit: Option<Box<dyn Permit>>,
         trace: TraceSlot,
     ) -> Self {
-        Self { outcomes, request, caller, permit, trace, routed: None, recorded: None, is_ended: false }
+        Self { outcomes, request, caller, permit, trace, routed: None, is_ended: false }
     }
 
     pub fn caller(&self) -> Caller {
@@ -56,18 +54,16 @@ impl Exchange {
         self.request.times.received
     }
 
-    /// Sends the admitted announce to its swarm and, in private mode, to accounting.
-    pub(crate) async fn serve(
-        &mut self,
-        router: &Router,
-        announce: Announce,
-    ) -> Result<Served<AnnounceReply>, Refusal> {
+    /// Sends the admitted announce to its swarm by way of its permit, if it has one.
+    pub(crate) async fn serve(&mut self, router: &Router, announce: Announce) -> Result<Served, Refusal> {
         let result = match self.permit.take() {
-            None => self.route(router, announce, None).await.map(Served::public).map_err(Refusal::from),
-            Some(permit) => {
-                let serving = permit.serve(announce, |announce, user| self.route(router, announce, user));
-                let (result, recorded) = Box::pin(serving).await;
-                self.recorded = recorded;
+            None => match self.route(router, announce, None).await {
+                Ok(reply) => Ok(Served { reply: Some(reply), ..Served::default() }),
+                Err(unavailable) => Err(unavailable.into()),
+            },
+            Some(mut permit) => {
+                let result = permit.serve(announce, self, router).await;
+                self.permit = Some(permit);
                 result
             }
         };
@@ -80,7 +76,11 @@ impl Exchange {
         result
     }
 
-    async fn route(
+    /// Sends an announce to the owner of its swarm, on behalf of `user` if there is one, and waits for the reply.
+    ///
+    /// # Errors
+    /// If no holder of the swarm has accepted it in time.
+    pub async fn route(
         &mut self,
         router: &Router,
         announce: Announce,
@@ -146,7 +146,7 @@ impl Exchange {
     }
 
     fn finish_announce(&mut self) {
-        let now = match (&self.recorded, self.routed) {
+        let now = match (&self.permit, self.routed) {
             // Nothing has waited since, so a second clock reading would add nothing. IPv6 replies wait for IPv4 peers.
             (None, Some(routed)) if self.caller.ip.is_ipv4() => routed.ended,
             _ => self.outcomes.now(),
@@ -163,13 +163,15 @@ impl Exchange {
 
         // Only the router has an owner in each region. Without it, a distant owner is no fault.
         let is_distant = !self.caller.transport.is_routed() && source == Source::RemoteRegion;
-        if self.has_failed_write() {
+        if self.permit.as_ref().is_some_and(|permit| permit.has_failed()) {
             self.start_trace(SamplingReason::Failed);
         } else if !is_distant && self.outcomes.traces().is_slow(received, now) {
             self.start_trace(SamplingReason::Slow);
         }
         if let Some(mut trace) = self.trace.take() {
-            self.add_accounting(&mut trace);
+            if let Some(permit) = &self.permit {
+                permit.add_spans(&mut trace, self.request.times.dispatched);
+            }
             self.outcomes.traced(self.caller.transport, family, source, latency, trace.context());
             trace.conclude(served_from(source));
             trace.finish_with(span::REPLY);
@@ -197,7 +199,9 @@ impl Exchange {
         self.start_trace(SamplingReason::of(reason));
         let slot = match self.trace.take() {
             Some(mut trace) => {
-                self.add_accounting(&mut trace);
+                if let Some(permit) = &self.permit {
+                    permit.add_spans(&mut trace, self.request.times.dispatched);
+                }
                 if let Some(message) = message {
                     trace.root().set(key::REFUSAL, message.to_string());
                 }
@@ -217,32 +221,7 @@ impl Exchange {
             trace.steps().step_at(span::PROCESS, routed.ended);
         }
     }
-
-    /// Whether a node that is connected has failed to store the announce. One that is down is reported as such.
-    fn has_failed_write(&self) -> bool {
-        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return false };
-        timeline.writes.iter().filter_map(|write| write.error).any(|error| error != NOT_CONNECTED)
-    }
-
-    /// Adds the spans of accounting, which ran beside the routing.
-    fn add_accounting(&self, trace: &mut RequestTrace) {
-        let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return };
-        let during = self.request.times.dispatched..timeline.sealed;
-        trace.waited(Wait { name: span::ACCOUNTING_BATCH, during, node: None, error: None });
-        for write in timeline.writes.iter().filter(|write| write.error != Some(NOT_CONNECTED)) {
-            trace.waited(Wait {
-                name: if write.node.is_some() { span::ACCOUNTING_REPLICATE } else { span::ACCOUNTING_WRITE },
-                during: write.during.clone(),
-                node: write.node.as_ref().map(ToString::to_string),
-                error: write.error.map(ErrorType::Other),
-            });
-        }
-        trace.steps().restart();
-    }
 }
-
-/// The error of a write that was not attempted, because the node is down or has left.
-const NOT_CONNECTED: &str = tidings_cluster::link::LinkError::NotConnected.kind();
 
 impl Drop for Exchange {
     fn drop(&mut self) {

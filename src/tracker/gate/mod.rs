@@ -1,9 +1,10 @@
 //! The one path by which a client's request enters a node, whatever its transport.
 //!
-//! [`Gate::admit`] charges the request, applies the access rules, authorizes it in private mode and samples its trace. It
+//! [`Gate::admit`] charges the request, applies the access rules, asks the [`Authorizer`], if any, and samples its trace. It
 //! records a refusal itself. Otherwise the [`Exchange`] that it returns records the outcome. Only public announces that
 //! arrive in UDP batches skip the exchange, because their owners reply and record.
 
+mod authorizer;
 mod exchange;
 
 use std::sync::Arc;
@@ -14,17 +15,20 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
 
+pub use self::authorizer::{
+    AnnounceUrl, Authorization, Authorizer, Channel, ClientAnnounce, ClientCertificate, Credential, Permit, Served,
+    SiteApi,
+};
 pub use self::exchange::Exchange;
 use crate::access::{Access, Admission, Cost, Payer, RawAnnounce, Refusal, software};
 use crate::outcomes::{Outcomes, Request, TraceSlot};
-use crate::private::{AnnounceUrl, Authorization, Credential, Permit, Private, PrivateAnnounce};
 
 /// Admits requests that were received together. It holds an `ArcSwap` guard, so do not keep it across an `.await`.
 pub struct Gate<'a> {
     access: &'a Access,
     admission: Admission<'a>,
     outcomes: &'a Arc<Outcomes>,
-    private: Option<&'a Arc<Private>>,
+    authorizer: Option<&'a Arc<dyn Authorizer>>,
     /// An uptime.
     received: Duration,
 }
@@ -58,7 +62,7 @@ pub enum Address {
 /// What a client asks for.
 pub enum Operation<'a> {
     Announce(&'a Announce, RawAnnounce<'a>),
-    /// In private mode, admission removes the torrents that the client may not see.
+    /// An [`Authorizer`] removes the torrents that the client may not see.
     Scrape(&'a mut Vec<InfoHash>),
     TlsHandshake,
     /// A request that needs no swarm.
@@ -80,15 +84,15 @@ impl Sender<'_> {
 }
 
 impl<'a> Gate<'a> {
-    /// Loads the current rules for requests received at the uptime `received`. `private` is `None` in public mode.
+    /// Loads the current rules for requests received at the uptime `received`. `authorizer` is `None` in public mode.
     #[inline]
     pub fn new(
         access: &'a Access,
         outcomes: &'a Arc<Outcomes>,
-        private: Option<&'a Arc<Private>>,
+        authorizer: Option<&'a Arc<dyn Authorizer>>,
         received: Duration,
     ) -> Self {
-        Self { access, admission: Admission::new(access, received), outcomes, private, received }
+        Self { access, admission: Admission::new(access, received), outcomes, authorizer, received }
     }
 
     #[inline]
@@ -213,7 +217,7 @@ impl<'a> Gate<'a> {
         sender: &Sender<'_>,
         operation: Operation<'_>,
         times: &mut BatchTimes,
-    ) -> Authorization<Option<Permit>> {
+    ) -> Authorization<Option<Box<dyn Permit>>> {
         let Sender { caller: Caller { ip, transport, .. }, credential, url, .. } = *sender;
 
         let verdict = match operation {
@@ -222,26 +226,26 @@ impl<'a> Gate<'a> {
                 if transport != Transport::Udp {
                     self.access.stats().sample(ip, || raw.peer_id(), self.outcomes.clock());
                 }
-                if let Some(private) = self.private_for(&[announce.info_hash]) {
+                if let Some(authorizer) = self.authorizer_for(&[announce.info_hash]) {
                     times.admitted = Some(self.outcomes.traces().now());
-                    let request = PrivateAnnounce { announce, raw, ip, credential, url };
-                    let Authorization { user, verdict } = private.authorize(&request, &self.admission);
+                    let request = ClientAnnounce { announce, raw, ip, credential, url };
+                    let Authorization { user, verdict } = authorizer.clone().authorize(&request, &self.admission);
                     times.dispatched = self.outcomes.traces().now();
                     return Authorization { user, verdict: verdict.map(Some) };
                 }
                 self.check_public(sender, announce, raw)
             }
             Operation::Scrape(info_hashes) => {
-                if let Some(private) = self.private_for(info_hashes) {
+                if let Some(authorizer) = self.authorizer_for(info_hashes) {
                     let Authorization { user, verdict } =
-                        private.authorize_scrape(credential, ip, &self.admission, info_hashes);
+                        authorizer.authorize_scrape(credential, ip, &self.admission, info_hashes);
                     return Authorization { user, verdict: verdict.map(|()| None) };
                 }
                 self.charge(sender, Cost::Scrape(info_hashes.len()))
             }
             Operation::TlsHandshake => match self.charge(sender, Cost::Request) {
                 // A user may follow, whom strangers at the same address must not shut out.
-                Err(Refusal::ClientRateLimit | Refusal::PrefixRateLimit) if self.private.is_some() => {
+                Err(Refusal::ClientRateLimit | Refusal::PrefixRateLimit) if self.authorizer.is_some() => {
                     self.admission.check_emergency()
                 }
                 verdict => verdict,
@@ -252,10 +256,10 @@ impl<'a> Gate<'a> {
         Authorization { user: None, verdict: verdict.map(|()| None) }
     }
 
-    /// Returns private mode if it must authorize a request. The swarms of health checks need no credential.
-    fn private_for(&self, info_hashes: &[InfoHash]) -> Option<&'a Arc<Private>> {
-        let private = self.private?;
-        if info_hashes.iter().all(health_check::is_reserved) { None } else { Some(private) }
+    /// Returns the authorizer if it must decide on a request. The swarms of health checks need no credential.
+    fn authorizer_for(&self, info_hashes: &[InfoHash]) -> Option<&'a Arc<dyn Authorizer>> {
+        let authorizer = self.authorizer?;
+        if info_hashes.iter().all(health_check::is_reserved) { None } else { Some(authorizer) }
     }
 
     fn check_public(&self, sender: &Sender<'_>, announce: &Announce, raw: RawAnnounce<'_>) -> Result<(), Refusal> {

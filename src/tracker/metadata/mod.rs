@@ -33,8 +33,10 @@ mod schema;
 mod store;
 mod sync;
 mod table;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -49,8 +51,7 @@ use tidings_common::volume::{Directory, Memory, Volume};
 use tokio::sync::Notify;
 
 pub use self::backup::{TableCursor, TablePart, TableRestore};
-pub use self::change::{Audit, Change, MAX_CHANGE_ROWS};
-pub(crate) use self::change::{ChangeHeader, ChangeKind};
+pub use self::change::{Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS};
 pub use self::row_map::RowMap;
 pub use self::schema::{Index, Schema};
 use self::store::Store;
@@ -193,7 +194,7 @@ impl Metadata {
     }
 
     /// Makes all later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.shared.is_closed.store(true, Relaxed);
         for table in self.tables.values() {
             table.wait_for_writer();
@@ -211,7 +212,7 @@ impl Metadata {
     ///
     /// # Errors
     /// [`MetadataError::InUse`] if the files are locked, [`MetadataError::Storage`] if they cannot be opened.
-    pub(crate) fn open_table<S: Schema>(
+    pub fn open_table<S: Schema>(
         &mut self,
         observer: impl Fn(&TableSnapshot<S>) + Send + Sync + 'static,
     ) -> Result<Arc<Table<S>>, MetadataError> {

@@ -45,7 +45,7 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
     }
 
     /// Iterates in key order, skipping the leading keys for which `is_before` holds in logarithmic time.
-    pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = &(K, V)> {
+    pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = &(K, V)> {
         let first = self.separators.partition_point(&is_before);
         self.chunks[first..].iter().flat_map(move |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..])
     }

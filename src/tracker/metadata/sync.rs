@@ -152,13 +152,13 @@ impl MetadataService {
     }
 
     /// Whether a table whose name `matters` is being pulled for the first time since startup.
-    pub(crate) fn is_loading(&self, matters: impl Fn(&str) -> bool) -> bool {
+    pub fn is_loading(&self, matters: impl Fn(&str) -> bool) -> bool {
         let mut queues = self.queues.iter().filter(|(table, _)| matters(table));
         queues.any(|(_, queue)| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
     }
 
     /// Whether all `expected` nodes are sending their digests, and every node's digest of `table` equals this one's.
-    pub(crate) fn is_current(&self, table: &str, mut expected: impl Iterator<Item = NodeId>) -> bool {
+    pub fn is_current(&self, table: &str, mut expected: impl Iterator<Item = NodeId>) -> bool {
         let now = self.metadata.shared.clock.uptime();
         let own = self.metadata.tables[table].digest();
         let mut remotes = self.remotes.lock();
@@ -187,7 +187,7 @@ impl MetadataService {
     }
 
     /// Whether every table has been brought up to date with a complete node since startup.
-    pub(crate) fn has_copied_all(&self) -> bool {
+    pub fn has_copied_all(&self) -> bool {
         self.queues.values().all(|queue| queue.is_complete.load(Relaxed))
     }
 

@@ -11,6 +11,7 @@ mod owner;
 pub mod record_codec;
 mod replication;
 pub(crate) mod serving;
+mod sink;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;
@@ -30,6 +31,7 @@ pub use owner::{
     SupervisorMessage, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
+pub use sink::{AnnounceSink, AppliedAnnounce};
 
 #[cfg(test)]
 pub(crate) use self::{

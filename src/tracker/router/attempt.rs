@@ -174,7 +174,7 @@ impl Attempt {
             Route::Here(_) if self.tried.contains(&cluster.id) => None,
             Route::Here(source) => Some((Target::Local, source)),
             Route::Node(node, _, source) => Some((Target::Remote(node), source)),
-            Route::NoTarget => None,
+            Route::NoHolder => None,
         }
     }
 
@@ -205,7 +205,7 @@ impl Attempt {
         let intervals = cluster.emergency.intervals(now.uptime);
         let from = if self.is_here() { ReplySource::Local } else { ReplySource::Remote };
         let mut to_cache = Vec::with_capacity(self.entries.len());
-        let mut events = Vec::new();
+        let mut applied = Vec::new();
         let mut to_rewrite = Vec::new();
         let mut slots = slots.lock();
         let mut out = ReplyWriter::new(outbox.as_deref());
@@ -233,8 +233,8 @@ impl Attempt {
                 let has_hedge_won = self.tried.len() > 1;
                 cluster.count_hedge(has_hedge_won);
             }
-            if cluster.events.is_some() {
-                events.push(request.event(slot.time, write.stamp(), counts, now));
+            if cluster.sink.is_some() {
+                applied.push(request.applied(slot.time, write.stamp(), counts, now));
             }
             if from == ReplySource::Remote {
                 let peer = request.announce.peer;
@@ -254,8 +254,8 @@ impl Attempt {
         if let Some(outbox) = outbox {
             outbox.flush();
         }
-        if let Some(queue) = &cluster.events {
-            queue.append(&mut events);
+        if let Some(sink) = &cluster.sink {
+            sink.append(&mut applied);
         }
         if !to_rewrite.is_empty() {
             self.rewrite(to_rewrite);

@@ -40,8 +40,8 @@ use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
-    AnnounceClock, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes, SharedRoutes,
-    backdate,
+    AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes,
+    SharedRoutes, backdate,
 };
 
 /// Timeout for requests to a local owner.
@@ -75,7 +75,7 @@ pub struct ClusterRouting {
     /// Tracer for announces forwarded to or from this node.
     pub traces: Traces,
     /// Receives the announces that this node has forwarded; `None` unless the event stream is enabled.
-    pub events: Option<Arc<tidings_events::Queue>>,
+    pub sink: Option<Arc<dyn AnnounceSink>>,
     pub metrics: RouterMetrics,
 }
 

@@ -1,20 +1,12 @@
 //! The node's [metadata](crate::metadata) tables: their schemas, and their effects on the running node.
 
 pub mod acl;
-mod banned_users;
 mod certificate;
-pub mod directory;
 mod emergency;
-#[cfg(test)]
-mod frozen;
-mod grace;
 mod plans;
-mod progress;
-mod restrictions;
 pub mod roster;
 #[cfg(test)]
 mod tests;
-mod user;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +15,6 @@ use tidings_common::clock::Clock;
 
 use self::acl::Acls;
 pub use self::certificate::CertificateSchema;
-use self::directory::Directory;
 pub use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
 pub use self::plans::PlanError;
 pub(crate) use self::plans::PlanTable;
@@ -31,7 +22,7 @@ use self::roster::Roster;
 use crate::access::Access;
 use crate::metadata::{Metadata, MetadataError, Table};
 
-/// All replicated tables of a node.
+/// The replicated tables that every node has.
 pub struct Tables {
     pub metadata: Arc<Metadata>,
     pub acls: Acls,
@@ -39,8 +30,6 @@ pub struct Tables {
     pub certificate: Arc<Table<CertificateSchema>>,
     pub plans: PlanTable,
     pub roster: Roster,
-    /// `None` in public mode.
-    pub directory: Option<Directory>,
 }
 
 impl Tables {
@@ -53,12 +42,11 @@ impl Tables {
         access: &Arc<Access>,
         clock: &Arc<dyn Clock>,
         writer: u64,
-        is_private: bool,
     ) -> Result<Self, MetadataError> {
-        Self::open_in(Metadata::new(dir, clock.clone(), writer), access, clock, is_private)
+        Self::open_in(Metadata::new(dir, clock.clone(), writer), access, clock)
     }
 
-    /// Like [`open`](Self::open), in a given database.
+    /// Like [`open`](Self::open), in a given database, in which the caller may have opened further tables.
     ///
     /// # Errors
     /// If the database file is locked or unreadable.
@@ -66,7 +54,6 @@ impl Tables {
         mut metadata: Metadata,
         access: &Arc<Access>,
         clock: &Arc<dyn Clock>,
-        is_private: bool,
     ) -> Result<Self, MetadataError> {
         Ok(Self {
             acls: Acls::open(&mut metadata, access)?,
@@ -74,7 +61,6 @@ impl Tables {
             certificate: metadata.open_table(|_| {})?,
             plans: PlanTable::open(&mut metadata, clock.clone())?,
             roster: Roster::open(&mut metadata)?,
-            directory: is_private.then(|| Directory::open(&mut metadata, access.bans())).transpose()?,
             metadata: Arc::new(metadata),
         })
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::{Audit, Index, Metadata, MetadataError, Mutation, RowMap, Schema, Table};
 
-pub(crate) const TABLE: &str = "roster";
+pub const TABLE: &str = "roster";
 /// Maximum length of a node ID, a region or an address.
 const MAX_TEXT: usize = 64;
 

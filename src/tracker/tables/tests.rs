@@ -2,24 +2,21 @@
 
 use std::time::Duration;
 
-use tidings_accounting::Factors;
-use tidings_api::{AclAction, AclName, AclRequest, UserAccess};
+use tidings_api::{AclAction, AclName, AclRequest};
 use tidings_config::Settings;
 use tidings_protocol::InfoHash;
 use tidings_swarm::{MAX_SKEW, PeerFilter};
 
 use super::acl::normalize_entry;
-use super::directory::{Group, User};
 use super::plans::{MAX_PLANS_PER_YEAR, YEAR_MILLIS};
 use super::*;
 use crate::access::{Emergency, FileLists};
-use crate::metadata::Mutation;
-use crate::metadata::tests::{START, WallClock, audit};
+use crate::metadata::testing::{START, WallClock, audit};
 
 fn open(dir: Option<&Path>, clock: Arc<dyn Clock>) -> (Tables, Arc<Access>) {
     let settings = Settings::default();
     let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
-    (Tables::open(dir, &access, &clock, rand::random(), false).unwrap(), access)
+    (Tables::open(dir, &access, &clock, rand::random()).unwrap(), access)
 }
 
 #[test]
@@ -192,40 +189,4 @@ fn bans_follow_blocked_networks_but_no_other_list() {
 
     change(AclName::BlockedNetworks, AclAction::Remove, "0.0.0.0/0");
     assert_eq!(hidden(), [false, true, false]);
-}
-
-#[test]
-fn only_rows_ban_users_and_other_edits_change_no_bans() {
-    let (_, access) = open(None, WallClock::at(START));
-    let clock: Arc<dyn Clock> = WallClock::at(START);
-    let directory = Tables::open(None, &access, &clock, 1, true).unwrap().directory.unwrap();
-    let put_users = |rows| directory.users.write(Mutation::Put(rows), audit()).unwrap();
-    let put_group = |id, is_disabled| {
-        let group = Group { is_disabled, factors: Factors::default(), download_slots: None };
-        directory.groups.write(Mutation::Put(vec![(id, group)]), audit()).unwrap();
-    };
-    let member = |group| User { group: Some(group), ..User::default() };
-    let is_hidden = |user: &u32| access.bans().list().hides([127, 0, 0, 1].into(), Some(*user));
-    let banned = || (0..10).filter(is_hidden).collect::<Vec<_>>();
-
-    put_group(1, false);
-    put_users(vec![
-        (1, member(1)),
-        (2, User { access: UserAccess::SeedOnly, ..member(1) }),
-        (3, User { access: UserAccess::Disabled, ..member(1) }),
-        (4, User::removed()),
-        (5, member(2)),
-        (6, member(3)),
-    ]);
-    assert_eq!(banned(), [3, 4], "groups 2 and 3 have not arrived");
-    put_group(2, true);
-    assert_eq!(banned(), [3, 4, 5]);
-
-    let before = Arc::clone(&access.bans().list());
-    put_users(vec![(1, User { name: "ann".into(), ..member(3) }), (5, User { name: "bob".into(), ..member(2) })]);
-    put_group(3, false);
-    assert!(Arc::ptr_eq(&before, &access.bans().list()), "owners would check all peers again");
-
-    put_users(vec![(1, member(2)), (3, member(1)), (4, member(1)), (5, member(1))]);
-    assert_eq!(banned(), [1]);
 }

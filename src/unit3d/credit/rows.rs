@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use siphasher::sip::SipHasher13;
 use tidings_accounting::{AccountId, LedgerTime};
 use tidings_config::Unit3d;
-use tidings_tracker::tables::directory::Torrent;
+use tidings_private::directory::Torrent;
 
 use super::markers::{HISTORY, Markers};
 use super::sql::{Rows, Values, values};

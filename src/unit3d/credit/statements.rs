@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use tidings_accounting::AccountId;
-use tidings_tracker::tables::directory::Torrent;
+use tidings_private::directory::Torrent;
 
 use super::IS_LISTED;
 use super::markers::{self, Credited, Markers};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidings_common::task::run_blocking;
+use tidings_private::directory::Progress;
 use tidings_tracker::metadata::Mutation;
-use tidings_tracker::tables::directory::Progress;
 use tokio::time::Instant;
 
 use crate::Adapter;

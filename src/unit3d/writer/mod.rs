@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_tracker::tables::directory::Progress;
+use tidings_private::directory::Progress;
 use tokio::time::sleep;
 
 use self::memory::Memory;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidings_accounting::{Account, AccountId, LedgerTime};
-use tidings_tracker::tables::directory::{Progress, Torrent};
+use tidings_private::directory::{Progress, Torrent};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -162,7 +162,7 @@ pub enum Verdict {
 
 /// The totals of some WebRTC swarms. A peer counts once, however many sockets it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(crate) struct Totals {
     pub swarms: u64,
     pub peers: u64,
     pub seeders: u64,

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidings_common::clock::SystemClock;
+use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::http;
 use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;

@@ -97,7 +97,7 @@ async fn rejects_cross_site_and_rebound_requests() {
     let send = async |line: &str, headers: &str| {
         let mut connection = Connection::open(admin);
         connection.send(format!("{line} HTTP/1.1\r\n{headers}\r\n"));
-        http::Reply::parse(&tokio::task::block_in_place(|| connection.rest())).unwrap().status.parse::<u16>().unwrap()
+        http::Reply::parse(&tokio::task::block_in_place(|| connection.rest())).unwrap().status
     };
     let form = "Origin: https://evil.example\r\nContent-Type: text/plain\r\nContent-Length: 0\r\n";
     let leave = "POST /api/v1/leave";

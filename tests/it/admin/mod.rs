@@ -19,7 +19,7 @@ use std::sync::{Arc, mpsc};
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_node::server::Node;
+use tidings_node::server::{Launch, Node};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::http;
 use tidings_tracker::partition::OwnerIndex;
@@ -38,7 +38,8 @@ fn settings() -> Settings {
 }
 
 async fn node(settings: Settings) -> (Node, SocketAddr) {
-    let node = Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap();
+    let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
+    let node = Node::launch(launch, settings, Arc::new(SystemClock::start()), None).await.unwrap();
     let admin = node.addrs().admin.unwrap();
     (node, admin)
 }

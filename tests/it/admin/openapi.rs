@@ -46,7 +46,7 @@ async fn responses_match_openapi_document() {
         if path.starts_with("/api/v1/acl")
             || path == "/api/v1/backup"
             || path == "/api/v1/plans"
-            || (path.starts_with("/api/v1/private") && has_get)
+            || path.starts_with("/api/v1/private")
         {
             // This node has no token. `acl.rs` covers authorized requests.
             assert_eq!(get(admin, &target).await.0, 403, "{path}");

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use tidings_testkit::http;
-use tidings_testkit::udp_client::{Announce, HASH};
+use tidings_testkit::udp_client::{Announce, HASH, leecher};
 use tidings_testkit::wait::assert_converges;
 use tidings_tracker::access::FileLists;
 

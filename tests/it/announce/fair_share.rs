@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use tidings_testkit::http::{self, Reply, compact_peers};
-use tidings_testkit::udp_client::Announce;
+use tidings_testkit::udp_client::{Announce, leecher};
 
 use super::node::{Node, settings};
 

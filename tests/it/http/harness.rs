@@ -28,7 +28,15 @@ pub fn options() -> HttpOptions {
 }
 
 fn core() -> Core {
-    Core::new(&Settings::default(), &[7; 16], None, Arc::new(SystemClock::start()), Traces::off())
+    Core::new(
+        &Settings::default(),
+        &[7; 16],
+        None,
+        Arc::new(SystemClock::start()),
+        Traces::off(),
+        None,
+        Default::default(),
+    )
 }
 
 /// A context whose router has no owners yet.

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 
 use super::local::{LocalLookup, is_confined};
 use super::search;
-use crate::admin::api::swarm;
-use crate::admin::context::Context;
-use crate::admin::fanout::{LOCAL_TIMEOUT, LookupRequest};
+use crate::api::swarm;
+use crate::context::Context;
+use crate::fanout::{LOCAL_TIMEOUT, LookupRequest};
 
 /// Bounds the records of each role that are read. The owner serves no announces meanwhile.
 const SAMPLES: usize = 2048;
@@ -128,7 +128,7 @@ impl LocalSwarm {
         let askers =
             [Family::V4, Family::V6].map(|family| Asker::new(family, context, request.subject, own.as_deref()));
         let want = usize::from(context.settings.announce.default_numwant());
-        let is_private = context.http.private.is_some();
+        let is_private = context.users.is_some();
         let visit = context.router.visit(&key.info_hash, move |partitions, now| {
             let now = Second::new(now.uptime.as_secs());
             let [v4, v6] = askers;

@@ -12,15 +12,15 @@ use tidings_tracker::outcomes::{RecentCount, Subject};
 use super::MAX_TRACES;
 use super::answers::LocalSwarm;
 use super::search::LocalSearch;
-use crate::admin::api::traces::LocalTraces;
-use crate::admin::context::Context;
-use crate::admin::fanout::LookupRequest;
+use crate::api::traces::LocalTraces;
+use crate::context::Context;
+use crate::fanout::LookupRequest;
 use crate::setup::with_values;
 
 /// One node's contribution to a [`LookupReport`](tidings_api::LookupReport).
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct LocalLookup {
+pub(crate) struct LocalLookup {
     pub(super) verdicts: Vec<Verdict>,
     /// `None` without a torrent, or if its owner actor has not answered.
     pub(super) swarm: Option<LocalSwarm>,
@@ -31,7 +31,7 @@ pub(in crate::admin) struct LocalLookup {
 }
 
 impl LocalLookup {
-    pub(in crate::admin) async fn find(context: &Context, request: &LookupRequest) -> Self {
+    pub(crate) async fn find(context: &Context, request: &LookupRequest) -> Self {
         let node = &context.settings.node.id;
         let verdicts = verdicts(context, request);
         let reasons: Vec<Reason> = verdicts.iter().map(|(reason, _)| *reason).collect();
@@ -73,21 +73,21 @@ pub(super) fn is_confined(context: &Context, request: &LookupRequest) -> bool {
 fn verdicts(context: &Context, request: &LookupRequest) -> Vec<(Reason, String)> {
     let access = &context.http.access;
     let lists = access.all_lists();
-    let private = context.http.private.as_ref();
+    let users = context.users.as_ref();
     let explained = |reason: Reason| (reason, reason.explanation().to_owned());
     let mut verdicts = Vec::new();
     match request.subject {
         Subject::Client(ip) if !access.is_exempt(ip) => {
             verdicts.extend(lists.blocked_by(ip).map(|list| (Reason::BlockedNetwork, list)));
         }
-        Subject::User(id) => verdicts.extend(private.and_then(|private| private.user_verdict(id)).map(explained)),
+        Subject::User(id) => verdicts.extend(users.and_then(|users| users.user_verdict(id)).map(explained)),
         Subject::Client(_) | Subject::Torrent(_) => {}
     }
     if let Some(info_hash) = request.torrent.map(InfoHash) {
         verdicts.extend(lists.denied_by(&info_hash).map(|list| (Reason::DeniedTorrent, list.to_owned())));
-        verdicts.extend(private.and_then(|private| private.torrent_verdict(&info_hash)).map(explained));
-        if let Subject::User(id) = request.subject {
-            verdicts.extend(private.and_then(|private| private.slot_verdict(id, &info_hash)).map(explained));
+        if let Some(users) = users {
+            let user = if let Subject::User(id) = request.subject { Some(id) } else { None };
+            verdicts.extend(users.torrent_verdicts(&info_hash, user).into_iter().map(explained));
         }
     }
     verdicts

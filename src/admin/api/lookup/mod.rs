@@ -16,29 +16,29 @@ use serde::Deserialize;
 use tidings_api::{Answer, Holder, LookupReport, Problem, SubjectKind, Verdict};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_tracker::outcomes::Subject;
-use tidings_webtorrent::SwarmStatus;
 
-pub(in crate::admin) use self::local::LocalLookup;
+pub(crate) use self::local::LocalLookup;
 use super::traces::merge_traces;
 use super::{AuthResponses, swarm};
-use crate::admin::auth::AuthError;
-use crate::admin::context::Context;
-use crate::admin::fanout::{LookupRequest, ReportRequest, Reports};
-use crate::admin::response::{ok, problem};
-use crate::admin::state::AdminState;
+use crate::auth::AuthError;
+use crate::context::Context;
+use crate::fanout::{LookupRequest, ReportRequest, Reports};
+use crate::features::SwarmStatus;
+use crate::response::{ok, problem};
+use crate::state::AdminState;
 
 const MAX_TRACES: usize = 10;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(in crate::admin) struct LookupQuery {
+pub(crate) struct LookupQuery {
     pub subject: String,
     /// A second subject; empty if there is none.
     pub with: String,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::admin) enum LookupError {
+pub(crate) enum LookupError {
     #[error(
         "expected an info hash of 40 hexadecimal digits (or 20 characters, with WebTorrent), a magnet link or an IP address"
     )]
@@ -109,15 +109,15 @@ impl NamedSubject {
             return Ok(Self { subject: Subject::Client(ip), kind: SubjectKind::Client, name: ip.to_string() });
         }
         // Any 20 characters would do, so this comes last, and never where they could name a user.
-        let Some(private) = &context.http.private else {
+        let Some(users) = &context.users else {
             if context.webtorrent.is_none() {
                 return Err(LookupError::Subject);
             }
             let info_hash = webtorrent_hash(untrimmed).or_else(|| webtorrent_hash(text));
             return info_hash.map(Self::torrent).ok_or(LookupError::Subject);
         };
-        let (id, user) = private.find_user(text).map_err(|_| LookupError::UnknownUser)?;
-        Ok(Self { subject: Subject::User(id), kind: SubjectKind::User, name: user.name.to_string() })
+        let (id, name) = users.find(text).ok_or(LookupError::UnknownUser)?;
+        Ok(Self { subject: Subject::User(id), kind: SubjectKind::User, name })
     }
 }
 
@@ -169,7 +169,7 @@ fn subjects(
 }
 
 /// Asks all nodes about one or two subjects.
-pub(in crate::admin) async fn find(
+pub(crate) async fn find(
     state: &AdminState,
     headers: &HeaderMap,
     query: &LookupQuery,

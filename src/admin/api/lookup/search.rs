@@ -14,8 +14,8 @@ use tidings_tracker::router::Unavailable;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::local::{LocalLookup, is_confined};
-use crate::admin::context::Context;
-use crate::admin::fanout::{LookupRequest, SEARCH_TIMEOUT};
+use crate::context::Context;
+use crate::fanout::{LookupRequest, SEARCH_TIMEOUT};
 
 const RECORDS_PER_STEP: usize = 8192;
 const MAX_SWARMS: usize = 200;
@@ -86,7 +86,7 @@ fn target(context: &Context, subject: Subject) -> Option<(PeersOf, Vec<Layout>)>
     match subject {
         Subject::Torrent(_) => None,
         Subject::Client(ip) => {
-            let layout = Layout::new(Family::of(ip), context.http.private.is_some());
+            let layout = Layout::new(Family::of(ip), context.users.is_some());
             Some((PeersOf::Client(stored_address(context, ip)), vec![layout]))
         }
         Subject::User(id) => Some((PeersOf::User(id), vec![Layout::UserV4, Layout::UserV6])),

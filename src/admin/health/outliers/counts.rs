@@ -125,7 +125,7 @@ impl Frequency {
 /// A node's requests of the last minute. It uses labels, so that nodes of different versions can be compared.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(in crate::admin) struct CountsReport {
+pub(crate) struct CountsReport {
     series: Vec<LabelledCount>,
 }
 

@@ -16,11 +16,11 @@ use arc_swap::ArcSwap;
 use tokio::time::sleep;
 
 use self::counts::Counts;
-pub(in crate::admin) use self::counts::CountsReport;
+pub(crate) use self::counts::CountsReport;
 use self::history::{History, Step};
 use super::kind::{Kind, Raised};
-use crate::admin::context::Context;
-use crate::admin::fanout::{self, ReportRequest};
+use crate::context::Context;
+use crate::fanout::{self, ReportRequest};
 
 /// The time between two comparisons.
 const STEP: Duration = Duration::from_secs(5);
@@ -46,12 +46,12 @@ pub(super) fn check(context: &Context, raised: &mut Raised<'_>) {
 }
 
 /// Returns this node's requests of the last minute.
-pub(in crate::admin) fn report(context: &Context) -> CountsReport {
+pub(crate) fn report(context: &Context) -> CountsReport {
     CountsReport::from(&context.health.outliers.0.load().minute)
 }
 
 /// Compares this node with the others and with its past. Never returns.
-pub(crate) async fn compare(context: Arc<Context>) {
+pub async fn compare(context: Arc<Context>) {
     let me = &context.settings.node.id;
     let mut history = History::default();
     let mut before = Counts::read(&context.outcomes);

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ractor::ActorRef;
+use tidings_admin::{ClusterView, Connectivity, FaultLayer, NetworkFault};
 use tidings_api::{ManagerStatus, MemberState, MemberStatus};
 use tidings_cluster::link::Link;
 use tidings_cluster::membership::Seed;
@@ -16,8 +17,6 @@ use tidings_cluster::{NodeDescriptor, NodeId};
 use tidings_config::Replicate;
 use tidings_tracker::partition::ManagerMessage;
 use tokio::time::sleep;
-
-use crate::admin::{ClusterView, Connectivity, FaultLayer, NetworkFault};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS_PER_DIAGNOSIS: u32 = 4;
@@ -278,9 +277,10 @@ impl LastingFaults {
 
 #[cfg(test)]
 mod tests {
+    use tidings_admin::members::forgotten;
+
     use super::Holders::{NoneReachable, OnlyThisNode, Reachable};
     use super::*;
-    use crate::admin::members::forgotten;
 
     #[test]
     fn silence_counts_only_while_a_holder_is_reachable() {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use tidings_admin::setup::Warnings;
 use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::rpc::Hello;
@@ -12,7 +13,6 @@ use tidings_config::Settings;
 use super::advertise::AdvertisedAddrs;
 use super::error::ClusterError;
 use crate::server::secret::Secret;
-use crate::setup::Warnings;
 
 pub struct Identity {
     pub me: NodeDescriptor,

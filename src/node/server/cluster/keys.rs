@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tidings_admin::setup::{Facts, FingerprintKey};
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{Authorities, CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
@@ -26,7 +27,6 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::enrollment::{RevocationMark, SavedLists};
-use crate::setup::{Facts, FingerprintKey};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(60);

@@ -22,6 +22,7 @@ pub(crate) use keys::Keys;
 pub use membership::MemberSource;
 use membership::MembershipHandle;
 use ractor::ActorRef;
+use tidings_admin::{ClusterView, Connectivity};
 use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
@@ -45,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::core::Core;
-use crate::admin::{ClusterView, Connectivity};
+use crate::server::features::WebTorrentTracker;
 
 /// Maximum wait at startup for other members, and again for links to the holders of all partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -138,7 +139,12 @@ impl Cluster {
     ///
     /// # Errors
     /// If a socket cannot be bound or the manager fails to start.
-    pub async fn start(settings: &Settings, core: &Core, parts: ClusterParts) -> Result<Self, ClusterError> {
+    pub async fn start(
+        settings: &Settings,
+        core: &Core,
+        parts: ClusterParts,
+        webtorrent: Option<Arc<dyn WebTorrentTracker>>,
+    ) -> Result<Self, ClusterError> {
         let ClusterParts { identity, routes, keys, security, net, limits, members, sealed } = parts;
         let clock = &core.common.clock;
 
@@ -147,7 +153,7 @@ impl Cluster {
         let services = Arc::new(Services::new(move |node| router.accepts_requests_from(node)));
         router::TrackerService::register(&services, core.router.clone());
         // Before any link exists, because other nodes take a missing service for the setting being off.
-        if let Some(webtorrent) = &core.webtorrent {
+        if let Some(webtorrent) = webtorrent {
             webtorrent.register_service(&services);
         }
         let hello = identity.hello(&settings.cluster.name);
@@ -301,7 +307,7 @@ impl Cluster {
     }
 
     /// Waits up to three seconds for the tables to be in sync, if there are other members.
-    pub(crate) async fn wait_for_tables(&self, tables: &MetadataService) {
+    pub async fn wait_for_tables(&self, tables: &MetadataService) {
         let _ = timeout(JOIN_TIMEOUT, poll_until(|| self.links.all().is_empty() || tables.has_synced())).await;
     }
 

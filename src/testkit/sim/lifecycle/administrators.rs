@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use tidings_api::{TokenRequest, TorrentSpec, UserAccess, UserSpec};
+use tidings_private::{ManageError, Private};
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::MetadataError;
-use tidings_tracker::private::{ManageError, Private};
 
 use super::oracle::Promise;
 use super::{NODES, Simulation};

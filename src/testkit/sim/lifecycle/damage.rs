@@ -6,8 +6,8 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tidings_accounting::{ACCOUNTS_DIR, JOURNAL_DIR};
 use tidings_common::record_log::{RecordLog, Uncommitted};
+use tidings_private::Shortfall;
 use tidings_tracker::metadata::TABLES_DIR;
-use tidings_tracker::private::Shortfall;
 
 use super::{CRASH_IS_NO_DAMAGE, NODES, REPAIR_TIME, SCRUBBED, Simulation};
 use crate::sim::disk::Damage;

@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_accounting::{
-    AccountId, AccountingService, BackupPage, LedgerTime, Options, Storage, StorageError, Totals,
-};
+use tidings_accounting::{AccountId, AccountingService, LedgerTime, Options, Storage, StorageError, Totals};
+use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, RemoteNode, Security, Services, VERSIONS};
 use tidings_cluster::rpc::Hello;
 use tidings_common::clock::Clock;
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
+use tidings_private::directory::Directory;
+use tidings_private::{ClusterParts, Neighbours, Private, PrivateParts};
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::metadata::{Metadata, MetadataError, MetadataService, TableCursor, TablePart};
-use tidings_tracker::private::{ClusterParts, Neighbours, Private, PrivateParts};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::Expectation;
 use tidings_tracker::workers::{WorkerRegistry, Workers};
@@ -75,18 +75,19 @@ impl Host {
     }
 
     /// Opens the tables for a new process.
-    pub(super) fn open_tables(&mut self, volume: Arc<dyn Volume>) -> Result<Tables, MetadataError> {
+    pub(super) fn open_tables(&mut self, volume: Arc<dyn Volume>) -> Result<(Tables, Directory), MetadataError> {
         self.starts += 1;
         let settings = Settings::default();
         let clock = self.clock();
         let access = Arc::new(Access::new(FileLists::default(), &settings, 0, Arc::new(Emergency::new(&settings))));
-        let metadata = Metadata::on_volume(volume, clock.clone(), self.starts << 8 | self.number as u64);
-        Tables::open_in(metadata, &access, &clock, true)
+        let mut metadata = Metadata::on_volume(volume, clock.clone(), self.starts << 8 | self.number as u64);
+        let directory = Directory::open(&mut metadata, access.bans())?;
+        Ok((Tables::open_in(metadata, &access, &clock)?, directory))
     }
 
     pub(super) fn start(&mut self, network: &Network) {
         let (label, volume) = self.claim();
-        let tables = self.open_tables(volume.clone()).expect("no damage prevents a start");
+        let (tables, directory) = self.open_tables(volume.clone()).expect("no damage prevents a start");
         let storage = Storage::open(volume).expect("no damage prevents a start");
         let mut settings = Settings::default();
         settings.node.id = id(self.number).to_string();
@@ -117,12 +118,12 @@ impl Host {
         services.register(metadata.clone());
         let parts = PrivateParts {
             tables: &tables,
-            directory: tables.directory.clone().expect("private mode"),
+            directory,
             storage,
             options: OPTIONS,
             clock,
             cluster_key: [7; 16],
-            cluster: Some(ClusterParts { links: links.clone(), metadata }),
+            cluster: Some(ClusterParts { links: links.clone(), metadata, is_revoked: Arc::default() }),
             process: self.starts,
         };
         let private = runtime.block_on(Private::start(&settings, parts)).expect("the actor has no name");

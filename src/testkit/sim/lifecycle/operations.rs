@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use tidings_tracker::private::HandoverError;
+use tidings_private::HandoverError;
 use tidings_tracker::tables::roster::Expectation;
 use tokio::task::JoinHandle;
 

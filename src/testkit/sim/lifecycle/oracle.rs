@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tidings_accounting::{AccountId, Totals};
 use tidings_api::UserAccess;
+use tidings_private::Private;
+use tidings_private::directory::PasskeyDigest;
 use tidings_protocol::InfoHash;
-use tidings_tracker::private::Private;
-use tidings_tracker::tables::directory::PasskeyDigest;
 
 use super::NODES;
 

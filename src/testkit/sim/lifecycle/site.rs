@@ -55,7 +55,7 @@ impl Host {
     }
 
     fn merge(&mut self, backup: &Backup, volume: Arc<dyn Volume>) -> Result<(), Box<dyn Error>> {
-        let tables = self.open_tables(volume.clone())?;
+        let (tables, _) = self.open_tables(volume.clone())?;
         let mut storage = Storage::open(volume)?;
         let mut restore = TableRestore::default();
         for part in &backup.tables {
@@ -69,7 +69,7 @@ impl Host {
 
     fn accept_loss(&mut self) -> Result<(), Box<dyn Error>> {
         let (_, volume) = self.claim();
-        let tables = self.open_tables(volume.clone())?;
+        let (tables, _) = self.open_tables(volume.clone())?;
         Storage::open(volume)?.mark_complete(self.starts)?;
         Ok(tables.metadata.mark_complete()?)
     }

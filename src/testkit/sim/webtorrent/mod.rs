@@ -15,9 +15,10 @@ use rand::{RngExt, SeedableRng};
 use tidings_cluster::NodeId;
 use tidings_config::Settings;
 use tidings_node::server::Core;
+use tidings_node::server::features::WebTorrentTracker;
 use tidings_node::server::frontends::http_context;
 use tidings_tracker::access::{Access, FileLists};
-use tidings_tracker::frontend::http::{HttpOptions, serve_in_memory};
+use tidings_tracker::frontend::http::{HttpContext, HttpOptions, serve_in_memory};
 use tidings_tracker::workers::Workers;
 use tidings_webtorrent::{Parts, WebTorrent};
 use tokio::io::DuplexStream;
@@ -41,16 +42,15 @@ pub(super) fn seed(seed: u64) {
     RANDOM.set(SmallRng::seed_from_u64(seed ^ 0x77eb));
 }
 
-/// Turns WebTorrent on, with seeded randomness, and returns its access rules. It must precede the start of the cluster.
-pub(super) fn enable(core: &mut Core, settings: &Settings, me: NodeId) -> Arc<Access> {
+/// Starts WebTorrent with seeded randomness, and returns it with its access rules.
+pub(super) fn start(core: &Core, settings: &Settings, me: NodeId) -> (Arc<WebTorrent>, Arc<Access>) {
     let access = Arc::new(Access::new(FileLists::default(), settings, 7, core.common.emergency.clone()));
     let mut settings = settings.clone();
     settings.limits.fit_into(u64::MAX);
     let random = || RANDOM.with_borrow_mut(|random| random.random());
     let outcomes = core.common.outcomes.clone();
     let parts = Parts { me, router: core.router.clone(), access: access.clone(), outcomes, random };
-    core.webtorrent = Some(Arc::new(WebTorrent::start(&settings, parts, core.workers.group())));
-    access
+    (Arc::new(WebTorrent::start(&settings, parts, core.workers.group())), access)
 }
 
 /// Serves WebSockets until the returned workers stop, unless WebTorrent is off.
@@ -59,14 +59,15 @@ pub(super) fn serve(
     node: usize,
     core: &Core,
     settings: &Settings,
-    access: Option<Arc<Access>>,
+    started: Option<(Arc<WebTorrent>, Arc<Access>)>,
 ) -> Workers {
     let workers = core.workers.group();
-    let (Some(webtorrent), Some(access)) = (&core.webtorrent, access) else { return workers };
-    webtorrent.spawn_renewal(&workers);
+    let Some((webtorrent, access)) = started else { return workers };
+    webtorrent.clone().spawn_renewal(&workers);
 
     let options = HttpOptions::new(settings).expect("the default header is valid");
-    let context = Arc::new(http_context(options, core, access, None, None, false));
+    let context =
+        Arc::new(HttpContext { upgrades: Some(webtorrent), ..http_context(options, core, access, None, None, false) });
     let (listener, connections) = mpsc::channel(BACKLOG);
     workers.spawn_graceful("http", |stop| serve_in_memory(connections, context, stop));
     world.nodes.lock().get_mut(&node).expect("registered").listener = Some(listener);

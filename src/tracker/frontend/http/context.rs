@@ -18,9 +18,8 @@ use super::scrape::FullScrapeSlots;
 use super::tls::Tls;
 use super::upgrade::UpgradeHandler;
 use crate::access::Access;
-use crate::gate::Gate;
+use crate::gate::{Authorizer, Gate};
 use crate::outcomes::Outcomes;
-use crate::private::Private;
 use crate::router::{self, FullScrapeError, Router};
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
@@ -117,7 +116,7 @@ pub struct HttpContext {
     /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
     /// `None` in public mode.
-    pub private: Option<Arc<Private>>,
+    pub authorizer: Option<Arc<dyn Authorizer>>,
     /// If set, HTTP/1.1 connections may be upgraded to WebSockets.
     pub upgrades: Option<Arc<dyn UpgradeHandler>>,
     /// Random source for jitter and sampling; uniform over all of `u32`.
@@ -131,6 +130,6 @@ pub struct HttpContext {
 impl HttpContext {
     /// Returns the gate for a request that has just been received.
     pub(super) fn gate(&self) -> Gate<'_> {
-        Gate::new(&self.access, &self.outcomes, self.private.as_ref(), self.outcomes.now())
+        Gate::new(&self.access, &self.outcomes, self.authorizer.as_ref(), self.outcomes.now())
     }
 }

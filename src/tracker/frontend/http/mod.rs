@@ -23,7 +23,6 @@ mod scrape;
 mod service;
 mod shared_certificate;
 mod short_path;
-mod site;
 mod stream;
 mod tls;
 mod turns;

@@ -61,9 +61,9 @@ async fn some(
     info_hashes.sort_unstable();
     info_hashes.dedup();
     let mut counts = exchange.scrape(&context.router, &info_hashes).await?;
-    if let Some(private) = &context.private {
+    if let Some(authorizer) = &context.authorizer {
         for (info_hash, counts) in info_hashes.iter().zip(&mut counts) {
-            counts.completed = counts.completed.max(private.completions(info_hash));
+            counts.completed = counts.completed.max(authorizer.completions(info_hash));
         }
     }
     let mut swarms = info_hashes.into_iter().zip(counts).collect();
@@ -74,7 +74,7 @@ async fn some(
 
 async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr) -> Result<ReplyBody, Refusal> {
     let start = match &context.full_scrape {
-        Some(start) if context.private.is_none() => start,
+        Some(start) if context.authorizer.is_none() => start,
         _ => return Err(Refusal::FullScrapeDisabled),
     };
     if context.access.emergency().is_on(context.outcomes.now()) {

@@ -25,11 +25,10 @@ use super::context::HttpContext;
 use super::form::UnreadableForm;
 use super::forwarded::ProxyHeaderError;
 use super::upgrade::{self, Upgrade};
-use super::{form, scrape, site};
+use super::{form, scrape};
 use crate::access::{RawAnnounce, Refusal};
-use crate::gate::{Address, Operation, Sender};
+use crate::gate::{Address, AnnounceUrl, Channel, ClientCertificate, Credential, Operation, Sender, SiteApi};
 use crate::net::yield_once;
-use crate::private::{AnnounceUrl, Channel, ClientCertificate, Credential, Private};
 
 /// Body of `GET /`.
 const WELCOME: &str = "This is a BitTorrent tracker. Its announce URL is /announce on this host.\n";
@@ -113,7 +112,7 @@ impl Session {
         if self.context.traces.trusts(sender.caller.ip) {
             sender.parent = headers.get(TRACEPARENT).and_then(|parent| Parent::parse(parent.to_str().ok()?));
         }
-        if self.context.private.is_some() {
+        if self.context.authorizer.is_some() {
             let host = match uri.authority() {
                 Some(authority) => authority.as_str().as_bytes(),
                 None => headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default(),
@@ -130,16 +129,16 @@ impl Session {
         let has_body = !request.body().is_end_stream();
         // Until its form has arrived, a request is incomplete and its connection idle.
         let mut form = Ok(());
-        if has_body && form::is_posted(&request) && !self.is_for_site(request.uri()) {
+        if has_body && form::is_posted(&request) && self.site_api(request.uri()).is_none() {
             form = Box::pin(form::move_to_query(&mut request, &self.connection)).await;
         }
         self.connection.activity.count_message();
         let _pending = self.connection.activity.begin();
         let is_http_1 = request.version() < Version::HTTP_2;
         let is_probe = request.headers().get(&PROBE).is_some_and(|value| value == "1");
-        let mut response = match &self.context.private {
-            Some(private) if self.is_for_site(request.uri()) => Box::pin(self.site_request(private, request)).await,
-            _ => self.respond(&request, form).await,
+        let mut response = match self.site_api(request.uri()) {
+            Some(api) => Box::pin(self.site_request(api, request)).await,
+            None => self.respond(&request, form).await,
         };
         if is_probe {
             let options = &self.context.options;
@@ -161,11 +160,9 @@ impl Session {
         response
     }
 
-    fn is_for_site(&self, uri: &Uri) -> bool {
-        self.context.private.is_some()
-            && action_of(uri.path()) == Action::Other
-            && site::split(uri.path()).is_some()
-            && !names_torrent(uri)
+    fn site_api(&self, uri: &Uri) -> Option<&dyn SiteApi> {
+        let api = self.context.authorizer.as_ref()?.site_api(uri.path())?;
+        (action_of(uri.path()) == Action::Other && !names_torrent(uri)).then_some(api)
     }
 
     async fn respond(
@@ -176,7 +173,7 @@ impl Session {
         let context = &*self.context;
         let uri = request.uri();
         let action = match action_of(uri.path()) {
-            Action::Other if names_torrent(uri) && context.private.is_none() => intended_action(uri.path()),
+            Action::Other if names_torrent(uri) && context.authorizer.is_none() => intended_action(uri.path()),
             action => action,
         };
         let headers = request.headers();
@@ -303,18 +300,18 @@ impl Session {
         Ok(response)
     }
 
-    async fn site_request(&self, private: &Private, request: Request<impl RequestBody>) -> Response<ReplyBody> {
+    async fn site_request(&self, api: &dyn SiteApi, request: Request<impl RequestBody>) -> Response<ReplyBody> {
         let client = self.site_client(request.headers());
         let Sender { caller, address, .. } = self.sender_of(&request, self.client(request.headers()).ok());
         let mut sender = Sender { address, ..Sender::new(caller) };
-        if site::is_authentic(private, client, request.uri().path()) {
+        if api.is_authentic(client, request.uri().path()) {
             sender.address = Address::Trusted;
         }
         let mut exchange = match self.context.gate().admit(&sender, Operation::Other(Action::Other)) {
             Ok(exchange) => exchange,
             Err(refusal) => return refusal_page(refusal),
         };
-        let (code, body) = site::handle(private, client, request).await;
+        let (code, body) = api.handle(client, request.map(axum::body::Body::new)).await;
         if code.is_success() {
             exchange.finish();
         } else {

@@ -157,7 +157,7 @@ mod frozen {
 
     use super::*;
     use crate::access::{Access, Emergency, FileLists};
-    use crate::metadata::tests::{START, WallClock, audit};
+    use crate::metadata::testing::{START, WallClock, audit};
     use crate::tables::Tables;
 
     /// To its table, the certificate is only a byte string.
@@ -166,7 +166,7 @@ mod frozen {
         let settings = Settings::default();
         let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
         let clock: Arc<dyn Clock> = WallClock::at(START);
-        let tables = Tables::open(None, &access, &clock, 1, false).unwrap();
+        let tables = Tables::open(None, &access, &clock, 1).unwrap();
         let shared = SharedCertificate::new(&[1; 16], tables.certificate.clone());
         let format = Format::new("tables", VERSION);
         format.current("certificate.bin", || {

@@ -22,8 +22,7 @@ use super::plain_head::PlainHead;
 use super::request_line::is_clean_target;
 use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
 use crate::access::Refusal;
-use crate::gate::Sender;
-use crate::private::{AnnounceUrl, Channel, Credential};
+use crate::gate::{AnnounceUrl, Channel, Credential, Sender};
 
 /// Size of the first read of a connection. Announces take about 400 bytes.
 pub(super) const MAX_REQUEST_BYTES: usize = 2048;
@@ -87,7 +86,7 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
         let path = head.path.as_bytes();
         let query = head.query.as_bytes();
         let mut sender = Sender::new(caller(ip));
-        if context.private.is_some() {
+        if context.authorizer.is_some() {
             sender.url = AnnounceUrl { host: head.host.unwrap_or_default(), path };
             sender.credential = Credential::in_url(path, query, Channel::Cleartext);
         }

@@ -13,8 +13,8 @@ use tidings_telemetry::trace::{Caller, Traces, Transport};
 
 use super::connection_id::ConnectionIds;
 use crate::access::Access;
+use crate::gate::Authorizer;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
-use crate::private::Private;
 use crate::router::Router;
 
 /// State and settings shared by the UDP frontends of all threads.
@@ -38,7 +38,7 @@ pub struct UdpContext {
     pub traces: Traces,
     pub outcomes: Arc<Outcomes>,
     /// `None` in public mode.
-    pub private: Option<Arc<Private>>,
+    pub authorizer: Option<Arc<dyn Authorizer>>,
 }
 
 impl UdpContext {

@@ -43,8 +43,8 @@ const MAX_IMMEDIATE_RETRIES: u32 = 8;
 const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// Maximum pending scrapes per socket.
 const MAX_SCRAPES: usize = 1024;
-/// Maximum announces per socket that wait for accounting.
-const MAX_PRIVATE_ANNOUNCES: usize = 16_384;
+/// Maximum announces per socket that wait for their permits.
+const MAX_AUTHORIZED_ANNOUNCES: usize = 16_384;
 
 /// Frontend for one socket on one thread.
 pub struct UdpFrontend {
@@ -63,7 +63,7 @@ pub struct UdpFrontend {
     /// Scratch buffer for prefetching access list entries.
     info_hashes: Vec<InfoHash>,
     scrapes: Pool,
-    private_announces: Pool,
+    authorized_announces: Pool,
     /// Samples announces for tracing.
     countdown: Countdown,
     /// Samples requests for client statistics.
@@ -102,7 +102,7 @@ impl UdpFrontend {
             announces: RoutedBatch::default(),
             info_hashes: Vec::new(),
             scrapes: Pool::new(MAX_SCRAPES),
-            private_announces: Pool::new(MAX_PRIVATE_ANNOUNCES),
+            authorized_announces: Pool::new(MAX_AUTHORIZED_ANNOUNCES),
         })
     }
 
@@ -311,10 +311,10 @@ impl UdpFrontend {
         action
     }
 
-    /// A scrape may span several owners, and a private announce waits for accounting, so a task sends the reply.
+    /// A scrape may span several owners, and an authorized announce waits for its permit, so a task sends the reply.
     #[inline(never)]
     fn spawn(&self, mut pending: Box<Pending>, client: IpAddr, to: Endpoint) {
-        let slots = if pending.action() == Action::Scrape { &self.scrapes } else { &self.private_announces };
+        let slots = if pending.action() == Action::Scrape { &self.scrapes } else { &self.authorized_announces };
         let Ok(slot) = slots.charge(self.context.access.host(client), 1) else {
             return pending.exchange.refuse(slots.shortage());
         };

@@ -16,9 +16,8 @@ use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
 use super::repeats::Repeats;
 use crate::access::{AccessLists, Cost, Freshness, Payer, RawAnnounce, Refusal};
-use crate::gate::{Address, Exchange, Gate, Operation, Sender};
+use crate::gate::{Address, AnnounceUrl, Channel, Credential, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
-use crate::private::{AnnounceUrl, Channel, Credential};
 
 /// Receive buffer size for one request; larger than an Ethernet frame. A longer scrape gets the counts of its
 /// first torrents.
@@ -89,7 +88,7 @@ impl<'a> Handler<'a> {
         Self {
             context,
             connection_ids: context.connection_ids.load(),
-            gate: Gate::new(&context.access, &context.outcomes, context.private.as_ref(), now.uptime),
+            gate: Gate::new(&context.access, &context.outcomes, context.authorizer.as_ref(), now.uptime),
             now,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
@@ -119,7 +118,7 @@ impl<'a> Handler<'a> {
                 error(Action::Other, refusal, transaction_id, datagram.len())
             }
             Ok(Request::Announce(request)) => match countdown {
-                Some(countdown) if self.context.private.is_none() => self.batch(&request, datagram, ip, countdown),
+                Some(countdown) if self.context.authorizer.is_none() => self.batch(&request, datagram, ip, countdown),
                 _ => self.announce(&request, datagram, ip),
             },
             Ok(Request::Scrape { transaction_id, info_hashes, .. }) => {

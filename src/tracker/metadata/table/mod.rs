@@ -132,7 +132,7 @@ impl<S: Schema> TableSnapshot<S> {
     }
 
     /// Number of changes in the stored log, which depends on when this node last compacted it.
-    pub(crate) fn change_count(&self) -> usize {
+    pub fn change_count(&self) -> usize {
         self.log.changes
     }
 

@@ -7,45 +7,21 @@ use std::cell::Cell;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use proptest::prelude::*;
 use serde_bytes::ByteBuf;
 use tidings_cluster::link::{LinkError, Services, testing};
-use tidings_common::clock::Now;
 use tidings_common::volume::{File, Lock};
 
 use super::change::{MAX_AUDIT_BYTES, Version, VersionVector, decode, encode};
 use super::sync::{MetadataReply, Remote, SyncError, read, sync_table};
 use super::table::{HISTORY_LEN, Scope, WriteSummary};
+use super::testing::{START, WallClock, audit};
 use super::*;
 use crate::workers::WorkerRegistry;
 
-pub(crate) const START: u64 = 1_700_000_000_000;
 const MONTH_MILLIS: u64 = 30 * 24 * 3600 * 1000;
-
-/// A settable wall clock whose uptime stands still.
-pub(crate) struct WallClock(AtomicU64);
-
-impl WallClock {
-    pub(crate) fn at(millis: u64) -> Arc<Self> {
-        Arc::new(Self(millis.into()))
-    }
-
-    pub(crate) fn advance(&self, millis: u64) {
-        self.0.fetch_add(millis, Relaxed);
-    }
-}
-
-impl Clock for WallClock {
-    fn now(&self) -> Now {
-        Now { wall_millis: self.0.load(Relaxed), ..Now::default() }
-    }
-}
-
-pub(crate) fn audit() -> Audit {
-    Audit { author: "ann".into(), reason: "takedown notice".into() }
-}
 
 struct Numbers;
 

@@ -37,7 +37,7 @@ use crate::outcomes::{Outcomes, served_from};
 use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::unconfirmed::Unconfirmed;
-use crate::partition::{AnnounceClock, StoredFamily, map_stores, with_layout};
+use crate::partition::{AnnounceClock, AnnounceSink, AppliedAnnounce, StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -59,7 +59,7 @@ pub struct OwnerContext {
     pub replication: Option<Arc<Replication>>,
     pub outcomes: Arc<Outcomes>,
     /// Receives every applied announce of this node's clients; `None` unless the event stream is enabled.
-    pub events: Option<Arc<tidings_events::Queue>>,
+    pub sink: Option<Arc<dyn AnnounceSink>>,
 }
 
 /// The actor of an owner on one thread. An owner moves to another thread by handing its state to a new actor.
@@ -83,8 +83,8 @@ pub struct OwnerState {
     randoms: Vec<u64>,
     /// Reusable buffer for the peers of a reply.
     peers: Vec<u8>,
-    /// Reusable buffer for the events of a batch.
-    events: Vec<tidings_events::Applied>,
+    /// Reusable buffer for the announces that go to the sink.
+    applied: Vec<AppliedAnnounce>,
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     sweep: Sweep,
@@ -176,7 +176,7 @@ impl OwnerState {
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
         // An older record may still arrive from another node, or from the event stream.
-        if common.replication.is_some() || common.events.is_some() {
+        if common.replication.is_some() || common.sink.is_some() {
             map_stores!(&mut partitions, |store| store.keep_all_stops());
         }
         if common.replication.is_some() {
@@ -194,7 +194,7 @@ impl OwnerState {
             random: SmallRng::seed_from_u64(seed),
             randoms: Vec::new(),
             peers: Vec::new(),
-            events: Vec::new(),
+            applied: Vec::new(),
             cross_region: CrossRegion::default(),
             sweep,
             hiding: Hiding::default(),
@@ -352,8 +352,8 @@ impl OwnerState {
         }
         self.randoms = randoms;
         self.peers = peers;
-        if let Some(queue) = &self.common.events {
-            queue.append(&mut self.events);
+        if let Some(sink) = &self.common.sink {
+            sink.append(&mut self.applied);
         }
 
         if let Some(replies) = forwarded {
@@ -470,8 +470,8 @@ impl OwnerState {
             self.publish(request, record, outcome.counts.completed, now);
         }
         // Several holders may apply a forwarded announce, but only one router answers it.
-        if self.common.events.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded(_)) {
-            self.events.push(request.event(time, outcome.stamp, counts, now));
+        if self.common.sink.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded(_)) {
+            self.applied.push(request.applied(time, outcome.stamp, counts, now));
         }
         let write = match (outcome.stamp, outcome.superseded_by) {
             (Some(stamp), _) => Write::Stored(stamp),
@@ -510,11 +510,11 @@ impl OwnerState {
         counts: Counts,
         now: Now,
     ) {
-        if self.common.events.is_some() {
-            self.events.push(tidings_events::Applied {
+        if self.common.sink.is_some() {
+            self.applied.push(AppliedAnnounce {
                 announce: Announce { peer: F::peer(tombstone.key), event: Event::Stopped, ..request.announce },
                 user: F::client(&tombstone.key).map(|client| Box::new(UserAnnounce { client, counters: None })),
-                ..request.event(tombstone.stamp.time(), Some(tombstone.stamp), counts, now)
+                ..request.applied(tombstone.stamp.time(), Some(tombstone.stamp), counts, now)
             });
         }
     }

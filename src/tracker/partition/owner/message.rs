@@ -19,6 +19,7 @@ use super::reply::PartialReplies;
 use crate::access::{AnnounceIntervals, Freshness};
 use crate::net::Endpoint;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
+use crate::partition::AppliedAnnounce;
 
 /// A message to an owner.
 pub enum OwnerMessage {
@@ -95,7 +96,7 @@ pub struct AnnounceBatch {
     pub cached: Vec<Option<CachedReply>>,
     /// Receive and dispatch times.
     pub times: BatchTimes,
-    /// Set if the batch was forwarded. The router that did so answers the clients and writes the events.
+    /// Set if the batch was forwarded. The router that did so answers the clients and feeds the sink.
     pub forwarded: Option<Arc<PartialReplies>>,
     pub outcomes: Arc<Outcomes>,
 }
@@ -156,14 +157,8 @@ impl AnnounceRequest {
     }
 
     /// Returns the event of the announce, which was applied with `time` and has left a record with `stamp`.
-    pub(crate) fn event(
-        &self,
-        time: HlcTime,
-        stamp: Option<Stamp>,
-        counts: Counts,
-        now: Now,
-    ) -> tidings_events::Applied {
-        tidings_events::Applied {
+    pub(crate) fn applied(&self, time: HlcTime, stamp: Option<Stamp>, counts: Counts, now: Now) -> AppliedAnnounce {
+        AppliedAnnounce {
             announce: self.announce,
             time,
             wall_millis: now.wall_millis,

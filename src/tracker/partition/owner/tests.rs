@@ -51,7 +51,7 @@ pub(super) fn context(clock: Arc<TestClock>) -> Arc<OwnerContext> {
         clock: clock.clone(),
         announce_clock: Arc::default(),
         replication: None,
-        events: None,
+        sink: None,
         outcomes: Arc::new(Outcomes::new(clock, Traces::off(), hash, PARTITIONS)),
     })
 }

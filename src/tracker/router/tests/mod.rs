@@ -110,7 +110,7 @@ fn router(routes: Routes) -> Router {
         id: "a".into(),
         hedges: HedgeBudget::default(),
         announce_clock: Arc::default(),
-        events: Some(Arc::default()),
+        sink: None,
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
         stale: StaleCache::new(1, TEST_TIMEOUT, Arc::default()),

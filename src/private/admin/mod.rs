@@ -1,0 +1,152 @@
+//! Private mode in the admin API, the console, the metrics and the health checks.
+
+mod api;
+mod console;
+mod error;
+mod health;
+mod metrics;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::extract::Query;
+use axum::http::Uri;
+use axum::{Extension, Router};
+use maud::Markup;
+use tidings_admin::api::ApiError;
+use tidings_admin::features::{Feature, Users};
+use tidings_admin::health::Raised;
+use tidings_admin::{AdminState, Context};
+use tidings_api::{AccountId, BackupPage, UserAccess};
+use tidings_cluster::NodeId;
+use tidings_protocol::InfoHash;
+use tidings_telemetry::exposition::Exposition;
+use tidings_telemetry::outcome::Reason;
+use tidings_tracker::metadata::Index;
+
+// The name of the module becomes the tag of its operations in the OpenAPI document.
+use self::api as private;
+use crate::Private;
+
+tidings_admin::routes!(
+    private::list_users,
+    private::save_users,
+    private::get_user,
+    private::delete_user,
+    private::list_accounts,
+    private::list_torrents,
+    private::save_torrents,
+    private::delete_torrent,
+    private::get_factors,
+    private::set_factors,
+    private::get_token_key,
+    private::rotate_token_key,
+    private::issue_token,
+    private::revoke,
+);
+
+impl Feature for Private {
+    fn metrics(&self, out: &mut Exposition) {
+        metrics::gather(out, self);
+    }
+
+    fn check(&self, context: &Context, is_starved: bool, raised: &mut Raised<'_>) {
+        health::check(self, context.cluster.is_some(), is_starved, raised);
+    }
+
+    fn routes(self: Arc<Self>) -> Router<Arc<AdminState>> {
+        router().route_layer(Extension(self))
+    }
+}
+
+#[async_trait]
+impl Users for Private {
+    fn find(&self, user: &str) -> Option<(u32, String)> {
+        self.find_user(user).ok().map(|(id, user)| (id, user.name))
+    }
+
+    fn user_verdict(&self, id: u32) -> Option<Reason> {
+        let users = self.directory.users.snapshot();
+        let Some(user) = users.index().find(id) else { return Some(Reason::UnknownUser) };
+        let groups = self.directory.groups.snapshot();
+        let is_group_disabled =
+            user.group.is_some_and(|id| groups.index().get(&id).is_none_or(|group| group.is_disabled));
+        if user.access == UserAccess::Disabled || is_group_disabled {
+            Some(Reason::DisabledUser)
+        } else {
+            (user.access == UserAccess::SeedOnly).then_some(Reason::SeedOnly)
+        }
+    }
+
+    fn torrent_verdicts(&self, info_hash: &InfoHash, user: Option<u32>) -> Vec<Reason> {
+        let slot = user.and_then(|user| self.slot_verdict(user, info_hash));
+        self.torrent_verdict(info_hash).into_iter().chain(slot).collect()
+    }
+
+    async fn console_page(&self, uri: &Uri) -> Markup {
+        let Query(query) = Query::try_from_uri(uri).unwrap_or_default();
+        console::content(self, &query).await
+    }
+
+    fn is_complete(&self) -> bool {
+        Private::is_complete(self)
+    }
+
+    fn damaged_files(&self) -> u64 {
+        self.accounting.metrics().damaged.load(Relaxed)
+    }
+
+    async fn wait_until_caught_up(&self) -> Result<(), ApiError> {
+        api::wait_until_caught_up(self).await
+    }
+
+    async fn backup_page(&self, from: AccountId) -> Result<BackupPage, ApiError> {
+        self.accounting.backup_page(from).await.map_err(error::unavailable)
+    }
+
+    fn has_handed_over(&self, node: &NodeId) -> bool {
+        self.handed_over.lock().contains(node)
+    }
+
+    async fn prepare_to_leave(&self, patience: Duration) -> Result<(), ApiError> {
+        Ok(Private::prepare_to_leave(self, patience).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs};
+
+    use tidings_api::ManagerStatus;
+    use utoipa::OpenApi;
+
+    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../admin/api/openapi.json");
+
+    #[derive(OpenApi)]
+    #[openapi(
+        info(
+            title = "Tidings admin API",
+            description = "Status and administration of a Tidings cluster. No response contains a peer's address."
+        ),
+        components(schemas(ManagerStatus))
+    )]
+    struct Document;
+
+    #[test]
+    fn openapi_document_is_up_to_date() {
+        let document =
+            Document::openapi().merge_from(tidings_admin::api::Paths::openapi()).merge_from(super::Paths::openapi());
+        let text = document.to_pretty_json().unwrap() + "\n";
+
+        if env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(FILE, &text).unwrap();
+        }
+
+        assert!(
+            fs::read_to_string(FILE).unwrap() == text,
+            "openapi.json is out of date: run `UPDATE_GOLDEN=1 cargo test -p tidings-private openapi`"
+        );
+    }
+}
