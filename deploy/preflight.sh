@@ -9,6 +9,17 @@ fail() {
 
 step() {
     echo "== $1 (at $((SECONDS / 60)) min $((SECONDS % 60)) s)"
+    step_names+=("$1")
+    step_starts+=("$SECONDS")
+}
+
+# Prints the time from each step to the next.
+print_steps() {
+    local index seconds
+    for ((index = 1; index < ${#step_names[@]}; index++)); do
+        seconds=$((step_starts[index] - step_starts[index - 1]))
+        printf '%3d min %2d s  %s\n' $((seconds / 60)) $((seconds % 60)) "${step_names[index - 1]}"
+    done
 }
 
 cargo_version() {

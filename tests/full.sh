@@ -21,6 +21,13 @@ check_shared_build() {
     [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
 }
 
+# Fails if a build without the optional features contains one of their crates.
+check_core_dependencies() {
+    local crates
+    crates=$(dependency_features --edges normal --package tidings --no-default-features)
+    ! grep -E '^tidings-(accounting|events|private|unit3d|webtorrent) ' <<<"$crates" || fail "the core depends on these features"
+}
+
 # Has its own target directory and a low priority, so that it can use the time that the build and the tests leave.
 lint() (
     host=$(rustc --print host-tuple)
@@ -30,13 +37,15 @@ lint() (
     export CARGO_TARGET_DIR=$TARGET/lint
     # Not the lowest, at which a busy machine would never finish the lints.
     renice 5 "$BASHPID" >/dev/null
+    step clippy
     cargo clippy "${all[@]}" --all-targets -- -D warnings
+    step rustdoc
     RUSTDOCFLAGS="-D warnings" cargo doc "${all[@]}" --no-deps
-    # Only this covers the stand-ins for disabled features.
-    cargo clippy --quiet --locked --bin tidings -- -D warnings
     check_shared_build
+    check_core_dependencies
     # Advisories are left out, because they would make the result depend on the date.
     if has cargo-deny; then cargo deny --locked --log-level error check licenses bans sources; fi
+    step "end of the lints"
 )
 
 # Prints the filterset of the gate: everything but the ignored tests of tests/it and tests/system, of which it has those
@@ -78,6 +87,8 @@ build() {
     tests/setup
     "$@"
     wait "$build"
+    step "build without optional features"
+    build_core_binary
 }
 
 start_lints() {
@@ -97,6 +108,7 @@ run_gate() {
     check_scenarios "$filter"
     step tests
     run_short_forms "$filter" || status=$?
+    step "rest of the lints"
     if wait "$lints"; then
         echo "Lints, documentation and licences passed."
     else
@@ -105,6 +117,7 @@ run_gate() {
         status=1
     fi
     step "done"
+    print_steps
     echo "The skipped tests are those of tests/acceptance."
     report_left_out
     return "$status"

@@ -59,6 +59,15 @@ list_tests() {
     nextest list --cargo-quiet --message-format oneline --filterset "$1" | cut -d ' ' -f 2
 }
 
+# Builds `tidings` without its optional features, for the tests that need `tidings-core`. Only the command line is compiled again.
+build_core_binary() {
+    cargo build --locked --profile test --config tests/optimised.toml --bin tidings --no-default-features --features fault-injection
+    mkdir -p "$TARGET/tools"
+    cp "$TARGET/debug/tidings" "$TARGET/tools/tidings-core"
+    # This puts the usual binary back.
+    cargo_test build --quiet --profile test --tests
+}
+
 # Packages the test build as the image of the container tests.
 build_test_image() {
     PROFILE="test" FEATURES=$FEATURES CARGO_FLAGS="--workspace --tests --config tests/optimised.toml" \

@@ -6,6 +6,7 @@ mod abuse;
 mod attack;
 mod cluster;
 mod containers;
+mod core_build;
 mod demo;
 mod diagnosis;
 mod edge;

@@ -4,8 +4,10 @@
 //! (`cluster::join`), the demo, one OTLP trace across nodes (`tests/it/traces`) and a few simulation seeds.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use rustix::process::Signal;
+use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
@@ -78,7 +80,14 @@ fn peers_replicate_to_another_region_and_outlive_their_own() {
 
 #[test]
 fn replica_takes_over_from_a_killed_owner() {
-    let mut cluster = Cluster::start(&NODES, &["cluster.ack=replica", LONG_TIMEOUT]);
+    kill_an_owner(binary());
+}
+
+/// Asserts that a cluster of `binary` loses no confirmed peer when an owner is killed.
+pub fn kill_an_owner(binary: PathBuf) {
+    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica", LONG_TIMEOUT]);
+    cluster.binary = binary;
+    cluster.start_nodes(&NODES);
     // On a busy machine, a replica may miss its 125 ms, and the promise does not cover those replies.
     let replicated_peer = |port| {
         let before = cluster.unreplicated("eu-1");
