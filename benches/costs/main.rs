@@ -2,8 +2,6 @@
 //!
 //! Figures have no bounds. A bench fails only if its measurement is invalid, for example because one side did less work.
 
-#![expect(clippy::disallowed_methods, reason = "measures real processes in real time")]
-
 mod collector;
 mod private;
 mod traces;

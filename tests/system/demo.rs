@@ -286,7 +286,7 @@ fn port_in_use_is_named_before_any_node_starts() {
 #[test]
 #[ignore = "slow"]
 fn sigkill_leaves_no_orphans() {
-    let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
+    let mut demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "2", "--regions", "1", "--rate", "50"]);
     let children = demo.children();
     assert_eq!(children.len(), 2);
     demo.wait_replicated(100);

@@ -15,7 +15,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::anyhow;
 use tidings_testkit::hostile::reachable;
 use tidings_testkit::http::Connection;
 use tidings_testkit::namespace::Namespace;

@@ -8,7 +8,7 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::process::Run;
-use tidings_testkit::udp_client::Announce;
+use tidings_testkit::udp_client::{Announce, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 use tidings_testkit::{http, traffic};
 

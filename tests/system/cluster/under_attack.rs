@@ -15,7 +15,7 @@ use tidings_testkit::http::{self, Connection};
 use tidings_testkit::load::{Load, fill};
 use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::route::Route;
-use tidings_testkit::udp_client::{Announce, Client};
+use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{WAIT_TIMEOUT, wait_until};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
-use tidings_testkit::udp_client::{Announce, HASH};
+use tidings_testkit::udp_client::{Announce, HASH, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::{Fault, assert_line, populate, public, run, wait_for_line, waterfall};

@@ -4,8 +4,8 @@
 use std::fs;
 
 use rustix::process::Signal;
+use tidings_admin::setup::{Facts, NodeFacts, RULES, Rule, compare};
 use tidings_config::{KeyDocs, SECTIONS, Settings};
-use tidings_node::setup::{Facts, NodeFacts, RULES, Rule, compare};
 use tidings_testkit::figures::choose;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_for_ok;

@@ -89,7 +89,7 @@ fn only_unplanned_failures_are_damped() {
         site.interrupt_tracker();
         site.wait_for_status("Tracker: healthy");
     }
-    assert_eq!(site.edge(&["resume"]), (Some(0), "Drain removed. Traffic is returning.\n".into()));
+    assert_eq!(site.edge(&["resume"]), (0, "Drain removed. Traffic is returning.\n".into()));
     site.wait_for_status("Routes:  preferred");
 
     site.interrupt_tracker();

@@ -204,7 +204,7 @@ fn update_without_weights_leaves_lua_records_alone() {
     let server = Server::with_records(dir.path(), 3, "announce 60 LUA LOC \"latlonloc()\"\n");
     let path = settings(dir.path(), "plain", std::slice::from_ref(&server), &["192.0.2.1"], SECRET, "us");
     let (code, text) = dns(&path, &["apply"]);
-    assert_eq!((code, server.count(A)), (Some(0), Some(1)), "{text}");
+    assert_eq!((code, server.count(A)), (0, Some(1)), "{text}");
     let zone = "/api/v1/servers/localhost/zones/tracker.test.";
     let zone = tidings_testkit::http::get_with(server.api, zone, &format!("X-API-Key: {SECRET}\r\n")).text();
     assert!(zone.contains("latlonloc"), "the LUA record was deleted: {zone}");

@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use tidings_testkit::network::Network;
-use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::{USERS, cluster};

@@ -6,7 +6,6 @@ use std::{fs, thread};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::choose;
 use tidings_testkit::network::{Namespaces, Network};
-use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::{MB, USERS, assert_totals, bounds, cluster};

@@ -5,7 +5,6 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_testkit::network::Network;
-use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
-use tidings_testkit::process::{Process, Run};
+use tidings_testkit::process::Process;
 use tidings_testkit::wait::wait_until;
 
 use super::{MB, TORRENTS, USERS, assert_totals, cluster};

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_testkit::network::Network;
-use tidings_testkit::process::Run;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster;
