@@ -8,7 +8,7 @@ use siphasher::sip128::{self, Hasher128};
 use tidings_api::Hex;
 use tidings_config::{EventForm, Settings};
 use tidings_protocol::{Announce, Event as Reported};
-use tidings_tracker::partition::AppliedAnnounce;
+use tidings_tracker::partition::ExportedAnnounce;
 
 use crate::event::{Event, EventType, Role, VERSION};
 
@@ -42,7 +42,7 @@ impl Encoder {
         self.pseudonyms = SipHasher13::new_with_key(&derive(b"tidings: event pseudonyms"));
     }
 
-    pub(crate) fn event(&self, applied: &AppliedAnnounce) -> Event<'_> {
+    pub(crate) fn event(&self, applied: &ExportedAnnounce) -> Event<'_> {
         let Announce { info_hash, peer, event, seeder, .. } = applied.announce;
         let kind = match event {
             Reported::Started => EventType::Started,

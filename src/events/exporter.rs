@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_protocol::health_check;
-use tidings_tracker::partition::AppliedAnnounce;
+use tidings_tracker::partition::ExportedAnnounce;
 
 use crate::encoder::Encoder;
 use crate::kafka::Forwarder;
@@ -57,7 +57,7 @@ pub struct Exporter {
     forwarder: Option<Forwarder>,
     /// The first offset that the broker has not acknowledged.
     needed: u64,
-    announces: Vec<AppliedAnnounce>,
+    announces: Vec<ExportedAnnounce>,
     lines: Vec<u8>,
     is_failing: bool,
 }

@@ -11,7 +11,7 @@ use tidings_protocol::private::{ByteCounters, UserAnnounce, UserClient};
 use tidings_protocol::{Announce, Counts, Event as Reported, InfoHash, PeerAddr};
 use tidings_swarm::{HlcTime, Role, Stamp};
 use tidings_telemetry::trace::Parent;
-use tidings_tracker::partition::AppliedAnnounce;
+use tidings_tracker::partition::ExportedAnnounce;
 
 use crate::encoder::Encoder;
 use crate::{Event, VERSION, decode_record, json_schema};
@@ -19,7 +19,7 @@ use crate::{Event, VERSION, decode_record, json_schema};
 const WALL: u64 = 1_700_000_000_000;
 
 /// Returns an announce of each kind. The last is of a user, and traced.
-fn announces() -> Vec<AppliedAnnounce> {
+fn announces() -> Vec<ExportedAnnounce> {
     let applied = |address: &str, event, seeder| {
         let address: SocketAddr = address.parse().unwrap();
         let peer = PeerAddr::new(address.ip(), address.port());
@@ -27,7 +27,7 @@ fn announces() -> Vec<AppliedAnnounce> {
         let time = HlcTime::from_millis(WALL);
         let stamp = Some(Stamp::new(time, Role::of(&announce), false));
         let counts = Counts { seeders: 1, leechers: 2, ..Counts::default() };
-        AppliedAnnounce { announce, time, wall_millis: WALL, stamp, counts, user: None, trace: None }
+        ExportedAnnounce { announce, time, wall_millis: WALL, stamp, counts, user: None, trace: None }
     };
     let counters = Some(ByteCounters { uploaded: 3, downloaded: 4, left: 5 });
     let user = Some(Box::new(UserAnnounce { client: UserClient { user: 6, client: 7 }, counters }));
@@ -37,7 +37,7 @@ fn announces() -> Vec<AppliedAnnounce> {
         applied("[2001:db8::1]:6881", Reported::Paused, false),
         applied("192.0.2.2:6881", Reported::Completed, true),
         applied("192.0.2.3:6881", Reported::Stopped, true),
-        AppliedAnnounce { user, trace, ..applied("192.0.2.4:6881", Reported::None, false) },
+        ExportedAnnounce { user, trace, ..applied("192.0.2.4:6881", Reported::None, false) },
     ]
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_tracker::partition::{AnnounceSink, AppliedAnnounce};
+use tidings_tracker::partition::{AnnounceSink, ExportedAnnounce};
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
 const MAX_QUEUED: usize = 262_144;
@@ -51,14 +51,14 @@ impl Metrics {
 /// A bounded queue whose producers never wait for its consumer's I/O.
 #[derive(Debug, Default)]
 pub struct Queue {
-    announces: Mutex<Vec<AppliedAnnounce>>,
+    announces: Mutex<Vec<ExportedAnnounce>>,
     /// The metrics of the whole stream.
     pub metrics: Metrics,
 }
 
 impl AnnounceSink for Queue {
     /// Moves `announces` into the queue, or drops and counts them if it is full.
-    fn append(&self, announces: &mut Vec<AppliedAnnounce>) {
+    fn append(&self, announces: &mut Vec<ExportedAnnounce>) {
         let mut queued = self.announces.lock();
         if queued.len() + announces.len() <= MAX_QUEUED {
             return queued.append(announces);
@@ -71,7 +71,7 @@ impl AnnounceSink for Queue {
 
 impl Queue {
     /// Exchanges the queued announces for an empty buffer.
-    pub fn swap(&self, empty: &mut Vec<AppliedAnnounce>) {
+    pub fn swap(&self, empty: &mut Vec<ExportedAnnounce>) {
         std::mem::swap(&mut *self.announces.lock(), empty);
     }
 }

@@ -9,7 +9,7 @@ use tidings_common::clock::SystemClock;
 use tidings_config::{EventForm, Settings};
 use tidings_protocol::{Announce, Counts, InfoHash, PeerAddr, health_check};
 use tidings_swarm::{HlcTime, Stamp};
-use tidings_tracker::partition::{AnnounceSink, AppliedAnnounce};
+use tidings_tracker::partition::{AnnounceSink, ExportedAnnounce};
 
 use super::encoder::Encoder;
 use super::log::{Log, LogReader, Segment};
@@ -17,11 +17,11 @@ use super::*;
 
 const HOUR: Duration = Duration::from_hours(1);
 
-fn applied(address: &str) -> AppliedAnnounce {
+fn applied(address: &str) -> ExportedAnnounce {
     let address: std::net::SocketAddr = address.parse().unwrap();
     let peer = PeerAddr::new(address.ip(), address.port());
     let event = tidings_protocol::Event::Started;
-    AppliedAnnounce {
+    ExportedAnnounce {
         announce: Announce { info_hash: InfoHash([0xab; 20]), peer, event, seeder: false, num_want: 0 },
         time: HlcTime::from_millis(5),
         wall_millis: 1_800_000_000_000,
@@ -62,13 +62,13 @@ fn read_all(path: &Path, options: ReadOptions) -> (Vec<u64>, Vec<(u64, u64)>, Of
 fn id_depends_only_on_the_announce_and_its_time() {
     let first = encoder(EventForm::Analytics, 7);
     let local = applied("192.0.2.1:6881");
-    let again = AppliedAnnounce { wall_millis: local.wall_millis + 300, stamp: None, ..local.clone() };
+    let again = ExportedAnnounce { wall_millis: local.wall_millis + 300, stamp: None, ..local.clone() };
     assert_eq!(first.event(&local).id, encoder(EventForm::Recovery, 7).event(&again).id);
     let stopped = Announce { event: tidings_protocol::Event::Stopped, ..local.announce };
     for other in [
-        AppliedAnnounce { time: local.time.next(), ..local.clone() },
-        AppliedAnnounce { announce: stopped, ..local.clone() },
-        AppliedAnnounce { announce: Announce { info_hash: InfoHash([1; 20]), ..local.announce }, ..local.clone() },
+        ExportedAnnounce { time: local.time.next(), ..local.clone() },
+        ExportedAnnounce { announce: stopped, ..local.clone() },
+        ExportedAnnounce { announce: Announce { info_hash: InfoHash([1; 20]), ..local.announce }, ..local.clone() },
         applied("192.0.2.1:6882"),
         applied("192.0.2.2:6881"),
     ] {
@@ -78,12 +78,12 @@ fn id_depends_only_on_the_announce_and_its_time() {
 
 #[test]
 fn pseudonym_depends_on_host_day_and_secret() {
-    let name = |key, it: &AppliedAnnounce| encoder(EventForm::Analytics, key).event(it).client;
+    let name = |key, it: &ExportedAnnounce| encoder(EventForm::Analytics, key).event(it).client;
     let client = applied("[2001:db8::1]:1");
     assert_eq!(name(7, &client), name(7, &applied("[2001:db8::2]:2")));
     assert_ne!(name(7, &client), name(7, &applied("[2001:db8:0:1::1]:1")));
     assert_ne!(name(7, &client), name(8, &client));
-    assert_ne!(name(7, &client), name(7, &AppliedAnnounce { wall_millis: 1_800_086_400_000, ..client.clone() }));
+    assert_ne!(name(7, &client), name(7, &ExportedAnnounce { wall_millis: 1_800_086_400_000, ..client.clone() }));
     assert_ne!(name(7, &applied("192.0.2.1:1")), name(7, &applied("192.0.2.2:1")));
 }
 
@@ -193,7 +193,7 @@ fn exporter_skips_probes_and_counts_what_it_drops() {
     let mut exporter =
         Exporter::open(&settings, queue.clone(), Arc::new(SystemClock::start()), Box::new(|| [7; 16])).unwrap();
     let client = applied("192.0.2.1:6881");
-    let probe = |info_hash| AppliedAnnounce { announce: Announce { info_hash, ..client.announce }, ..client.clone() };
+    let probe = |info_hash| ExportedAnnounce { announce: Announce { info_hash, ..client.announce }, ..client.clone() };
     let dropped = || queue.metrics.dropped().map(|(_, count)| count).collect::<Vec<_>>();
 
     assert_eq!(read_all(dir.path(), ReadOptions::default()).0, [0; 0], "a new log is readable");

@@ -31,7 +31,7 @@ pub use owner::{
     SupervisorMessage, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
-pub use sink::{AnnounceSink, AppliedAnnounce};
+pub use sink::{AnnounceSink, ExportedAnnounce};
 
 #[cfg(test)]
 pub(crate) use self::{

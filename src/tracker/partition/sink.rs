@@ -8,12 +8,12 @@ use tidings_telemetry::trace::TraceContext;
 /// Receives each announce of this node's clients once, after a holder has applied it.
 pub trait AnnounceSink: Send + Sync {
     /// Takes all of `announces`, and leaves the vector empty. It is called once per batch, and must not wait for I/O.
-    fn append(&self, announces: &mut Vec<AppliedAnnounce>);
+    fn append(&self, announces: &mut Vec<ExportedAnnounce>);
 }
 
 /// An announce that a holder has applied.
 #[derive(Clone, Debug)]
-pub struct AppliedAnnounce {
+pub struct ExportedAnnounce {
     /// The announce.
     pub announce: Announce,
     /// The logical time of the announce, which tells it from others of the same peer.

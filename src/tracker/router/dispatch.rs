@@ -32,10 +32,10 @@ pub struct RoutingSnapshot<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Destination {
-    /// A local owner.
-    Owner(OwnerIndex),
-    /// A remote node.
-    Node(NodeIndex),
+    /// An owner actor on this node.
+    Local(OwnerIndex),
+    /// Another node.
+    Remote(NodeIndex),
     /// No holder of the partition is reachable.
     NoHolder,
 }
@@ -51,11 +51,11 @@ pub(crate) struct RoutedBatch {
 impl RoutingSnapshot<'_> {
     fn route(&self, hash: u64) -> (Destination, Source) {
         let partition = self.router.owners.partition(hash);
-        let owner = || Destination::Owner(self.router.owners.owner_of(partition, self.owners.len()));
+        let owner = || Destination::Local(self.router.owners.owner_of(partition, self.owners.len()));
         let Some(routes) = &self.routes else { return (owner(), Source::Owner) };
         match routes.next(partition, &[]) {
             Route::Here(source) => (owner(), source),
-            Route::Node(node, _, source) => (Destination::Node(node), source),
+            Route::Node(node, _, source) => (Destination::Remote(node), source),
             Route::NoHolder => (Destination::NoHolder, Source::Stale),
         }
     }
@@ -68,8 +68,8 @@ impl RoutedBatch {
         let (destination, source) = snapshot.route(request.hash);
         request.source = source;
         let list = match destination {
-            Destination::Owner(owner) => list_at(&mut self.by_owner, owner.0),
-            Destination::Node(node) => list_at(&mut self.by_node, node.index()),
+            Destination::Local(owner) => list_at(&mut self.by_owner, owner.0),
+            Destination::Remote(node) => list_at(&mut self.by_node, node.index()),
             Destination::NoHolder => &mut self.no_holder,
         };
         list.push(request);
@@ -192,7 +192,7 @@ impl Router {
         request: AnnounceRequest,
         times: BatchTimes,
     ) -> Duration {
-        if let Destination::Owner(owner) = destination {
+        if let Destination::Local(owner) = destination {
             self.send_to_owner(snapshot.owners.get(owner.0), vec![request], times);
             return OWNER_TIMEOUT;
         }
@@ -202,7 +202,7 @@ impl Router {
         let Some(forwarding) = Forwarding::new(self, None, times) else { return Duration::ZERO };
         let request_timeout = forwarding.cluster.request_timeout;
         match destination {
-            Destination::Node(node) => forwarding.send(vec![request], routes, node),
+            Destination::Remote(node) => forwarding.send(vec![request], routes, node),
             _ => forwarding.answer_stale(vec![request]),
         }
         // The last attempt may fall back to a local owner.

@@ -48,7 +48,7 @@ pub(super) enum Disposition {
     Error(Action, ErrorReply),
     /// Let a task collect the reply.
     Task(Box<Pending>),
-    /// Route the announce to its owner, which replies and records it.
+    /// Route the announce with its batch. A local owner actor replies and records it, or the router if it is forwarded.
     Batch(BatchedAnnounce),
 }
 
@@ -101,8 +101,10 @@ impl<'a> Handler<'a> {
         self.gate.admission().lists()
     }
 
-    /// Parses, authenticates and admits a datagram from the canonical address `ip`. With a `countdown`, which samples
-    /// traces, public announces join a batch.
+    /// Parses, authenticates and admits a datagram from the canonical address `ip`.
+    ///
+    /// A frontend that routes announces in batches passes the `countdown` to its next sampled trace. Without one, each
+    /// announce gets a task.
     // Forced, so that the batch loop branches directly instead of passing a `Disposition` through memory.
     #[inline(always)]
     pub(super) fn handle(&self, datagram: &[u8], ip: IpAddr, countdown: Option<&mut Countdown>) -> Disposition {

@@ -15,7 +15,7 @@ use tidings_common::faults;
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, Source, health_check, udp};
-use tidings_swarm::{HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second};
+use tidings_swarm::{AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second};
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -37,7 +37,7 @@ use crate::outcomes::{Outcomes, served_from};
 use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::unconfirmed::Unconfirmed;
-use crate::partition::{AnnounceClock, AnnounceSink, AppliedAnnounce, StoredFamily, map_stores, with_layout};
+use crate::partition::{AnnounceClock, AnnounceSink, ExportedAnnounce, StoredFamily, map_stores, with_layout};
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -84,7 +84,7 @@ pub struct OwnerState {
     /// Reusable buffer for the peers of a reply.
     peers: Vec<u8>,
     /// Reusable buffer for the announces that go to the sink.
-    applied: Vec<AppliedAnnounce>,
+    applied: Vec<ExportedAnnounce>,
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     sweep: Sweep,
@@ -408,7 +408,7 @@ impl OwnerState {
         if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
-                self.partitions.changes.causes.push(TracedChange { hash: request.hash, context, forwarded: false });
+                self.partitions.changes.causes.push(TracedChange { hash: request.hash, context, relayed: false });
             }
             explain::trace_reply(&self.partitions, request, peers, random, now);
         }
@@ -451,19 +451,11 @@ impl OwnerState {
         if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {
             F::store_mut(&mut self.partitions).merge_completed(&announce.info_hash, outcome.counts.completed + 1);
         }
-        let displaced = if F::LAYOUT.has_user() {
-            F::store_mut(&mut self.partitions).displace(*hash, announce.info_hash, &mut outcome, second, time)
-        } else {
-            Vec::new()
-        };
-        let changed = outcome.change.is_some() || !displaced.is_empty();
+        let has_displaced = F::LAYOUT.has_user() && self.displace(request, &mut outcome, time, now);
+        let changed = outcome.change.is_some() || has_displaced;
         // The only swarm of a torrent has just been counted.
         let has_other_family = self.partitions.has_other_family(F::LAYOUT, &request.key());
         let counts = if has_other_family { self.partitions.counts(&request.key()) } else { outcome.counts };
-        for tombstone in displaced {
-            self.publish(request, tombstone, outcome.counts.completed, now);
-            self.emit_displaced(request, tombstone, counts, now);
-        }
         head(counts, out);
         F::store_mut(&mut self.partitions).select(&outcome, announce.num_want.into(), second, random, out);
         if let Some(record) = outcome.change {
@@ -495,28 +487,38 @@ impl OwnerState {
     fn publish<F: StoredFamily>(&mut self, request: &AnnounceRequest, record: Record<F>, completed: u32, now: Now) {
         let info_hash = request.announce.info_hash;
         self.partitions.log.push(&info_hash, completed, &[record], now);
+        // Only a node of a cluster has replicas, and tracks what they have yet to confirm.
         if let Some(unconfirmed) = &self.partitions.unconfirmed {
             unconfirmed.add(request.hash, record.stamp);
-            let change = RecordChange { hash: request.hash, info_hash, record, forwarded: false };
+            let change = RecordChange { hash: request.hash, info_hash, record, relayed: false };
             F::changes(&mut self.partitions.changes).push(change);
         }
     }
 
-    /// Emits a `stopped` event for a displaced peer, without which a replay would restore it.
-    fn emit_displaced<F: StoredFamily>(
+    /// Removes the earlier peers of a user that an announce replaces. Returns true if there were any.
+    fn displace<F: StoredFamily>(
         &mut self,
         request: &AnnounceRequest,
-        tombstone: Record<F>,
-        counts: Counts,
+        outcome: &mut AppliedAnnounce<F>,
+        time: HlcTime,
         now: Now,
-    ) {
-        if self.common.sink.is_some() {
-            self.applied.push(AppliedAnnounce {
-                announce: Announce { peer: F::peer(tombstone.key), event: Event::Stopped, ..request.announce },
-                user: F::client(&tombstone.key).map(|client| Box::new(UserAnnounce { client, counters: None })),
-                ..request.applied(tombstone.stamp.time(), Some(tombstone.stamp), counts, now)
-            });
+    ) -> bool {
+        let second = Second::new(now.uptime.as_secs());
+        let store = F::store_mut(&mut self.partitions);
+        let tombstones = store.displace(request.hash, request.announce.info_hash, outcome, second, time);
+        for &tombstone in &tombstones {
+            self.publish(request, tombstone, outcome.counts.completed, now);
+            // Without a `stopped` event, a replay would restore the peer.
+            if self.common.sink.is_some() {
+                let counts = self.partitions.counts(&request.key());
+                self.applied.push(ExportedAnnounce {
+                    announce: Announce { peer: F::peer(tombstone.key), event: Event::Stopped, ..request.announce },
+                    user: F::client(&tombstone.key).map(|client| Box::new(UserAnnounce { client, counters: None })),
+                    ..request.applied(tombstone.stamp.time(), Some(tombstone.stamp), counts, now)
+                });
+            }
         }
+        !tombstones.is_empty()
     }
 
     /// Returns the replica that must acknowledge the change of an announce before the reply is sent.

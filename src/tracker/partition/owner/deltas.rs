@@ -47,7 +47,7 @@ impl DeltaBatch {
             let hash = hasher.info_hash(&info_hash);
             partitions.queue_change(hash, info_hash, record, true);
             if let Some(context) = context {
-                partitions.changes.causes.push(TracedChange { hash, context, forwarded: true });
+                partitions.changes.causes.push(TracedChange { hash, context, relayed: true });
             }
         }
         ack.merged();

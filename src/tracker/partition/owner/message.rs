@@ -19,7 +19,7 @@ use super::reply::PartialReplies;
 use crate::access::{AnnounceIntervals, Freshness};
 use crate::net::Endpoint;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
-use crate::partition::AppliedAnnounce;
+use crate::partition::ExportedAnnounce;
 
 /// A message to an owner.
 pub enum OwnerMessage {
@@ -157,8 +157,8 @@ impl AnnounceRequest {
     }
 
     /// Returns the event of the announce, which was applied with `time` and has left a record with `stamp`.
-    pub(crate) fn applied(&self, time: HlcTime, stamp: Option<Stamp>, counts: Counts, now: Now) -> AppliedAnnounce {
-        AppliedAnnounce {
+    pub(crate) fn applied(&self, time: HlcTime, stamp: Option<Stamp>, counts: Counts, now: Now) -> ExportedAnnounce {
+        ExportedAnnounce {
             announce: self.announce,
             time,
             wall_millis: now.wall_millis,

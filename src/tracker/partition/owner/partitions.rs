@@ -61,14 +61,14 @@ impl Partitions {
         map_stores!(self, |store| store.set_ttl(peer_ttl));
     }
 
-    /// Queues a record for this region's replicas and, unless it was `forwarded` from another region, for the other
+    /// Queues a record for this region's replicas and, unless it was `relayed` from another region, for the other
     /// regions.
-    pub(crate) fn queue_change(&mut self, hash: u64, info_hash: InfoHash, record: AnyRecord, forwarded: bool) {
+    pub(crate) fn queue_change(&mut self, hash: u64, info_hash: InfoHash, record: AnyRecord, relayed: bool) {
         match record {
-            AnyRecord::V4(record) => self.changes.v4.push(RecordChange { hash, info_hash, record, forwarded }),
-            AnyRecord::V6(record) => self.changes.v6.push(RecordChange { hash, info_hash, record, forwarded }),
-            AnyRecord::UserV4(record) => self.changes.user_v4.push(RecordChange { hash, info_hash, record, forwarded }),
-            AnyRecord::UserV6(record) => self.changes.user_v6.push(RecordChange { hash, info_hash, record, forwarded }),
+            AnyRecord::V4(record) => self.changes.v4.push(RecordChange { hash, info_hash, record, relayed }),
+            AnyRecord::V6(record) => self.changes.v6.push(RecordChange { hash, info_hash, record, relayed }),
+            AnyRecord::UserV4(record) => self.changes.user_v4.push(RecordChange { hash, info_hash, record, relayed }),
+            AnyRecord::UserV6(record) => self.changes.user_v6.push(RecordChange { hash, info_hash, record, relayed }),
         }
     }
 

@@ -38,7 +38,7 @@ pub struct RecordChange<F: AddressFamily> {
     /// The record after the change.
     pub record: Record<F>,
     /// Received from another region. Not sent to further regions, because the origin does that.
-    pub forwarded: bool,
+    pub relayed: bool,
 }
 
 /// The span of a traced announce that changed a record.
@@ -48,7 +48,7 @@ pub struct TracedChange {
     pub hash: u64,
     pub context: TraceContext,
     /// The record came from another region.
-    pub forwarded: bool,
+    pub relayed: bool,
 }
 
 /// Changes of an owner that are not queued yet.
@@ -212,13 +212,13 @@ impl Replication {
     ) {
         let routes = out.routes;
         let second = Second::new(now.uptime.as_secs());
-        for RecordChange { hash, info_hash, record, forwarded } in changes.drain(..) {
+        for RecordChange { hash, info_hash, record, relayed } in changes.drain(..) {
             let partition = self.partitions.partition(hash);
             for &node in routes.table.replicas(partition) {
                 out.batch(node).push_one(&info_hash, &record, second);
             }
             let stays_in_region = record.stamp.is_region_local() && !faults::VIOLATE_RESIDENCY.is_on();
-            if forwarded || stays_in_region {
+            if relayed || stays_in_region {
                 continue;
             }
             for &node in routes.table.first_in_other_regions(partition) {
@@ -245,14 +245,14 @@ impl Replication {
         cross_region: &mut CrossRegion,
     ) {
         let routes = out.routes;
-        for TracedChange { hash, context, forwarded } in causes.drain(..) {
+        for TracedChange { hash, context, relayed } in causes.drain(..) {
             let partition = self.partitions.partition(hash);
             for &node in routes.table.replicas(partition) {
                 if let Some(batch) = out.batches[node.index()].last_mut() {
                     batch.caused_by(context);
                 }
             }
-            if forwarded {
+            if relayed {
                 continue;
             }
             for &node in routes.table.first_in_other_regions(partition) {
@@ -351,7 +351,7 @@ mod tests {
             info_hash.0[..4].copy_from_slice(&number.to_be_bytes());
             let stamp = Stamp::new(HlcTime::from_millis(1), Role::Seeder, false);
             let record = Record { stamp, seen: Second::new(0), key };
-            RecordChange { hash: number.into(), info_hash, record, forwarded: true }
+            RecordChange { hash: number.into(), info_hash, record, relayed: true }
         };
         let mut changes: Vec<RecordChange<V4>> = (1 << 24..(1 << 24) + 100_000).map(change).collect();
         let mut out = OutgoingDeltas { routes: &routes, batches: routes.table.indexes().map(|_| Vec::new()).collect() };
