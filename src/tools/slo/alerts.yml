@@ -175,6 +175,18 @@
       summary: "The cluster certificate of {{ $labels.instance }} expires within two days, or has expired"
       description: "After expiry, the other nodes close their links to this node."
       runbook_url: "http://127.0.0.1:7070/runbook#certificate_expiring"
+  - alert: TidingsHandoffStuck
+    expr: |-
+      sum by (instance) (tidings_cluster_partitions{role="assigned"})
+        - sum by (instance) (tidings_cluster_partitions{role="held"}) > 0
+      unless on () max(tidings_cluster_node_leaving) == 1
+    for: 15m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "Partition handoff to {{ $labels.instance }} has not completed in 15 minutes"
+      description: "Requests are forwarded to other nodes, and the affected partitions have one replica fewer."
+      runbook_url: "http://127.0.0.1:7070/runbook#tidingshandoffstuck"
   - alert: TidingsRepairNotConverging
     expr: |-
       increase(tidings_cluster_digest_mismatches_total[30m]) > 10

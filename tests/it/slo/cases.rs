@@ -236,6 +236,10 @@ fn replication() -> Vec<Case> {
             .with(leaving, "0x9 1x60 0x20")
             .at(25, &[])
             .at(34, &[]),
+        Case::new("a handoff is stuck")
+            .with("tidings_cluster_partitions{role=\"assigned\"}", "100x120")
+            .with("tidings_cluster_partitions{role=\"held\"}", "100x10 90x60 100x20")
+            .fires(18, 25, 37, "ticket TidingsHandoffStuck{instance=\"us-1\"}"),
         Case::new("persistent digest mismatches")
             .with("tidings_cluster_digest_mismatches_total", &counter(&[(5, 120), (0, 120)]))
             .with(repair, &counter(&[(6, 240)]))
