@@ -8,10 +8,10 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use serde::Deserialize;
-use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, Problem, check_note};
+use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object, segment};
 use crate::state::AdminState;
 
 const DEFAULT_LIMIT: usize = 1000;
@@ -26,7 +26,7 @@ pub(super) struct PageQuery {
 #[utoipa::path(
     get,
     path = "/api/v1/acl",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     responses((status = OK, body = AclReport), AuthResponses)
 )]
 pub(super) async fn list_acls(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
@@ -46,15 +46,13 @@ pub(super) async fn list_acls(_: Authorized, State(state): State<Arc<AdminState>
         ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
         ("after" = Option<String>, Query, description = "Start after this entry"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 50000, description = "Maximum results; default 1000"),
-        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+        Bearer,
     ),
     responses(
         (status = OK, body = AclPage),
         AuthResponses,
-        (status = BAD_REQUEST, description = "Invalid query", body = Problem,
-            content_type = "application/problem+json"),
-        (status = NOT_FOUND, description = "Unknown list", body = Problem,
-            content_type = "application/problem+json"),
+        (status = BAD_REQUEST, description = "Invalid query"),
+        (status = NOT_FOUND, description = "Unknown list"),
     )
 )]
 pub(super) async fn get_acl(
@@ -81,19 +79,16 @@ pub(super) async fn get_acl(
     path = "/api/v1/acl/{name}",
     params(
         ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
-        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+        Bearer,
     ),
     request_body = AclRequest,
     responses(
         (status = OK, body = AclResponse),
         AuthResponses,
         BodyResponses,
-        (status = NOT_FOUND, description = "Unknown list", body = Problem,
-            content_type = "application/problem+json"),
-        (status = CONFLICT, description = "The list is full, or was replaced concurrently", body = Problem,
-            content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
-            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Unknown list"),
+        (status = CONFLICT, description = "The list is full, or was replaced concurrently"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
 pub(super) async fn update_acl(

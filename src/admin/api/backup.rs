@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use tidings_api::{AccountId, BackupPage, MESSAGE_PACK, Problem};
+use tidings_api::{AccountId, BackupPage, MESSAGE_PACK};
 use tidings_common::identity::Label;
 use tidings_telemetry::trace::{SpanExt, names};
 use tidings_tracker::metadata::{MetadataError, TableCursor, TablePart};
@@ -16,7 +16,7 @@ use tracing::{Instrument, field};
 use utoipa::IntoParams;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized};
+use super::{AuthResponses, Authorized, Bearer};
 use crate::context::Context;
 use crate::response::uncached;
 use crate::state::AdminState;
@@ -59,14 +59,13 @@ pub(super) struct BackupQuery {
     path = "/api/v1/backup",
     params(
         BackupQuery,
-        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+        Bearer,
     ),
     responses(
         (status = OK, description = "The part", content_type = MESSAGE_PACK),
         AuthResponses,
-        (status = BAD_REQUEST, description = "Invalid cursor", body = Problem, content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "Storage error, or this node does not have all data",
-            body = Problem, content_type = "application/problem+json"),
+        (status = BAD_REQUEST, description = "Invalid cursor"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error, or this node does not have all data"),
     )
 )]
 pub(super) async fn get_backup(

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use tidings_api::{CertificateReport, CertificateRequest, Problem, check_note};
+use tidings_api::{CertificateReport, CertificateRequest, check_note};
 use tidings_tracker::frontend::http::{CertificateInfo, SharedCertificate};
 use tidings_tracker::metadata::Audit;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::state::AdminState;
 
 /// Get the shared HTTPS certificate.
@@ -21,14 +21,13 @@ pub(super) async fn get_certificate(State(state): State<Arc<AdminState>>) -> Res
 #[utoipa::path(
     post,
     path = "/api/v1/certificate",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = CertificateRequest,
     responses(
         (status = OK, body = CertificateReport),
         AuthResponses,
         BodyResponses,
-        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
-            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
 pub(super) async fn set_certificate(

@@ -7,12 +7,12 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, Problem};
+use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
 use tidings_cluster::gossip::clocks::ClockReading;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, blocking, clients};
+use super::{AuthResponses, Authorized, Bearer, blocking, clients};
 use crate::context::{ClusterView, Context};
 use crate::response::{ok, text};
 use crate::state::AdminState;
@@ -33,14 +33,12 @@ pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Respons
 #[utoipa::path(
     post,
     path = "/api/v1/leave",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     responses(
         (status = OK, description = "The node is leaving", body = String, content_type = "text/plain"),
         AuthResponses,
-        (status = CONFLICT, description = "The node may have the last copy of the users and totals", body = Problem,
-            content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "No other node has all users and totals yet; ask again",
-            body = Problem, content_type = "application/problem+json"),
+        (status = CONFLICT, description = "The node may have the last copy of the users and totals"),
+        (status = SERVICE_UNAVAILABLE, description = "No other node has all users and totals yet; ask again"),
     )
 )]
 pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
@@ -65,16 +63,14 @@ pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -
     path = "/api/v1/cluster/members/{id}",
     params(
         ("id" = String, Path, description = "The node's `node.id`"),
-        ("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file"),
+        Bearer,
     ),
     responses(
         (status = OK, body = ClusterStatus),
         AuthResponses,
-        (status = NOT_FOUND, description = "Unknown node", body = Problem, content_type = "application/problem+json"),
-        (status = CONFLICT, description = "The node is running", body = Problem,
-            content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
-            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Unknown node"),
+        (status = CONFLICT, description = "The node is running"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
 pub(super) async fn remove_member(

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use tidings_api::{EmergencyReport, EmergencyRequest, Problem, check_note};
+use tidings_api::{EmergencyReport, EmergencyRequest, check_note};
 use tidings_tracker::metadata::Audit;
 use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::response::ok;
 use crate::state::AdminState;
 
@@ -24,14 +24,13 @@ pub(super) async fn get_emergency(State(state): State<Arc<AdminState>>) -> Respo
 #[utoipa::path(
     post,
     path = "/api/v1/emergency",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = EmergencyRequest,
     responses(
         (status = OK, body = EmergencyReport),
         AuthResponses,
         BodyResponses,
-        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
-            content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
 pub(super) async fn set_emergency(

@@ -37,8 +37,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
-use tidings_api::Problem;
-use utoipa::IntoResponses;
+use utoipa::{IntoParams, IntoResponses};
 
 pub use self::error::ApiError;
 use super::response::{ok, problem};
@@ -89,15 +88,23 @@ impl FromRequestParts<Arc<AdminState>> for Authorized {
     }
 }
 
+/// The header that [`Authorized`] reads, for the OpenAPI document.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct Bearer {
+    /// `Bearer TOKEN`, from the node's admin.token_file
+    pub authorization: String,
+}
+
 /// Error responses of handlers that take [`Authorized`].
 #[derive(IntoResponses)]
 pub enum AuthResponses {
     /// Missing or invalid token
-    #[response(status = UNAUTHORIZED, content_type = "application/problem+json")]
-    InvalidToken(Problem),
+    #[response(status = UNAUTHORIZED)]
+    InvalidToken,
     /// The node has no token
-    #[response(status = FORBIDDEN, content_type = "application/problem+json")]
-    NoTokenFile(Problem),
+    #[response(status = FORBIDDEN)]
+    NoTokenFile,
 }
 
 /// Extractor for a request body of at most 2 MiB.
@@ -116,11 +123,11 @@ impl<S: Sync> FromRequest<S> for LimitedBody {
 #[derive(IntoResponses)]
 pub enum BodyResponses {
     /// Invalid request body
-    #[response(status = BAD_REQUEST, content_type = "application/problem+json")]
-    Invalid(Problem),
+    #[response(status = BAD_REQUEST)]
+    Invalid,
     /// The request body exceeds 2 MiB
-    #[response(status = PAYLOAD_TOO_LARGE, content_type = "application/problem+json")]
-    TooLarge(Problem),
+    #[response(status = PAYLOAD_TOO_LARGE)]
+    TooLarge,
 }
 
 /// Parses a JSON request body. serde would also take an array for a struct, and assign its elements by position.

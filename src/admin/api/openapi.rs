@@ -1,7 +1,7 @@
 //! Routing and the OpenAPI document, both derived from the handlers' `#[utoipa::path]` attributes.
 //!
-//! A test in `tidings-private`, which sees all handlers, generates
-//! `openapi.json`. Building it at run time would cost each node 1.5 MB of memory.
+//! A test in `tidings-private`, which sees all handlers, generates `openapi.json`, and gives each error response a
+//! [`Problem`](tidings_api::Problem) as its body. Building the document at run time would cost each node 1.5 MB of memory.
 
 use std::sync::Arc;
 

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use tidings_api::{PlanRequest, PlansReport, Problem, check_note};
+use tidings_api::{PlanRequest, PlansReport, check_note};
 use tidings_tracker::metadata::Audit;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::state::AdminState;
 
 /// List the published change plans.
 #[utoipa::path(
     get,
     path = "/api/v1/plans",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     responses(
         (status = OK, body = PlansReport),
         AuthResponses,
@@ -30,16 +30,14 @@ pub(super) async fn list_plans(_: Authorized, State(state): State<Arc<AdminState
 #[utoipa::path(
     post,
     path = "/api/v1/plans",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = PlanRequest,
     responses(
         (status = OK, body = PlansReport),
         AuthResponses,
         BodyResponses,
-        (status = CONFLICT, description = "The yearly quota of plans is exhausted", body = Problem,
-            content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "Storage error", body = Problem,
-            content_type = "application/problem+json"),
+        (status = CONFLICT, description = "The yearly quota of plans is exhausted"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
 pub(super) async fn publish_plan(

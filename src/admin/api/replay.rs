@@ -6,10 +6,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::Response;
-use tidings_api::{MAX_REPLAY_BATCH, MESSAGE_PACK, Problem, ReplayReport, ReplayRequest};
+use tidings_api::{MAX_REPLAY_BATCH, MESSAGE_PACK, ReplayReport, ReplayRequest};
 use tidings_tracker::workers::run_blocking;
 
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, parse_object};
 use crate::response::{ok, problem};
 use crate::state::AdminState;
 
@@ -19,14 +19,13 @@ use crate::state::AdminState;
 #[utoipa::path(
     post,
     path = "/api/v1/replay",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = ReplayRequest,
     responses(
         (status = OK, body = ReplayReport),
         AuthResponses,
         BodyResponses,
-        (status = SERVICE_UNAVAILABLE, description = "A partition has no responsive holder; repeat the request",
-            body = Problem, content_type = "application/problem+json"),
+        (status = SERVICE_UNAVAILABLE, description = "A partition has no responsive holder; repeat the request"),
     )
 )]
 pub(super) async fn replay(

@@ -7,14 +7,14 @@ use axum::response::Response;
 use tidings_api::PopReport;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::state::AdminState;
 
 /// Report the state of this node's PoP, for display in `/api/v1/nodes`.
 #[utoipa::path(
     post,
     path = "/api/v1/site",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = PopReport,
     responses((status = OK, body = PopReport), AuthResponses, BodyResponses)
 )]

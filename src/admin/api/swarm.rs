@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
-use tidings_api::{Problem, RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
+use tidings_api::{RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, InfoHash, InfoHashError};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
@@ -50,12 +50,9 @@ impl SwarmError {
     params(("info_hash" = String, Path, pattern = "^[0-9A-Fa-f]{40}$", description = "40 hex digits")),
     responses(
         (status = OK, body = SwarmReport),
-        (status = BAD_REQUEST, description = "Invalid info hash", body = Problem,
-            content_type = "application/problem+json"),
-        (status = NOT_FOUND, description = "Unknown swarm", body = Problem,
-            content_type = "application/problem+json"),
-        (status = SERVICE_UNAVAILABLE, description = "The owner is unavailable", body = Problem,
-            content_type = "application/problem+json"),
+        (status = BAD_REQUEST, description = "Invalid info hash"),
+        (status = NOT_FOUND, description = "Unknown swarm"),
+        (status = SERVICE_UNAVAILABLE, description = "The owner is unavailable"),
     )
 )]
 pub(super) async fn get_swarm(

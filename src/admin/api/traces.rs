@@ -9,14 +9,15 @@ use axum::response::Response;
 use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
 use serde::{Deserialize, Serialize};
-use tidings_api::{ListedTrace, NodeSpan, Problem, TraceReport, TracesReport};
+use tidings_api::{ListedTrace, NodeSpan, TraceReport, TracesReport};
 use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummary, Traces, parse_trace_id};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::context::Context;
-use crate::fanout::{self, Received, ReportRequest, Reports};
+use crate::fanout;
+use crate::fanout::{Received, ReportRequest, Reports};
 use crate::response::{ok, problem};
 use crate::state::AdminState;
 
@@ -40,8 +41,7 @@ const MAX_LINKED: usize = 32;
     ),
     responses(
         (status = OK, body = TracesReport),
-        (status = BAD_REQUEST, description = "Invalid query", body = Problem,
-            content_type = "application/problem+json"),
+        (status = BAD_REQUEST, description = "Invalid query"),
     )
 )]
 pub(super) async fn list_traces(State(state): State<Arc<AdminState>>, RawQuery(query): RawQuery) -> Response {
@@ -61,10 +61,8 @@ pub(super) async fn list_traces(State(state): State<Arc<AdminState>>, RawQuery(q
     ),
     responses(
         (status = OK, body = TraceReport),
-        (status = BAD_REQUEST, description = "Invalid trace id", body = Problem,
-            content_type = "application/problem+json"),
-        (status = NOT_FOUND, description = "Unknown trace", body = Problem,
-            content_type = "application/problem+json"),
+        (status = BAD_REQUEST, description = "Invalid trace id"),
+        (status = NOT_FOUND, description = "Unknown trace"),
     )
 )]
 pub(super) async fn get_trace(

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use tidings_api::{Problem, WatchReport, WatchRequest};
+use tidings_api::{WatchReport, WatchRequest};
 use tidings_tracker::outcomes::{MAX_WATCH, Subject};
 
 use super::lookup::NamedSubject;
-use super::{AuthResponses, Authorized, BodyResponses, LimitedBody, parse_object};
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, parse_object};
 use crate::context::Context;
 use crate::fanout::{ReportRequest, Reports};
 use crate::response::{ok, problem};
@@ -20,14 +20,13 @@ use crate::state::AdminState;
 #[utoipa::path(
     post,
     path = "/api/v1/watches",
-    params(("authorization" = String, Header, description = "`Bearer TOKEN`, from the node's admin.token_file")),
+    params(Bearer),
     request_body = WatchRequest,
     responses(
         (status = OK, body = WatchReport),
         AuthResponses,
         BodyResponses,
-        (status = NOT_FOUND, description = "Not a torrent, client or user", body = Problem,
-            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Not a torrent, client or user"),
     )
 )]
 pub(super) async fn start_watch(

@@ -13,13 +13,13 @@ use serde::Deserialize;
 use tidings_accounting::{AccountId, Factors, LedgerTime, Page};
 use tidings_admin::AdminState;
 use tidings_admin::api::{
-    ApiError, AuthResponses, Authorized, BodyResponses, LimitedBody, blocking, parse_object, segment,
+    ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object, segment,
 };
 use tidings_admin::response::ok;
 use tidings_api::{
-    AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Problem, Revocation, RotationRequest,
-    SavedUser, SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo,
-    UserPage, UsersRequest,
+    AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Revocation, RotationRequest, SavedUser,
+    SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo, UserPage,
+    UsersRequest,
 };
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::Index;
@@ -63,25 +63,17 @@ impl FromRequestParts<Arc<AdminState>> for Enabled {
 #[expect(dead_code, reason = "only used in the OpenAPI document")]
 enum Errors {
     /// Invalid parameter or body
-    #[response(status = BAD_REQUEST, content_type = "application/problem+json")]
-    Invalid(Problem),
+    #[response(status = BAD_REQUEST)]
+    Invalid,
     /// Private mode is off, or the user or torrent is unknown
-    #[response(status = NOT_FOUND, content_type = "application/problem+json")]
-    NotFound(Problem),
+    #[response(status = NOT_FOUND)]
+    NotFound,
     /// The name or passkey is taken, a record would undo a withdrawal, a table is full, or UNIT3D manages this data
-    #[response(status = CONFLICT, content_type = "application/problem+json")]
-    Conflict(Problem),
+    #[response(status = CONFLICT)]
+    Conflict,
     /// Storage error, or this node is still catching up with the others
-    #[response(status = SERVICE_UNAVAILABLE, content_type = "application/problem+json")]
-    Unavailable(Problem),
-}
-
-#[derive(IntoParams)]
-#[into_params(parameter_in = Header)]
-#[expect(dead_code, reason = "only used in the OpenAPI document")]
-struct Bearer {
-    /// `Bearer TOKEN`, from the node's admin.token_file
-    authorization: String,
+    #[response(status = SERVICE_UNAVAILABLE)]
+    Unavailable,
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use data_encoding::BASE32;
 use serde::Deserialize;
-use tidings_api::{Answer, Holder, LookupReport, Problem, SubjectKind, Verdict};
+use tidings_api::{Answer, Holder, LookupReport, SubjectKind, Verdict};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_tracker::outcomes::Subject;
 
@@ -71,8 +71,7 @@ impl LookupError {
     responses(
         (status = OK, body = LookupReport),
         AuthResponses,
-        (status = NOT_FOUND, description = "Not a torrent, client or user", body = Problem,
-            content_type = "application/problem+json"),
+        (status = NOT_FOUND, description = "Not a torrent, client or user"),
     )
 )]
 pub(super) async fn lookup(
