@@ -1,26 +1,19 @@
 //! Server spans of API requests, after the OpenTelemetry conventions for HTTP
 //! (<https://opentelemetry.io/docs/specs/semconv/http/http-spans/>).
 
-use std::sync::Arc;
-
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::Response;
 use tidings_telemetry::trace::{Parent, SpanExt, TRACEPARENT, TraceContext, names};
 use tracing::{Instrument, field};
 
-use super::state::AdminState;
+use super::state::SharedState;
 
 /// Middleware that traces changes, backups and requests with a sampled `traceparent`, if they have the admin token.
 ///
 /// Spans have the route instead of the path and query, which may contain a passkey or an info hash.
-pub(crate) async fn trace(
-    State(state): State<Arc<AdminState>>,
-    route: MatchedPath,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn trace(state: SharedState, route: MatchedPath, request: Request, next: Next) -> Response {
     let route = route.as_str();
     let method = request.method().clone();
     let parent = sampled_parent(request.headers());

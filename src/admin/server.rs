@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Query, Request};
 use axum::http::header::{ACCEPT, HeaderMap};
 use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 use super::auth::Tokens;
 use super::context::Context;
 use super::readiness::Excluded;
-use super::response::{self, json, text, uncached};
-use super::state::AdminState;
-use super::{api, console, metrics, request_span, runbook};
+use super::response::{json, text, uncached};
+use super::state::{AdminState, SharedState};
+use super::{api, console, metrics, request_span, response, runbook};
 
 /// Maximum time from accepting a connection to the end of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +88,7 @@ fn router(state: Arc<AdminState>) -> Router {
 /// Authenticates a request, and rewrites `OPTIONS` to `GET`: load balancers use it for health checks, some without a
 /// path.
 async fn admit(
-    State(state): State<Arc<AdminState>>,
+    state: SharedState,
     Extension(addrs): Extension<ConnectionAddrs>,
     mut request: Request,
     next: Next,
@@ -105,7 +105,7 @@ async fn admit(
     next.run(request).await
 }
 
-async fn health(State(state): State<Arc<AdminState>>) -> Response {
+async fn health(state: SharedState) -> Response {
     if state.stopping.is_cancelled() {
         text(StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
     } else {
@@ -118,7 +118,7 @@ struct ReadyQuery {
     exclude: Option<Excluded>,
 }
 
-async fn ready(State(state): State<Arc<AdminState>>, query: Result<Query<ReadyQuery>, QueryRejection>) -> Response {
+async fn ready(state: SharedState, query: Result<Query<ReadyQuery>, QueryRejection>) -> Response {
     let Ok(Query(query)) = query else {
         return text(StatusCode::BAD_REQUEST, "only `demoted` can be excluded\n");
     };
@@ -129,7 +129,7 @@ async fn ready(State(state): State<Arc<AdminState>>, query: Result<Query<ReadyQu
     json(if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &*report)
 }
 
-async fn prometheus(State(state): State<Arc<AdminState>>, headers: HeaderMap) -> Response {
+async fn prometheus(state: SharedState, headers: HeaderMap) -> Response {
     let format = Format::accepted(headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()));
     uncached(StatusCode::OK, format.content_type(), metrics::gather(&state.context, format).text())
 }

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::State;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
 use tokio_util::sync::CancellationToken;
 
-use super::api::traces::{self, TraceQuery, TracesError};
-use super::api::{events, history, nodes, swarms};
+use super::api::traces::{TraceQuery, TracesError};
+use super::api::{events, history, nodes, swarms, traces};
 use super::auth::{Auth, Tokens};
 use super::context::Context;
 use super::fanout::TtlCache;
 use super::readiness::Readiness;
+
+/// Extractor for the [`AdminState`].
+pub(crate) type SharedState = State<Arc<AdminState>>;
 
 /// Cluster-wide reports are cached, so that the fan-out rate does not grow with the number of viewers.
 pub struct AdminState {

@@ -2,17 +2,15 @@
 //!
 //! Reads require the token even from the local host, because the lists reveal the targets of abuse countermeasures.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::Query;
+use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
 use serde::Deserialize;
 use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object, segment};
-use crate::state::AdminState;
+use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
+use crate::state::SharedState;
 
 const DEFAULT_LIMIT: usize = 1000;
 
@@ -29,7 +27,7 @@ pub(super) struct PageQuery {
     params(Bearer),
     responses((status = OK, body = AclReport), AuthResponses)
 )]
-pub(super) async fn list_acls(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_acls(_: Authorized, state: SharedState) -> Response {
     blocking(move || {
         let tables = &state.context.tables;
         let lists = AclName::ALL.map(|name| tables.acls.get(name).summary()).into();
@@ -57,13 +55,13 @@ pub(super) async fn list_acls(_: Authorized, State(state): State<Arc<AdminState>
 )]
 pub(super) async fn get_acl(
     _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    name: Result<Path<String>, PathRejection>,
+    state: SharedState,
+    Segment(name): Segment,
     query: Result<Query<PageQuery>, QueryRejection>,
 ) -> Response {
     blocking(move || {
         let Query(query) = query.map_err(|_| ApiError::Query)?;
-        let name: AclName = segment(name).parse()?;
+        let name: AclName = name.parse()?;
         let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
         if !(1..=MAX_ACL_PAGE).contains(&limit) {
             return Err(ApiError::Query);
@@ -93,12 +91,12 @@ pub(super) async fn get_acl(
 )]
 pub(super) async fn update_acl(
     _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    name: Result<Path<String>, PathRejection>,
+    state: SharedState,
+    Segment(name): Segment,
     LimitedBody(body): LimitedBody,
 ) -> Response {
     blocking(move || {
-        let name = segment(name).parse()?;
+        let name = name.parse()?;
         let request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
         Ok(state.context.tables.acls.get(name).update(request)?)

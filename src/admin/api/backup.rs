@@ -1,9 +1,7 @@
 //! `/api/v1/backup`: the tables and accounts of a running node, part by part.
 
-use std::sync::Arc;
-
+use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
@@ -19,7 +17,7 @@ use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer};
 use crate::context::Context;
 use crate::response::uncached;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// A part of a backup. All tables come before the accounts.
 #[derive(Deserialize, Serialize)]
@@ -70,7 +68,7 @@ pub(super) struct BackupQuery {
 )]
 pub(super) async fn get_backup(
     _: Authorized,
-    State(state): State<Arc<AdminState>>,
+    state: SharedState,
     query: Result<Query<BackupQuery>, QueryRejection>,
 ) -> Response {
     let span = tracing::info_span!(

@@ -1,19 +1,16 @@
 //! `/api/v1/certificate`: the cluster-wide HTTPS certificate.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{CertificateReport, CertificateRequest, check_note};
 use tidings_tracker::frontend::http::{CertificateInfo, SharedCertificate};
 use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Get the shared HTTPS certificate.
 #[utoipa::path(get, path = "/api/v1/certificate", responses((status = OK, body = CertificateReport)))]
-pub(super) async fn get_certificate(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_certificate(state: SharedState) -> Response {
     blocking(move || Ok(report(&state.context.certificate))).await
 }
 
@@ -30,11 +27,7 @@ pub(super) async fn get_certificate(State(state): State<Arc<AdminState>>) -> Res
         (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
-pub(super) async fn set_certificate(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    LimitedBody(body): LimitedBody,
-) -> Response {
+pub(super) async fn set_certificate(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         let CertificateRequest { chain, key, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;

@@ -1,21 +1,19 @@
 //! `/api/v1/clients`: the busiest clients of this node, and announces by client program.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{BusyClient, ClientProgram, ClientsReport};
 
 use crate::context::Context;
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 const MAX_CLIENTS: usize = 20;
 
 /// Get this node's busiest clients and its announce counts by client program.
 #[utoipa::path(get, path = "/api/v1/clients", responses((status = OK, body = ClientsReport)))]
-pub(super) async fn get_clients(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_clients(state: SharedState) -> Response {
     ok(&ClientsReport { busiest: busiest(&state.context, MAX_CLIENTS), programs: programs(&state.context) })
 }
 

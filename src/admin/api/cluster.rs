@@ -1,10 +1,7 @@
 //! `/api/v1/cluster` and `/api/v1/leave`: this node's cluster membership.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
@@ -12,10 +9,10 @@ use tidings_cluster::gossip::clocks::ClockReading;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::error::ApiError;
-use super::{AuthResponses, Authorized, Bearer, blocking, clients};
+use super::{AuthResponses, Authorized, Bearer, Segment, blocking, clients};
 use crate::context::{ClusterView, Context};
 use crate::response::{ok, text};
-use crate::state::AdminState;
+use crate::state::SharedState;
 use crate::{health, members};
 
 /// Shorter than the life of a connection to the admin server.
@@ -23,7 +20,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Get this node's view of the cluster.
 #[utoipa::path(get, path = "/api/v1/cluster", responses((status = OK, body = ClusterStatus)))]
-pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_cluster(state: SharedState) -> Response {
     ok(&status(&state.context))
 }
 
@@ -41,7 +38,7 @@ pub(super) async fn get_cluster(State(state): State<Arc<AdminState>>) -> Respons
         (status = SERVICE_UNAVAILABLE, description = "No other node has all users and totals yet; ask again"),
     )
 )]
-pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn leave(_: Authorized, state: SharedState) -> Response {
     let context = state.context.clone();
     // A task, so that a client that hangs up does not leave the node announced as leaving.
     let leave = tokio::spawn(async move {
@@ -73,13 +70,8 @@ pub(super) async fn leave(_: Authorized, State(state): State<Arc<AdminState>>) -
         (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
-pub(super) async fn remove_member(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    id: Result<Path<String>, PathRejection>,
-) -> Response {
+pub(super) async fn remove_member(_: Authorized, state: SharedState, Segment(id): Segment) -> Response {
     blocking(move || {
-        let id = super::segment(id);
         let context = &state.context;
         let member =
             members::list(context).into_iter().find(|member| member.id == id).ok_or(ApiError::UnknownMember)?;

@@ -1,9 +1,7 @@
 //! `/api/v1/emergency`: starts, stops and reports emergency mode.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{EmergencyReport, EmergencyRequest, check_note};
 use tidings_tracker::metadata::Audit;
@@ -12,11 +10,11 @@ use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Get the state of emergency mode.
 #[utoipa::path(get, path = "/api/v1/emergency", responses((status = OK, body = EmergencyReport)))]
-pub(super) async fn get_emergency(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_emergency(state: SharedState) -> Response {
     ok(&report(state.context.tables.emergency.status()))
 }
 
@@ -33,11 +31,7 @@ pub(super) async fn get_emergency(State(state): State<Arc<AdminState>>) -> Respo
         (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
-pub(super) async fn set_emergency(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    LimitedBody(body): LimitedBody,
-) -> Response {
+pub(super) async fn set_emergency(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         let EmergencyRequest { duration_seconds, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;

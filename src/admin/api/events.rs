@@ -1,8 +1,5 @@
 //! `/api/v1/events`: recent log events of all nodes.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_api::{EventsReport, NodeEvent};
@@ -11,14 +8,14 @@ use tidings_telemetry::events::{self, Event};
 use crate::context::Context;
 use crate::fanout::{Received, ReportRequest, Reports};
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Maximum number of events that a node sends to another.
 const MAX_REMOTE_EVENTS: usize = 96;
 
 /// List the recent events of all nodes.
 #[utoipa::path(get, path = "/api/v1/events", responses((status = OK, body = EventsReport)))]
-pub(super) async fn list_events(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_events(state: SharedState) -> Response {
     ok(&*state.events().await)
 }
 

@@ -1,8 +1,5 @@
 //! `/api/v1/history`: the last hour of every node's load, collected by fan-out.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidings_api::{HISTORY_POINTS, HistoryPoint, HistoryReport, NodeHistory};
@@ -10,11 +7,11 @@ use tidings_api::{HISTORY_POINTS, HistoryPoint, HistoryReport, NodeHistory};
 use crate::context::Context;
 use crate::fanout::{Received, ReportRequest, Reports};
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Get the announce rate, latency, errors, replication lag and failovers of all nodes for the last hour.
 #[utoipa::path(get, path = "/api/v1/history", responses((status = OK, body = HistoryReport)))]
-pub(super) async fn get_history(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_history(state: SharedState) -> Response {
     ok(&*state.history().await)
 }
 

@@ -27,10 +27,10 @@ pub(super) mod watches;
 mod webtorrent;
 mod workers;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::{Bytes, to_bytes};
-use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -138,9 +138,16 @@ pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body)
 }
 
-/// Returns a path parameter. One that is not UTF-8 becomes empty, which every handler rejects with its own error.
-pub fn segment(path: Result<Path<String>, PathRejection>) -> String {
-    path.map(|Path(segment)| segment).unwrap_or_default()
+/// Extractor for a path parameter. One that is not UTF-8 becomes empty, which every handler rejects with its own error.
+pub struct Segment(pub String);
+
+impl<S: Send + Sync> FromRequestParts<S> for Segment {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Infallible> {
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        Ok(Self(path.map(|Path(segment)| segment).unwrap_or_default()))
+    }
 }
 
 /// Runs a handler that parses a large body or accesses the disk on the blocking pool.

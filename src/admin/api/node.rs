@@ -1,9 +1,7 @@
 //! `/api/v1/node`: this node's counts, limits and snapshots.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{
     Addresses, ByFamily, LastSnapshot, LimitsReport, MemoryReport, NodeReport, OwnerReport, PeersByRole,
@@ -18,11 +16,11 @@ use tidings_tracker::partition::snapshot::SnapshotStatus;
 use crate::context::Context;
 use crate::metrics;
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Get this node's addresses, counts, limits and snapshot status.
 #[utoipa::path(get, path = "/api/v1/node", responses((status = OK, body = NodeReport)))]
-pub(super) async fn get_node(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn get_node(state: SharedState) -> Response {
     ok(&report(&state.context))
 }
 

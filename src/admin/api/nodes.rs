@@ -1,22 +1,19 @@
 //! `/api/v1/nodes`: a summary of every node, collected by fan-out.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, WebTorrentSummary};
 
-use super::summary::{self, millis};
-use super::webtorrent;
+use super::summary::millis;
+use super::{summary, webtorrent};
 use crate::context::Context;
-use crate::fanout::{self, MemberReport, ReportError, ReportRequest};
-use crate::health;
+use crate::fanout::{MemberReport, ReportError, ReportRequest};
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
+use crate::{fanout, health};
 
 /// List all nodes with their summaries. Nodes that time out are listed as not responding.
 #[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]
-pub(super) async fn list_nodes(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_nodes(state: SharedState) -> Response {
     ok(&*state.nodes().await)
 }
 

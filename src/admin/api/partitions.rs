@@ -1,19 +1,16 @@
 //! `/api/v1/partitions`: partition holders according to this node's routing table, and handoffs in progress.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{Handoff, NodePartitions, NodesReport, PartitionsReport};
 use tidings_cluster::RoutingTable;
 
 use crate::context::Context;
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// List the partitions of every node and the handoffs in progress.
 #[utoipa::path(get, path = "/api/v1/partitions", responses((status = OK, body = PartitionsReport)))]
-pub(super) async fn list_partitions(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_partitions(state: SharedState) -> Response {
     ok(&report(&state.context, &*state.nodes().await))
 }
 

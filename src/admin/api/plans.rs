@@ -2,15 +2,12 @@
 //!
 //! Reads require the token even from the local host, because plans reveal the operators' countermeasures.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::{PlanRequest, PlansReport, check_note};
 use tidings_tracker::metadata::Audit;
 
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// List the published change plans.
 #[utoipa::path(
@@ -22,7 +19,7 @@ use crate::state::AdminState;
         AuthResponses,
     )
 )]
-pub(super) async fn list_plans(_: Authorized, State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_plans(_: Authorized, state: SharedState) -> Response {
     blocking(move || Ok(PlansReport { plans: state.context.tables.plans.list() })).await
 }
 
@@ -40,11 +37,7 @@ pub(super) async fn list_plans(_: Authorized, State(state): State<Arc<AdminState
         (status = SERVICE_UNAVAILABLE, description = "Storage error"),
     )
 )]
-pub(super) async fn publish_plan(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    LimitedBody(body): LimitedBody,
-) -> Response {
+pub(super) async fn publish_plan(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         let PlanRequest { text, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;

@@ -1,8 +1,5 @@
 //! `/api/v1/replay`: restores peers from announce events.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::Response;
@@ -11,7 +8,7 @@ use tidings_tracker::workers::run_blocking;
 
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, parse_object};
 use crate::response::{ok, problem};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Merge peer records from announce events into the cluster.
 ///
@@ -30,7 +27,7 @@ use crate::state::AdminState;
 )]
 pub(super) async fn replay(
     _: Authorized,
-    State(state): State<Arc<AdminState>>,
+    state: SharedState,
     headers: HeaderMap,
     LimitedBody(body): LimitedBody,
 ) -> Response {

@@ -1,14 +1,11 @@
 //! `/api/v1/site`: status reports from the PoP's edge agent.
 
-use std::sync::Arc;
-
-use axum::extract::State;
 use axum::response::Response;
 use tidings_api::PopReport;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Report the state of this node's PoP, for display in `/api/v1/nodes`.
 #[utoipa::path(
@@ -18,11 +15,7 @@ use crate::state::AdminState;
     request_body = PopReport,
     responses((status = OK, body = PopReport), AuthResponses, BodyResponses)
 )]
-pub(super) async fn report_site(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    LimitedBody(body): LimitedBody,
-) -> Response {
+pub(super) async fn report_site(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         let report = parse(&body)?;
         *state.context.pop.lock() = Some(report.clone());

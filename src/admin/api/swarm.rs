@@ -1,9 +1,5 @@
 //! `/api/v1/swarms/{info_hash}`: counts and holders of one swarm. Peer addresses are never exposed.
 
-use std::sync::Arc;
-
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
@@ -14,11 +10,12 @@ use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, Swarm
 use tidings_tracker::partition::Partitions;
 use tidings_tracker::router::Unavailable;
 
+use super::Segment;
 use crate::context::Context;
 use crate::fanout;
 use crate::features::SwarmStatus;
 use crate::response::{ok, problem};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
 const MAX_AGE_SAMPLES: usize = 10_000;
@@ -55,11 +52,8 @@ impl SwarmError {
         (status = SERVICE_UNAVAILABLE, description = "The owner is unavailable"),
     )
 )]
-pub(super) async fn get_swarm(
-    State(state): State<Arc<AdminState>>,
-    hex: Result<Path<String>, PathRejection>,
-) -> Response {
-    match find(&state.context, &super::segment(hex)).await {
+pub(super) async fn get_swarm(state: SharedState, Segment(hex): Segment) -> Response {
+    match find(&state.context, &hex).await {
         Ok(swarm) => ok(&swarm),
         Err(error) => problem(error.status(), &error.to_string()),
     }

@@ -1,9 +1,7 @@
 //! `/api/v1/swarms`: the busiest swarms of the cluster, and its WebTorrent totals.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use axum::extract::State;
 use axum::response::Response;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -14,15 +12,16 @@ use tokio::time::timeout;
 
 use super::webtorrent;
 use crate::context::Context;
-use crate::fanout::{self, ReportRequest, Reports};
+use crate::fanout;
+use crate::fanout::{ReportRequest, Reports};
 use crate::response::ok;
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 const MAX_SWARMS: usize = 20;
 
 /// List the swarms with the highest announce rates across all nodes, and the totals of WebTorrent.
 #[utoipa::path(get, path = "/api/v1/swarms", responses((status = OK, body = SwarmsReport)))]
-pub(super) async fn list_swarms(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn list_swarms(state: SharedState) -> Response {
     ok(&*state.swarms().await)
 }
 

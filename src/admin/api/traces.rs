@@ -1,10 +1,8 @@
 //! `/api/v1/traces`: recent traces of all nodes. Spans contain no client addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::RawQuery;
 use axum::response::Response;
 use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
@@ -15,11 +13,12 @@ use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummar
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::Segment;
 use crate::context::Context;
 use crate::fanout;
 use crate::fanout::{Received, ReportRequest, Reports};
 use crate::response::{ok, problem};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 const DEFAULT_LIMIT: u16 = 100;
 const MAX_LIMIT: u16 = 1000;
@@ -44,7 +43,7 @@ const MAX_LINKED: usize = 32;
         (status = BAD_REQUEST, description = "Invalid query"),
     )
 )]
-pub(super) async fn list_traces(State(state): State<Arc<AdminState>>, RawQuery(query): RawQuery) -> Response {
+pub(super) async fn list_traces(state: SharedState, RawQuery(query): RawQuery) -> Response {
     match state.traces(query.as_deref().unwrap_or_default()).await {
         Ok(report) => ok(&*report),
         Err(error) => problem(error.status(), &error.to_string()),
@@ -65,11 +64,8 @@ pub(super) async fn list_traces(State(state): State<Arc<AdminState>>, RawQuery(q
         (status = NOT_FOUND, description = "Unknown trace"),
     )
 )]
-pub(super) async fn get_trace(
-    State(state): State<Arc<AdminState>>,
-    id: Result<Path<String>, PathRejection>,
-) -> Response {
-    match find(&state.context, &super::segment(id)).await {
+pub(super) async fn get_trace(state: SharedState, Segment(id): Segment) -> Response {
+    match find(&state.context, &id).await {
         Ok(report) => ok(&report),
         Err(error) => problem(error.status(), &error.to_string()),
     }

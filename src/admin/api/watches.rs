@@ -1,9 +1,7 @@
 //! `/api/v1/watches`: makes all nodes trace the next announces of a torrent, client or user.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use tidings_api::{WatchReport, WatchRequest};
@@ -14,7 +12,7 @@ use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, parse
 use crate::context::Context;
 use crate::fanout::{ReportRequest, Reports};
 use crate::response::{ok, problem};
-use crate::state::AdminState;
+use crate::state::SharedState;
 
 /// Start or renew a watch: until it expires, all nodes trace the announces of its subject.
 #[utoipa::path(
@@ -29,11 +27,7 @@ use crate::state::AdminState;
         (status = NOT_FOUND, description = "Not a torrent, client or user"),
     )
 )]
-pub(super) async fn start_watch(
-    _: Authorized,
-    State(state): State<Arc<AdminState>>,
-    LimitedBody(body): LimitedBody,
-) -> Response {
+pub(super) async fn start_watch(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     let context = &*state.context;
     let invalid = |detail: &str| problem(StatusCode::BAD_REQUEST, detail);
     let WatchRequest { subject, duration_seconds, id } = match parse_object(&body) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, RawQuery, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, RawQuery, State};
 use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::page::{View, page};
 use super::{events, lookup, network, overview, partitions, swarms, traces};
 use crate::api;
+use crate::api::Segment;
 use crate::api::lookup::{LookupError, LookupQuery};
 use crate::response::{text, uncached};
 use crate::state::AdminState;
@@ -122,8 +123,7 @@ impl Console {
     }
 }
 
-async fn trace(State(console): State<Arc<Console>>, id: Result<Path<String>, PathRejection>) -> Response {
-    let id = id.map(|Path(id)| id).unwrap_or_default();
+async fn trace(State(console): State<Arc<Console>>, Segment(id): Segment) -> Response {
     let found = api::traces::find(&console.state.context, &id).await.map_err(|error| error.to_string());
     console.html(View::Traces, None, &traces::detail(&found))
 }

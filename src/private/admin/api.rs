@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{FromRequestParts, Path, Query};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use tidings_accounting::{AccountId, Factors, LedgerTime, Page};
 use tidings_admin::AdminState;
 use tidings_admin::api::{
-    ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object, segment,
+    ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object,
 };
 use tidings_admin::response::ok;
 use tidings_api::{
@@ -87,7 +87,6 @@ pub(super) struct PageQuery {
 }
 
 type PageResult = Result<Query<PageQuery>, QueryRejection>;
-type PathResult = Result<Path<String>, PathRejection>;
 
 fn page<T: std::str::FromStr>(query: PageResult) -> Result<(Option<T>, usize), ApiError> {
     let Query(PageQuery { after, limit }) = query.map_err(|_| RequestError::Page)?;
@@ -189,8 +188,8 @@ pub(super) async fn save_users(Enabled(private): Enabled, LimitedBody(body): Lim
 #[utoipa::path(get, path = "/api/v1/private/users/{user}",
     params(("user" = String, Path, description = "ID or name"), Bearer),
     responses((status = OK, body = UserInfo), AuthResponses, Errors))]
-pub(super) async fn get_user(Enabled(private): Enabled, user: PathResult) -> Result<Response, ApiError> {
-    let user = private.find_user(&segment(user))?;
+pub(super) async fn get_user(Enabled(private): Enabled, Segment(user): Segment) -> Result<Response, ApiError> {
+    let user = private.find_user(&user)?;
     Ok(ok(&describe(&private, vec![user]).await?.pop()))
 }
 
@@ -198,8 +197,8 @@ pub(super) async fn get_user(Enabled(private): Enabled, user: PathResult) -> Res
 #[utoipa::path(delete, path = "/api/v1/private/users/{user}",
     params(("user" = String, Path, description = "ID or name"), Bearer),
     responses((status = OK, body = SavedUser), AuthResponses, Errors))]
-pub(super) async fn delete_user(Enabled(private): Enabled, user: PathResult) -> Response {
-    blocking(move || Ok(private.delete_user(&segment(user))?)).await
+pub(super) async fn delete_user(Enabled(private): Enabled, Segment(user): Segment) -> Response {
+    blocking(move || Ok(private.delete_user(&user)?)).await
 }
 
 /// List a user's totals by torrent.
@@ -208,10 +207,10 @@ pub(super) async fn delete_user(Enabled(private): Enabled, user: PathResult) -> 
     responses((status = OK, body = AccountPage), AuthResponses, Errors))]
 pub(super) async fn list_accounts(
     Enabled(private): Enabled,
-    user: PathResult,
+    Segment(user): Segment,
     query: PageResult,
 ) -> Result<Response, ApiError> {
-    let (user, User { incarnation, .. }) = private.find_user(&segment(user))?;
+    let (user, User { incarnation, .. }) = private.find_user(&user)?;
     let (after, limit) = page::<u64>(query)?;
     wait_until_caught_up(&private).await?;
     let from = AccountId::new(user, after.map_or(0, |after| after.saturating_add(1)));
@@ -260,8 +259,8 @@ pub(super) async fn save_torrents(Enabled(private): Enabled, LimitedBody(body): 
 #[utoipa::path(delete, path = "/api/v1/private/torrents/{info_hash}",
     params(("info_hash" = String, Path, description = "40 hexadecimal digits"), Bearer),
     responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, Errors))]
-pub(super) async fn delete_torrent(Enabled(private): Enabled, info_hash: PathResult) -> Response {
-    blocking(move || Ok(private.delete_torrent(&segment(info_hash))?)).await
+pub(super) async fn delete_torrent(Enabled(private): Enabled, Segment(info_hash): Segment) -> Response {
+    blocking(move || Ok(private.delete_torrent(&info_hash)?)).await
 }
 
 fn site_factors(Factors { upload, download }: Factors) -> SiteFactors {

@@ -5,10 +5,9 @@ mod local;
 mod search;
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
+use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use data_encoding::BASE32;
@@ -25,7 +24,7 @@ use crate::context::Context;
 use crate::fanout::{LookupRequest, ReportRequest, Reports};
 use crate::features::SwarmStatus;
 use crate::response::{ok, problem};
-use crate::state::AdminState;
+use crate::state::{AdminState, SharedState};
 
 const MAX_TRACES: usize = 10;
 
@@ -75,7 +74,7 @@ impl LookupError {
     )
 )]
 pub(super) async fn lookup(
-    State(state): State<Arc<AdminState>>,
+    state: SharedState,
     headers: HeaderMap,
     query: Result<Query<LookupQuery>, QueryRejection>,
 ) -> Response {
