@@ -9,7 +9,7 @@ use clap::Subcommand;
 use indicatif::ProgressIterator;
 use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, columns, counted, print, print_json};
+use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part};
 use tidings_tracker::access::{first_field, read_list, read_networks, without_comment};
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
 use tidings_tracker::tables::acl::normalize_entry;
@@ -138,8 +138,7 @@ fn show(node: &AdminArgs, json: bool) -> Result<(), Failure> {
     }
     let rows =
         report.lists.iter().map(|list| [list.name.to_string(), list.entries.to_string(), list.changes.to_string()]);
-    print(&columns(&["LIST", "ENTRIES", "CHANGES"], &rows.collect::<Vec<_>>()))?;
-    Ok(())
+    print(&columns(&["LIST", "ENTRIES", "CHANGES"], &rows.collect::<Vec<_>>()))
 }
 
 fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
@@ -158,8 +157,7 @@ fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
             change.reason,
         ]
     });
-    print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON"], &rows.collect::<Vec<_>>()))?;
-    Ok(())
+    print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON"], &rows.collect::<Vec<_>>()))
 }
 
 fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
@@ -167,7 +165,7 @@ fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
     loop {
         let page = node.call(async |client| client.acl(list, after.as_deref(), MAX_ACL_PAGE).await)?;
         let lines: String = page.entries.iter().flat_map(|entry| [entry, "\n"]).collect();
-        if print(&lines)? == Reader::Gone || !page.has_more {
+        if print_part(&lines)? == Reader::Gone || !page.has_more {
             return Ok(());
         }
         after = page.entries.into_iter().next_back();
@@ -275,6 +273,5 @@ fn report(response: &AclResponse, action: AclAction, json: bool) -> Result<(), F
     };
     let (would_be, has) = if response.dry_run { ("would be ", "would have") } else { ("", "has") };
     let changed = counted(response.changed, "entry", "entries");
-    print(&format!("{changed} {would_be}{verb}; {} {has} {}.\n", response.name, response.entries))?;
-    Ok(())
+    print(&format!("{changed} {would_be}{verb}; {} {has} {}.\n", response.name, response.entries))
 }

@@ -43,8 +43,7 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Some(Action::Check { file }) = self.action else {
             let template = if self.all { config::default_file() } else { config::common_file() };
-            print(&template)?;
-            return Ok(());
+            return print(&template);
         };
         let settings = config::load(Some(&file), [], &[])?;
         crate::FEATURES.select(&settings).map_err(|error| Failure::Settings(error.into()))?;
@@ -55,7 +54,6 @@ impl Args {
             Ok(Ok(_) | Err(ClusterError::Advertise { .. })) | Err(_) => {}
             Ok(Err(error)) => return Err(Failure::Settings(error.into())),
         }
-        print(&format!("{} is valid\n{advice}", file.display()))?;
-        Ok(())
+        print(&format!("{} is valid\n{advice}", file.display()))
     }
 }

@@ -165,8 +165,7 @@ impl Args {
             Response::Status(status) => output.format(&status)?,
             Response::Stopping => if output.json { "{}" } else { "Stopping the demo." }.to_owned(),
         };
-        print(&format!("{text}\n"))?;
-        Ok(())
+        print(&format!("{text}\n"))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidings_api::{TraceReport, trace_tree};
 use tidings_tools::failure::Failure;
 use tidings_tools::lookup::{self, Watch};
-use tidings_tools::output::{Reader, counted, print, print_json};
+use tidings_tools::output::{Reader, counted, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::waterfall;
@@ -70,7 +70,7 @@ impl Args {
         let watch = Watch::start(node, watched).await?;
         if self.json {
             return watch
-                .stream(self.duration, |trace| print(&format!("{}\n", serde_json::json!(trace))))
+                .stream(self.duration, |trace| print_part(&format!("{}\n", serde_json::json!(trace))))
                 .await
                 .map(drop);
         }
@@ -80,7 +80,7 @@ impl Args {
             print(&format!("Not tracing on {}.\n", watch.report.missing.join(", ")))?;
         }
         let traces = watch.stream(self.duration, print_waterfall).await?;
-        print(&format!("\nTraced {}.\n", counted(traces, "request", "requests"))).map(drop)
+        print(&format!("\nTraced {}.\n", counted(traces, "request", "requests")))
     }
 }
 
@@ -88,5 +88,5 @@ impl Args {
 fn print_waterfall(report: &TraceReport) -> Result<Reader, Failure> {
     let mut joined = trace_tree::join(&report.spans, &report.trace);
     joined.trees.truncate(1);
-    print(&format!("\n{}", waterfall::text(&report.spans, &joined)))
+    print_part(&format!("\n{}", waterfall::text(&report.spans, &joined)))
 }

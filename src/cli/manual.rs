@@ -32,7 +32,7 @@ impl Manual {
                 let name = command.get_name().to_owned();
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut command, name, &mut script);
-                print(&String::from_utf8_lossy(&script)).map(drop)
+                print(&String::from_utf8_lossy(&script))
             }
             Self::Man { dir } => {
                 let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(command, &dir));

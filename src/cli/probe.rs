@@ -15,7 +15,7 @@ use tidings_probe::{Discovery, Exporter, Limits, Round, Spec, client_config};
 use tidings_protocol::Family;
 use tidings_protocol::client::TrackerUrl;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, print};
+use tidings_tools::output::{Reader, print, print_part};
 use tidings_tools::runtime::{block_on, shutdown_token};
 use tidings_tracker::net::families;
 use tokio::net::TcpListener;
@@ -198,7 +198,7 @@ impl Args {
                 (failed, last_failure) = (failed + 1, summary);
             }
             let line = if self.json { format!("{}\n", round.json()) } else { round.line() };
-            let pipe_closed = !(self.quiet && passed) && print(&line)? == Reader::Gone;
+            let pipe_closed = !(self.quiet && passed) && print_part(&line)? == Reader::Gone;
             if pipe_closed || self.count.is_some_and(|count| rounds >= count.get()) {
                 break;
             }

@@ -9,7 +9,7 @@ use tidings_api::{
 };
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, columns, print, print_json};
+use tidings_tools::output::{Reader, columns, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::{changes, health};
@@ -63,7 +63,7 @@ impl Args {
 async fn watch(node: &AdminTarget) -> Result<(), Failure> {
     let separator = if io::stdout().is_terminal() { CLEAR_SCREEN } else { "\n" };
     let mut text = load_view(&node.client.nodes().await.map_err(|error| node.failure(error))?);
-    while print(&format!("{separator}{text}"))? == Reader::Open {
+    while print_part(&format!("{separator}{text}"))? == Reader::Open {
         tokio::time::sleep(WATCH_INTERVAL).await;
         text = match node.client.nodes().await {
             Ok(report) => load_view(&report),

@@ -10,7 +10,7 @@ use tidings_api::{ClientError, StatusCode, TraceReport, TracesReport, trace_tree
 use tidings_common::files;
 use tidings_telemetry::trace::parse_trace_id;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, counted, print, print_json};
+use tidings_tools::output::{Reader, counted, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::list::{SeenTraces, table};
@@ -182,8 +182,7 @@ impl Args {
         let listed = &report.traces;
         let mut text = if listed.is_empty() { format!("{}\n", TracesReport::NONE_FOUND) } else { table(listed, true) };
         text += &notes(&report.missing, &report.retention_disabled);
-        print(&text)?;
-        Ok(())
+        print(&text)
     }
 
     /// Prints new traces until standard output is closed.
@@ -212,7 +211,7 @@ impl Args {
             } else {
                 table(&new, std::mem::take(&mut head))
             };
-            if print(&text)? == Reader::Gone {
+            if print_part(&text)? == Reader::Gone {
                 return Ok(());
             }
         }
@@ -246,8 +245,7 @@ fn show_trace(common: &Common, report: &TraceReport) -> Result<(), Failure> {
     if let Some(file) = &common.export {
         text += &format!("\nWritten to {}.\n", file.display());
     }
-    print(&text)?;
-    Ok(())
+    print(&text)
 }
 
 /// Lists the nodes that contributed no traces.

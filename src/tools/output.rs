@@ -16,7 +16,12 @@ pub enum Reader {
 }
 
 /// Writes and flushes `text`. Unlike `print!`, it does not panic on a closed pipe.
-pub fn print(text: &str) -> Result<Reader, Failure> {
+pub fn print(text: &str) -> Result<(), Failure> {
+    print_part(text).map(drop)
+}
+
+/// Prints a part of a long or endless output, and returns whether anyone still reads it.
+pub fn print_part(text: &str) -> Result<Reader, Failure> {
     let mut output = io::stdout();
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
         Ok(()) => Ok(Reader::Open),
@@ -27,7 +32,7 @@ pub fn print(text: &str) -> Result<Reader, Failure> {
 
 pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     let json = serde_json::to_string_pretty(value).context("cannot serialize the output as JSON")?;
-    print(&(json + "\n")).map(drop)
+    print(&(json + "\n"))
 }
 
 /// Formats a count with the matching noun: "1 entry", "2 entries".

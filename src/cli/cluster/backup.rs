@@ -108,7 +108,7 @@ impl BackupArgs {
         if let Some(keep) = self.keep {
             series::prune(&self.file, &path, keep).map_err(anyhow::Error::from)?;
         }
-        print(&format!("Wrote {}, with {}.\n", path.display(), describe(&summary))).map(drop)
+        print(&format!("Wrote {}, with {}.\n", path.display(), describe(&summary)))
     }
 
     /// Returns the file to write, or `None` for standard output.
@@ -133,10 +133,10 @@ impl RestoreArgs {
             prepare_data_dir(&settings)?;
             let Kept { users, torrents } = backup::accept_loss(&settings, FEATURES).map_err(failure)?;
             if !settings.private.enabled {
-                return print("The node now goes on with the lists that it still has. Start it.\n").map(drop);
+                return print("The node now goes on with the lists that it still has. Start it.\n");
             }
             let kept = format!("{}, {}", counted(users, "user", "users"), counted(torrents, "torrent", "torrents"));
-            return print(&format!("The node now takes its {kept} and totals as complete. Start it.\n")).map(drop);
+            return print(&format!("The node now takes its {kept} and totals as complete. Start it.\n"));
         };
 
         let backup = open(path)?;
@@ -186,7 +186,7 @@ impl RestoreArgs {
             report +=
                 "Until it reaches another node, it lacks the bans and passkey revocations made after the backup.\n";
         }
-        print(&report).map(drop)
+        print(&report)
     }
 }
 

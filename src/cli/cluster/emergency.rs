@@ -87,6 +87,5 @@ fn report(report: &EmergencyReport, json: bool) -> Result<(), Failure> {
     } else {
         "Emergency mode is off.".into()
     };
-    print(&format!("{text}\n"))?;
-    Ok(())
+    print(&format!("{text}\n"))
 }

@@ -37,8 +37,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         self.node.call(leave)?;
-        print("The node will hand off its partitions and then stop.\n")?;
-        Ok(())
+        print("The node will hand off its partitions and then stop.\n")
     }
 }
 

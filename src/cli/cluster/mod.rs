@@ -268,7 +268,7 @@ impl Args {
             Command::Emergency(args) => return args.run(),
             Command::Keys(args) => return args.run(),
         };
-        print(&text).map(drop)
+        print(&text)
     }
 }
 
@@ -457,7 +457,7 @@ fn list_certificates(settings: &Settings, json: bool) -> Result<(), Failure> {
         return print_json(&certified_nodes.iter().map(object).collect::<Vec<_>>());
     }
     let row = |it: &CertifiedNode| [it.node.clone(), expires(it), token(it).unwrap_or("-").into()];
-    print(&columns(&["NODE", "EXPIRES", "TOKEN"], &certified_nodes.iter().map(row).collect::<Vec<_>>())).map(drop)
+    print(&columns(&["NODE", "EXPIRES", "TOKEN"], &certified_nodes.iter().map(row).collect::<Vec<_>>()))
 }
 
 fn revoke(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {

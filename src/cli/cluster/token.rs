@@ -74,7 +74,7 @@ impl Command {
                 format!("Revoked token {id}.\n")
             }
         };
-        print(&text).map(drop)
+        print(&text)
     }
 }
 
@@ -89,7 +89,7 @@ fn list(tokens: &[TokenRecord], json: bool) -> Result<(), Failure> {
         return print_json(&tokens.iter().map(object).collect::<Vec<_>>());
     }
     let row = |it: &TokenRecord| [it.id().into(), state(it).into(), it.expires().to_string(), it.nodes().join(", ")];
-    print(&columns(&["ID", "STATE", "EXPIRES", "NODES"], &tokens.iter().map(row).collect::<Vec<_>>())).map(drop)
+    print(&columns(&["ID", "STATE", "EXPIRES", "NODES"], &tokens.iter().map(row).collect::<Vec<_>>()))
 }
 
 /// Returns the CA directory and the listen address of the issuer on this host.

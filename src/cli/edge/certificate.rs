@@ -80,7 +80,7 @@ impl CertificateArgs {
                 Command::Revoke { file } => {
                     let revoked = shutdown.run_until_cancelled(revoke_file(&settings, &file)).await;
                     revoked.context("interrupted")?.map_err(failure)?;
-                    print("Certificate revoked.\n").map(drop)
+                    print("Certificate revoked.\n")
                 }
             }
         })

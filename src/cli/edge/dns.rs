@@ -57,7 +57,7 @@ enum Command {
 impl DnsArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if let Command::Config = self.command {
-            return print(EXAMPLE).map(drop);
+            return print(EXAMPLE);
         }
         let settings = DnsSettings::load(&self.config).map_err(invalid)?;
         let clock = SystemClock::start();

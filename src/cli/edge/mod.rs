@@ -108,7 +108,7 @@ pub fn main() -> ExitCode {
 impl Cli {
     fn run(self) -> Result<(), Failure> {
         match self.command {
-            Command::Config => print(EXAMPLE).map(drop),
+            Command::Config => print(EXAMPLE),
             Command::Run(config) => {
                 let settings = config.load()?;
                 run_agent(&settings.webhook_url, async |webhook, shutdown| {
@@ -124,7 +124,7 @@ impl Cli {
                 let drained = block_on(pop::drain(&config.load()?, wait, progress));
                 spinner.finish_and_clear();
                 drained?.map_err(failed)?;
-                print("PoP drained. Run `tidings-edge resume` to return it to service.\n").map(drop)
+                print("PoP drained. Run `tidings-edge resume` to return it to service.\n")
             }
             Command::Status { config, json } => status(&config.load()?, json),
             Command::Resume(config) => resume(&config.load()?),
@@ -165,7 +165,7 @@ fn resume(settings: &EdgeSettings) -> Result<(), Failure> {
         },
         Err(error) => format!("Drain removed, but {error}.\n"),
     };
-    print(&text).map(drop)
+    print(&text)
 }
 
 fn bullets(lines: &[String]) -> String {

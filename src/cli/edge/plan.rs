@@ -105,7 +105,7 @@ impl PlanArgs {
             0 => eprintln!("No approval needed. Valid for one hour."),
             count => eprintln!("Approvals needed: {count} (ssh-keygen -Y sign -n {NAMESPACE}). Valid for one hour."),
         }
-        print(&draft.plan.text()).map(drop)
+        print(&draft.plan.text())
     }
 }
 
@@ -143,7 +143,7 @@ impl ExecuteArgs {
         let clock = SystemClock::start();
         let execution = Execution::new(&settings, &submission, &clock).map_err(failure)?;
         if self.dry_run {
-            return print("Plan is valid. Not published (dry run).\n").map(drop);
+            return print("Plan is valid. Not published (dry run).\n");
         }
         let plan = block_on(execution.run(self.wait))?.map_err(failure)?;
         if plan.emergency > 0 {
@@ -183,7 +183,7 @@ impl AuditArgs {
                 format!("Audit log intact. Records: {}, head: {}.\n", records.len(), head.get(..16).unwrap_or("none"))
             }
         };
-        print(&text).map(drop)
+        print(&text)
     }
 }
 

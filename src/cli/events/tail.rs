@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tidings_events::{Event, EventType, Item, ReadOptions, Role};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, print};
+use tidings_tools::output::{Reader, print_part};
 
 use super::{SourceArgs, millis_ago, open, warn};
 
@@ -66,7 +66,7 @@ impl Args {
                 Item::Warning(warning) => warn(warning),
             };
             let is_at_end = source.read(EVENTS_PER_READ, &mut each).map_err(anyhow::Error::new)?;
-            if print(&std::mem::take(&mut text))? == Reader::Gone || (is_at_end && !self.follow) {
+            if print_part(&std::mem::take(&mut text))? == Reader::Gone || (is_at_end && !self.follow) {
                 break;
             }
         }

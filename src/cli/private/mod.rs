@@ -129,7 +129,7 @@ impl Common {
     }
 
     fn show<T: Serialize>(&self, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
-        if self.json { print_json(value) } else { print(&text(value)).map(drop) }
+        if self.json { print_json(value) } else { print(&text(value)) }
     }
 }
 

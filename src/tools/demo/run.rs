@@ -107,8 +107,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
         done = ui.run(&demo, events, printed) => done?,
     }
     let stats = demo.status().clients;
-    print(&format!("Demo stopped after {:.0} s. Clients: {stats}\n", started.elapsed().as_secs_f64()))?;
-    Ok(())
+    print(&format!("Demo stopped after {:.0} s. Clients: {stats}\n", started.elapsed().as_secs_f64()))
 }
 
 /// Starts the nodes and the relay between them.
@@ -254,7 +253,7 @@ impl Ui {
     fn print(&mut self, text: &str) -> Result<(), Failure> {
         match &mut self.screen {
             Some((screen, _)) => screen.print(text).context("cannot write to the terminal")?,
-            None => _ = print(&format!("{text}\n"))?,
+            None => print(&format!("{text}\n"))?,
         }
         Ok(())
     }

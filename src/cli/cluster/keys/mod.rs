@@ -143,7 +143,7 @@ impl Args {
             Action::Renew(renew) if renew.watch => renew.watch(),
             action => {
                 let dir = action.dir().to_owned();
-                print(&pki::with_dir(&dir, || action.run())?).map(drop)
+                print(&pki::with_dir(&dir, || action.run())?)
             }
         }
     }
@@ -185,7 +185,7 @@ impl Renew {
         loop {
             match renewed {
                 Ok(nodes) if nodes.is_empty() => {}
-                Ok(nodes) => _ = print(&self.message(&nodes))?,
+                Ok(nodes) => print(&self.message(&nodes))?,
                 Err(error) => eprintln!("error: {error}"),
             }
             sleep((self.validity.duration / 30).min(MAX_WATCH_INTERVAL));
