@@ -24,8 +24,12 @@ pub(crate) fn with_groups(command: Command) -> Command {
         // Writing to a string cannot fail.
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         for name in names {
-            let summary = command.find_subcommand(name).and_then(Command::get_about);
-            let summary = summary.map_or(HELP_SUMMARY.to_owned(), ToString::to_string);
+            let summary = match command.find_subcommand(name).and_then(Command::get_about) {
+                Some(about) => about.to_string(),
+                None if *name == "help" => HELP_SUMMARY.to_owned(),
+                // The binary was built without this command's feature.
+                None => continue,
+            };
             let _ = writeln!(template, "  {literal}{name:<11}{literal:#}{summary}");
         }
     }
