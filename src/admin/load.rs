@@ -38,12 +38,12 @@ const MAX_OBJECTIVE_READINGS: usize = 61;
 pub struct LoadMeter {
     readings: Mutex<VecDeque<Reading>>,
     objectives: Mutex<VecDeque<ObjectiveCounts>>,
-    history: Mutex<History>,
+    history: Mutex<LoadHistory>,
 }
 
 /// Points are aligned to the wall clock, so that those of different nodes can be combined.
 #[derive(Debug, Default)]
-struct History {
+struct LoadHistory {
     points: VecDeque<HistoryPoint>,
     /// The first reading of the current step, and the step's start in Unix seconds.
     first: Option<(Reading, u64)>,
@@ -51,7 +51,7 @@ struct History {
     lag_seconds: Option<f64>,
 }
 
-impl History {
+impl LoadHistory {
     fn add(&mut self, reading: Reading, unix_seconds: u64) {
         self.lag_seconds = self.lag_seconds.into_iter().chain(reading.lag_seconds).reduce(f64::max);
         let step = unix_seconds - unix_seconds % HISTORY_STEP_SECONDS;
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn history_covers_last_hour() {
-        let mut history = History::default();
+        let mut history = LoadHistory::default();
         let mut add = |second: u64, unix_seconds| {
             let lag_seconds = Some(if second == 3_995 { 9.0 } else { 0.5 });
             let uptime = Duration::from_secs(second);

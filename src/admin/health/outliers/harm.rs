@@ -10,7 +10,7 @@ use tidings_telemetry::trace::Transport;
 use tidings_tracker::outcomes::HostCounts;
 
 use super::counts::{Class, Counts, Frequency, Series};
-use super::history::{self, History, steps};
+use super::history::{self, RequestHistory, steps};
 
 /// Occurrences in a minute, beyond those expected, that chance does not explain.
 const MIN_FAULTS: u64 = 10;
@@ -51,7 +51,7 @@ enum Evidence {
 }
 
 /// Returns the reasons that have affected several hosts and a notable share of requests in the last minute, and go on.
-pub(super) fn suspects(history: &History) -> Vec<Suspect> {
+pub(super) fn suspects(history: &RequestHistory) -> Vec<Suspect> {
     let minute = history::sum(history.window());
     let latest = history::sum(history.steps().take(CLEARING_STEPS));
     let ongoing: BTreeSet<_> = latest.iter().map(|(series, _)| (series.class, series.reason)).collect();
@@ -92,7 +92,7 @@ fn only_family(counts: &Counts, reason: Reason) -> Option<Family> {
     }
 }
 
-fn excess(history: &History, transport: Transport, reason: Reason) -> u64 {
+fn excess(history: &RequestHistory, transport: Transport, reason: Reason) -> u64 {
     let mut all = HostCounts::default();
     for hosts in history.window().filter_map(|step| step.hosts.get(&(transport, reason))) {
         all.extend(hosts);
@@ -101,7 +101,12 @@ fn excess(history: &History, transport: Transport, reason: Reason) -> u64 {
 }
 
 /// Describes the suspects that are unusual, worst first. `others` are the last minutes of other nodes.
-pub(super) fn find(me: &str, mut suspects: Vec<Suspect>, history: &History, others: &[Counts]) -> Option<String> {
+pub(super) fn find(
+    me: &str,
+    mut suspects: Vec<Suspect>,
+    history: &RequestHistory,
+    others: &[Counts],
+) -> Option<String> {
     if suspects.is_empty() {
         return None;
     }

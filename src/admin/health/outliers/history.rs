@@ -43,9 +43,9 @@ impl Step {
 
 /// Steps, newest first.
 #[derive(Debug, Default)]
-pub(super) struct History(VecDeque<Step>);
+pub(super) struct RequestHistory(VecDeque<Step>);
 
-impl History {
+impl RequestHistory {
     pub(super) fn push(&mut self, step: Step) {
         self.0.push_front(step);
         self.0.truncate(HOUR);

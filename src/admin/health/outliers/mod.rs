@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use self::counts::Counts;
 pub(crate) use self::counts::CountsReport;
-use self::history::{History, Step};
+use self::history::{RequestHistory, Step};
 use super::kind::{Kind, Raised};
 use crate::context::Context;
 use crate::fanout::{self, ReportRequest};
@@ -53,7 +53,7 @@ pub(crate) fn report(context: &Context) -> CountsReport {
 /// Compares this node with the others and with its past. Never returns.
 pub async fn compare(context: Arc<Context>) {
     let me = &context.settings.node.id;
-    let mut history = History::default();
+    let mut history = RequestHistory::default();
     let mut before = Counts::read(&context.outcomes);
     loop {
         sleep(STEP).await;

@@ -18,7 +18,7 @@ fn udp(served: u64, reason: Reason, count: u64) -> [(Transport, Reason, u64); 2]
 }
 
 #[derive(Default)]
-struct Node(History);
+struct Node(RequestHistory);
 
 impl Node {
     fn run_with_hosts(mut self, steps: usize, load: Load<'_>, hosts: usize) -> Self {
