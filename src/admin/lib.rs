@@ -14,7 +14,6 @@ pub mod features;
 #[cfg(test)]
 mod frozen;
 pub mod health;
-mod html;
 mod load;
 pub mod members;
 mod metrics;
@@ -30,10 +29,8 @@ mod state;
 pub mod stats;
 
 pub use api::backup::{BackupPart, Contents};
-use api::nodes::{ClusterTotals, gather as gather_nodes};
 pub use context::{Addrs, ClusterView, Connectivity, Context, FaultLayer, NetworkFault};
 pub use fanout::ReportRequest;
-use fanout::TtlCache;
 pub use load::{LoadMeter, measure};
 pub use reports::ReportService;
 pub use server::Server;

@@ -1,9 +1,10 @@
-//! Response builders for plain text, JSON and problem details (RFC 9457).
+//! Response builders for plain text, web pages, JSON and problem details (RFC 9457).
 
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use axum::response::Response;
+use maud::{DOCTYPE, Markup, html};
 use serde::Serialize;
 use tidings_api::Problem;
 
@@ -49,5 +50,21 @@ fn json_as(content_type: &'static str, status: StatusCode, value: &impl Serializ
             uncached(status, content_type, body)
         }
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
+    }
+}
+
+/// Renders a whole document. `head` has its styles and scripts.
+pub(crate) fn document(title: &str, head: &Markup, body: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) }
+                (head)
+            }
+            body { (body) }
+        }
     }
 }

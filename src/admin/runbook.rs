@@ -9,8 +9,7 @@ use maud::{PreEscaped, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use tidings_telemetry::slo::INSTALLED_GUIDES;
 
-use super::html::document;
-use super::response::uncached;
+use super::response::{document, uncached};
 
 pub(crate) const PATH: &str = "/runbook";
 pub(crate) const MARKDOWN: &str = include_str!("../../docs/guide/runbook.md");

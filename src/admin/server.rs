@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 use super::auth::Tokens;
 use super::context::Context;
 use super::readiness::Excluded;
-use super::response::{json, text, uncached};
+use super::response::{self, json, text, uncached};
 use super::state::{AdminState, SharedState};
-use super::{api, console, metrics, request_span, response, runbook};
+use super::{api, console, metrics, request_span, runbook};
 
 /// Maximum time from accepting a connection to the end of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

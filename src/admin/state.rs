@@ -7,8 +7,8 @@ use axum::extract::State;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
 use tokio_util::sync::CancellationToken;
 
-use super::api::traces::{TraceQuery, TracesError};
-use super::api::{events, history, nodes, swarms, traces};
+use super::api::traces::{self, TraceQuery, TracesError};
+use super::api::{events, history, nodes, swarms};
 use super::auth::{Auth, Tokens};
 use super::context::Context;
 use super::fanout::TtlCache;

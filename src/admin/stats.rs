@@ -11,8 +11,10 @@ use serde::Serialize;
 use tidings_api::{NodesReport, WebTorrentSummary};
 use tidings_tracker::frontend::http::StatisticsPages;
 
-use crate::html::document;
-use crate::{ClusterTotals, Context, TtlCache, gather_nodes};
+use crate::Context;
+use crate::api::nodes::{self, ClusterTotals};
+use crate::fanout::TtlCache;
+use crate::response::document;
 
 /// The pages are public, so the request rate must not determine the fan-out rate.
 const CACHE_TTL: Duration = Duration::from_secs(10);
@@ -56,7 +58,7 @@ pub fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc
         async move {
             let Some(context) = context.upgrade() else { return Arc::default() };
             let replicas = context.settings.cluster.replicas_per_region.into();
-            let render = async { Statistics::new(&gather_nodes(&context).await, replicas).pages() };
+            let render = async { Statistics::new(&nodes::gather(&context).await, replicas).pages() };
             cache.get(&*context.clock, render).await
         }
         .boxed()

@@ -17,7 +17,6 @@ mod generate;
 mod help;
 mod load;
 mod lookup;
-mod manual;
 mod private;
 mod probe;
 mod serve;

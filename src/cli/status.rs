@@ -9,10 +9,10 @@ use tidings_api::{
 };
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
+use tidings_tools::health;
 use tidings_tools::output::{Reader, columns, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
-use tidings_tools::{changes, health};
 
 use super::admin::AdminArgs;
 
@@ -53,7 +53,9 @@ impl Args {
         if self.json {
             print_json(&status)?;
         } else {
-            print(&(table(&status) + &health::unserved(&nodes.unserved()) + &changes::list(&nodes.changes())))?;
+            print(
+                &(table(&status) + &health::unserved(&nodes.unserved()) + &health::recent_changes(&nodes.changes())),
+            )?;
         }
         health::verdict(&status.conditions)
     }

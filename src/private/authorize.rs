@@ -9,17 +9,18 @@ use tidings_accounting::{AccountId, Client, Counters, Factors, Report, UploadRat
 use tidings_common::clock::Now;
 use tidings_protocol::private::{MissingParameter, Transfer, UserClient};
 use tidings_protocol::{Event, InfoHash, TrackerMessage};
+use tidings_telemetry::outcome::Reason;
 use tidings_tracker::access::{Admission, Cost, Payer, RawAnnounce, Refusal};
 use tidings_tracker::gate::{
     AnnounceUrl, Authorization, Authorizer, ClientAnnounce, ClientCertificate, Credential, Permit, SiteApi,
 };
 use tidings_tracker::metadata::Index;
 
-use super::authenticate::Identity;
-use super::permit::{Effect, UserPermit, Warning};
-use super::slots::Downloader;
-use super::{Private, parse_certificate, site_api};
+use crate::authenticate::Identity;
 use crate::directory::{Grant, Torrent, TorrentStatus};
+use crate::permit::{Effect, UserPermit, Warning};
+use crate::slots::Downloader;
+use crate::{Private, parse_certificate, site};
 
 const MAX_AGENT_BYTES: usize = 64;
 const FEATURED: Factors = Factors { upload: 200, download: 0 };
@@ -131,7 +132,7 @@ impl Authorizer for Private {
     }
 
     fn site_api(&self, path: &str) -> Option<&dyn SiteApi> {
-        site_api::split(path).is_some().then_some(self)
+        site::split_api_path(path).is_some().then_some(self)
     }
 }
 
@@ -345,5 +346,25 @@ impl Private {
         } else {
             factors
         }
+    }
+
+    /// Returns why no user gets peers for a torrent, or `None` if it is registered and approved.
+    pub fn torrent_verdict(&self, info_hash: &InfoHash) -> Option<Reason> {
+        let torrents = self.directory.torrents.snapshot();
+        match torrents.index().get(&info_hash.0.into()).map(|torrent| torrent.status) {
+            Some(TorrentStatus::Approved) => None,
+            Some(TorrentStatus::Pending | TorrentStatus::Rejected | TorrentStatus::Postponed) => {
+                Some(Reason::Moderation)
+            }
+            Some(TorrentStatus::Unknown | TorrentStatus::Removed) | None => Some(Reason::UnregisteredTorrent),
+        }
+    }
+
+    /// Returns [`Reason::DownloadSlots`] if a user has no slot for downloading a torrent.
+    pub(crate) fn slot_verdict(&self, user: u32, info_hash: &InfoHash) -> Option<Reason> {
+        let limit = self.directory.download_slots(user)?;
+        let torrent = self.directory.torrents.snapshot().index().get(&info_hash.0.into())?.id;
+        let is_granted = self.slots.would_grant(AccountId::new(user, torrent), limit, self.clock.now().wall_seconds());
+        (!is_granted).then_some(Reason::DownloadSlots)
     }
 }

@@ -1,4 +1,4 @@
-//! The interface to a site adapter, and the client rules of sites.
+//! The interface to a site adapter (UNIT3D), its routes below `/announce/`, and the client rules of sites.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,17 +6,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use hyper::{Method, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidings_accounting::LedgerTime;
 use tidings_tracker::access::{RawAnnounce, Refusal};
-use tidings_tracker::gate::ClientAnnounce;
+use tidings_tracker::gate::{ClientAnnounce, SiteApi};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use super::Private;
+use crate::Private;
 use crate::directory::{PasskeyDigest, Progress, passkey_digest};
 
 /// Time for the writer to publish its progress, or for another node to take over from it.
@@ -167,4 +169,46 @@ impl Private {
 fn is_banned_agent(agent: &[u8]) -> bool {
     let agent = String::from_utf8_lossy(agent).to_ascii_lowercase();
     agent.is_empty() || BANNED_AGENTS.iter().any(|part| agent.contains(part))
+}
+
+const MAX_BODY_BYTES: usize = 16 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Splits `/announce/KEY/PATH`.
+pub(crate) fn split_api_path(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix("/announce/")?.split_once('/').filter(|(key, rest)| !key.is_empty() && !rest.is_empty())
+}
+
+impl SiteApi for Private {
+    fn is_authentic(&self, client: Option<IpAddr>, path: &str) -> bool {
+        split_api_path(path).is_some_and(|(key, _)| self.authenticate_site(key.as_bytes(), client).is_ok())
+    }
+
+    fn handle(&self, client: Option<IpAddr>, request: Request<Body>) -> BoxFuture<'_, (StatusCode, String)> {
+        Box::pin(handle(self, client, request))
+    }
+}
+
+/// Handles a request whose path [`split_api_path`] accepts. Returns the status and the body.
+async fn handle(private: &Private, client: Option<IpAddr>, request: Request<Body>) -> (StatusCode, String) {
+    let (parts, body) = request.into_parts();
+    let (key, path) = split_api_path(parts.uri.path()).unwrap_or_default();
+    if (key, path) == ("health", "ping") {
+        return (StatusCode::OK, "PONG".into());
+    }
+    let site = match private.authenticate_site(key.as_bytes(), client) {
+        Ok(site) => site,
+        Err(denial) => {
+            let status = match denial {
+                SiteDenial::Network => StatusCode::FORBIDDEN,
+                SiteDenial::Key => StatusCode::NOT_FOUND,
+                SiteDenial::Excluded => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            return (status, format!(r#"{{"error":"{denial}"}}"#));
+        }
+    };
+    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await else {
+        return (StatusCode::BAD_REQUEST, r#"{"error":"the body is incomplete or too large"}"#.into());
+    };
+    (site.api)(SiteRequest { method: parts.method.clone(), path: path.trim_end_matches('/').into(), body }).await
 }

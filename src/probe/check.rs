@@ -8,9 +8,8 @@ use tidings_protocol::client::TrackerUrl;
 
 use crate::error::ProbeError;
 use crate::round::Round;
-use crate::spec::{Limits, Spec};
+use crate::spec::{Limits, Spec, TrustError, client_config};
 use crate::target::{Phase, TargetProbe};
-use crate::trust::{TrustError, client_config};
 
 /// Checks a tracker with one announce and one scrape at each of its URLs.
 pub struct Checker {

@@ -21,7 +21,6 @@ mod round;
 mod session;
 mod spec;
 mod target;
-mod trust;
 
 pub use check::{CheckError, Checker};
 pub use discovery::Discovery;
@@ -30,6 +29,5 @@ pub use exporter::Exporter;
 pub use identity::{Trace, random_peer};
 pub use round::Round;
 pub use session::{Reply, Session};
-pub use spec::{Limits, Spec};
+pub use spec::{Limits, Spec, TrustError, client_config};
 pub use target::resolve;
-pub use trust::{TrustError, client_config};

@@ -1,7 +1,7 @@
-//! Text for health conditions, shared by `status`, `lookup` and `doctor`.
+//! Text for health conditions and recent changes, shared by `status`, `lookup` and `doctor`.
 
 use anyhow::anyhow;
-use tidings_api::{Condition, ConditionGroup, Severity, UnservedRequests};
+use tidings_api::{Condition, ConditionGroup, MergedChange, RecentChange, Severity, UnservedRequests};
 
 use crate::failure::Failure;
 use crate::output::counted;
@@ -88,6 +88,38 @@ pub fn unserved(requests: &[UnservedRequests]) -> String {
     format!("Not served in the last minute: {}. See `tidings trace --refused --failed`.\n", counts.join(", "))
 }
 
+const MAX_CHANGES: usize = 5;
+/// Further nodes are only counted.
+const MAX_NAMED_NODES: usize = 4;
+
+/// Lists the first few changes after a blank line and a heading; empty if there are none.
+pub fn recent_changes(changes: &[MergedChange]) -> String {
+    if changes.is_empty() {
+        return String::new();
+    }
+    let mut out = String::from("\nChanged in the last hour:\n");
+    for merged in changes.iter().take(MAX_CHANGES) {
+        let RecentChange { name, description, age_seconds } = &merged.change;
+        out += &format!("  {name}: {description}, on {}, {} ago\n", nodes(merged), age(*age_seconds));
+    }
+    if changes.len() > MAX_CHANGES {
+        out += &format!("  and {} more, listed by /api/v1/nodes\n", changes.len() - MAX_CHANGES);
+    }
+    out
+}
+
+fn nodes(merged: &MergedChange) -> String {
+    match merged.nodes.len() {
+        2.. if merged.on_all_nodes => "all nodes".into(),
+        ..=MAX_NAMED_NODES => merged.nodes.join(", "),
+        count => format!("{count} nodes"),
+    }
+}
+
+fn age(seconds: u64) -> String {
+    if seconds < 60 { format!("{seconds} s") } else { format!("{} min", seconds / 60) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,5 +160,19 @@ mod tests {
         ];
         assert_eq!(list(&all).lines().collect::<Vec<_>>(), expected);
         assert_eq!(Condition::groups(&all[..2]).len(), 2, "without their cause, effects stand alone");
+    }
+
+    #[test]
+    fn list_of_changes_is_short() {
+        let change = RecentChange { name: "a.b".into(), description: "50 to 2".into(), age_seconds: 61 };
+        let merged = MergedChange { change, nodes: vec!["eu-1".into(), "eu-2".into()], on_all_nodes: true };
+        let many = vec![merged; 7];
+        assert_eq!(recent_changes(&[]), "");
+        assert_eq!(
+            recent_changes(&many[..1]),
+            "\nChanged in the last hour:\n  a.b: 50 to 2, on all nodes, 1 min ago\n"
+        );
+        assert_eq!(recent_changes(&many).matches("a.b").count(), MAX_CHANGES);
+        assert!(recent_changes(&many).contains("and 2 more"));
     }
 }

@@ -4,7 +4,6 @@
 
 #![warn(unreachable_pub)]
 
-pub mod changes;
 pub mod demo;
 pub mod doctor;
 pub mod failure;

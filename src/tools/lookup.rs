@@ -11,10 +11,10 @@ use tidings_telemetry::trace::TraceReason;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
+use crate::health;
 use crate::output::{Reader, columns};
 use crate::target::AdminTarget;
 use crate::trace::list;
-use crate::{changes, health};
 
 /// A watch is renewed every poll, so that it ends soon after this process does.
 const LEASE_SECONDS: u32 = 10;
@@ -72,7 +72,7 @@ pub fn text(report: &LookupReport) -> String {
     if !report.conditions.is_empty() {
         out += &format!("\nHealth conditions:\n{}", health::list(&report.conditions));
     }
-    out + &changes::list(&report.changes)
+    out + &health::recent_changes(&report.changes)
 }
 
 fn swarm_cells(swarm: &ClientSwarm) -> [String; 6] {

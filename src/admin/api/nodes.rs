@@ -3,13 +3,13 @@
 use axum::response::Response;
 use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, WebTorrentSummary};
 
-use super::summary::millis;
-use super::{summary, webtorrent};
+use super::summary::{self, millis};
+use super::webtorrent;
 use crate::context::Context;
-use crate::fanout::{MemberReport, ReportError, ReportRequest};
+use crate::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::health;
 use crate::response::ok;
 use crate::state::SharedState;
-use crate::{fanout, health};
 
 /// List all nodes with their summaries. Nodes that time out are listed as not responding.
 #[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]

@@ -12,8 +12,7 @@ use tokio::time::timeout;
 
 use super::webtorrent;
 use crate::context::Context;
-use crate::fanout;
-use crate::fanout::{ReportRequest, Reports};
+use crate::fanout::{self, ReportRequest, Reports};
 use crate::response::ok;
 use crate::state::SharedState;
 

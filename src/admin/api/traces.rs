@@ -15,8 +15,7 @@ use tokio::time::timeout;
 
 use super::Segment;
 use crate::context::Context;
-use crate::fanout;
-use crate::fanout::{Received, ReportRequest, Reports};
+use crate::fanout::{self, Received, ReportRequest, Reports};
 use crate::response::{ok, problem};
 use crate::state::SharedState;
 

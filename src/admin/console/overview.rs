@@ -9,7 +9,8 @@ use tidings_telemetry::slo;
 
 use super::format::{count, millis, number, table_head, uptime};
 use super::{charts, conditions, region_map};
-use crate::{ClusterTotals, Context};
+use crate::Context;
+use crate::api::nodes::ClusterTotals;
 
 /// `host` is the name or address by which the browser reaches this node.
 pub(super) fn content(context: &Context, host: &str, report: &NodesReport, history: &HistoryReport) -> Markup {

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tidings_config::Settings;
 
-use crate::html::document;
+use crate::response::document;
 
 /// A page of the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,9 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use super::page::{View, page};
 use super::{events, lookup, network, overview, partitions, swarms, traces};
-use crate::api;
-use crate::api::Segment;
 use crate::api::lookup::{LookupError, LookupQuery};
+use crate::api::{self, Segment};
 use crate::response::{text, uncached};
 use crate::state::AdminState;
 

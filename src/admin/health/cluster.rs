@@ -10,8 +10,7 @@ use tidings_cluster::{Member, NodeId};
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
-use super::kind::{Kind, Raised, link_subject};
-use super::onsets::{RECONNECT_GRACE, RESTART_GRACE};
+use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised, link_subject};
 use crate::context::{ClusterView, Context, FaultLayer, NetworkFault};
 use crate::members;
 

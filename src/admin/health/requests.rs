@@ -5,8 +5,7 @@ use std::time::Duration;
 use tidings_api::Severity;
 use tidings_telemetry::outcome::{Outcome, Reason};
 
-use super::kind::{Kind, Raised};
-use super::onsets::RESTART_GRACE;
+use super::kind::{Kind, RESTART_GRACE, Raised};
 use crate::load::RequestCounts;
 
 /// Fewer failures than this are not evidence.

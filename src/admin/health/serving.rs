@@ -9,8 +9,7 @@ use tidings_config::Ack;
 use tidings_swarm::Partition;
 use tidings_tracker::partition::Route;
 
-use super::kind::{Kind, Raised};
-use super::onsets::{RECONNECT_GRACE, RESTART_GRACE};
+use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
 use crate::context::{ClusterView, Context};
 
 /// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,

@@ -9,7 +9,6 @@ mod certificate;
 mod comparison;
 mod facts;
 mod files;
-mod host;
 mod past;
 mod rules;
 mod values;
@@ -23,9 +22,8 @@ use parking_lot::Mutex;
 
 pub use self::certificate::Chain;
 pub use self::comparison::{Difference, NodeFacts, compare};
-pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey};
+pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey, add_host_facts};
 pub use self::files::{Applied, FileSet, LoadedFiles, SettingsFile};
-pub use self::host::add_host_facts;
 pub use self::past::{Past, acl_change};
 pub use self::rules::{RULES, Rule, Scope};
 pub use self::values::with_values;

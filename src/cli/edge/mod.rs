@@ -22,7 +22,7 @@ use tidings_tools::output::{print, print_json};
 use tidings_tools::runtime::{block_on, shutdown_token};
 use tokio_util::sync::CancellationToken;
 
-use crate::manual::Manual;
+use crate::generate::Manual;
 
 /// Anycast, DNS failover and ACME agents for Tidings
 ///

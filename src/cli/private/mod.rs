@@ -1,7 +1,6 @@
 //! `tidings private`: the users, torrents, tokens and factors of a private tracker.
 
 mod factors;
-mod metainfo;
 mod token;
 mod torrent;
 mod user;

@@ -1,6 +1,6 @@
 //! The I/O-free core of a node: partition owners, the router and replication.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use ractor::{ActorRef, SpawnErr};
@@ -13,8 +13,8 @@ use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    AnnounceSink, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes, Supervisor,
-    SupervisorArguments, SupervisorMessage,
+    AnnounceSink, ManagerMessage, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes,
+    Supervisor, SupervisorArguments, SupervisorMessage, snapshot,
 };
 use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, StaleCache};
 use tidings_tracker::workers::WorkerRegistry;
@@ -165,4 +165,31 @@ fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
     let placement = Placement::compute(&StableMembers::default(), partitions, me.replicas);
     let table = RoutingTable::build(&me.id, &Members(vec![member]), &placement, partitions);
     Arc::new(ArcSwap::from_pointee(Routes::new(table, vec![None])))
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct OwnerRestarts {
+    /// Restores owners from the snapshot.
+    pub refill: snapshot::RefillTrigger,
+    manager: Arc<OnceLock<ActorRef<ManagerMessage>>>,
+}
+
+impl OwnerRestarts {
+    /// Reports later restarts to the manager, which starts after the owners.
+    pub(crate) fn set_manager(&self, manager: ActorRef<ManagerMessage>) {
+        // Called once per node.
+        let _ = self.manager.set(manager);
+    }
+
+    pub(crate) fn callback(&self) -> OnOwnerRestart {
+        let restarts = self.clone();
+        Arc::new(move |owner| {
+            tracing::debug!(event = "owner_restarted", owner = owner.0, "refilling restarted owner");
+            let restore = restarts.refill.request();
+            if let Some(manager) = restarts.manager.get() {
+                // Fails only while the node is stopping.
+                let _ = manager.cast(ManagerMessage::Replaced(owner, restore));
+            }
+        })
+    }
 }

@@ -14,11 +14,10 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
-use super::cuts::Cuts;
+use super::control::{Request, Response};
 use super::nodes::Nodes;
-use super::relay::Relay;
+use super::relay::{Cuts, Relay};
 use super::report::{ActionReport, Convergence, Status};
-use super::request::{Request, Response};
 use super::topology::{MAX_NODES, NodeSpec, Topology};
 use super::view::{Source, View};
 

@@ -1,4 +1,4 @@
-//! Server side of the control socket.
+//! The server of the control socket, and its messages, each of which is one line of JSON.
 
 use std::io;
 use std::path::Path;
@@ -6,13 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Demo;
-use super::request::{Request, Response};
+use super::report::{ActionReport, Status};
 use super::workdir::socket;
 
 /// Further connections wait in the listen backlog.
@@ -21,6 +22,30 @@ const MAX_REQUEST_BYTES: u64 = 1024;
 /// Timeout for reading a request and for writing its response.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case")]
+pub enum Request {
+    Kill { node: String },
+    Pause { node: String },
+    Slow { node: String },
+    Resume { node: String },
+    Restart { node: String },
+    Cut { region: String },
+    Heal,
+    Join { region: String },
+    Status,
+    Quit,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Response {
+    Done(ActionReport),
+    Status(Status),
+    Stopping,
+    Rejected(String),
+}
 
 /// Binds the socket. Access is restricted by the working directory's permissions.
 pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {

@@ -6,23 +6,19 @@
 mod clients;
 mod cluster;
 mod control;
-mod cuts;
-mod members;
 mod nodes;
 mod relay;
 mod remote;
 mod report;
-mod request;
 mod run;
 mod screen;
 mod spawn;
-mod terminal;
 mod topology;
 mod view;
 mod workdir;
 
+pub use self::control::{Request, Response};
 pub use self::remote::send;
-pub use self::request::{Request, Response};
 pub use self::run::{Options, run};
 pub use self::spawn::exec;
 pub use self::topology::{MAX_NODES, REGIONS};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 
-use super::request::{Request, Response};
+use super::control::{Request, Response};
 use super::workdir::{dir, socket};
 
 /// Long enough for an action that is queued behind another one.

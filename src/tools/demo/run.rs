@@ -13,14 +13,11 @@ use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::clients::Clients;
+use super::clients::{self, Clients};
 use super::cluster::{Demo, Goal};
-use super::control;
-use super::cuts::Cuts;
-use super::members;
+use super::control::{self, Request, Response};
 use super::nodes::Nodes;
-use super::relay::Relay;
-use super::request::{Request, Response};
+use super::relay::{Cuts, Relay};
 use super::screen::{KEY_LIST, KeyAction, Keys, Screen};
 use super::topology::{Topology, round_trip};
 use super::workdir::{self, WorkDir};
@@ -80,7 +77,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
         let config = demo.nodes.borrow().file(&demo.topology.borrow().nodes[0].id, "toml");
         text += &format!("Totals: tidings private user list --config {}\n", config.display());
         let admin = demo.nodes.borrow().admin_client(&demo.topology.borrow().nodes[0])?;
-        members = members::register(&admin, regions.len()).await?;
+        members = clients::register_members(&admin, regions.len()).await?;
     }
     let clients = Clients::start(&regions, options.rate.get(), members)?;
     *demo.clients.borrow_mut() = Some(Rc::new(clients));

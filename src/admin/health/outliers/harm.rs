@@ -9,8 +9,7 @@ use tidings_telemetry::outcome::{Action, Harm, Outcome, Reason};
 use tidings_telemetry::trace::Transport;
 use tidings_tracker::outcomes::HostCounts;
 
-use super::counts::{Class, Counts, Frequency, Series};
-use super::history::{self, RequestHistory, steps};
+use super::counts::{self, Class, Counts, Frequency, RequestHistory, Series, steps};
 
 /// Occurrences in a minute, beyond those expected, that chance does not explain.
 const MIN_FAULTS: u64 = 10;
@@ -52,8 +51,8 @@ enum Evidence {
 
 /// Returns the reasons that have affected several hosts and a notable share of requests in the last minute, and go on.
 pub(super) fn suspects(history: &RequestHistory) -> Vec<Suspect> {
-    let minute = history::sum(history.window());
-    let latest = history::sum(history.steps().take(CLEARING_STEPS));
+    let minute = counts::sum(history.window());
+    let latest = counts::sum(history.steps().take(CLEARING_STEPS));
     let ongoing: BTreeSet<_> = latest.iter().map(|(series, _)| (series.class, series.reason)).collect();
     let mut suspects = Vec::new();
     for (class, reason) in ongoing {

@@ -5,7 +5,6 @@
 
 mod counts;
 mod harm;
-mod history;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +14,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::time::sleep;
 
-use self::counts::Counts;
 pub(crate) use self::counts::CountsReport;
-use self::history::{RequestHistory, Step};
+use self::counts::{Counts, RequestHistory, Step};
 use super::kind::{Kind, Raised};
 use crate::context::Context;
 use crate::fanout::{self, ReportRequest};
@@ -65,7 +63,7 @@ pub async fn compare(context: Arc<Context>) {
         // A node without a frequent reason sends nothing.
         let others = if suspects.is_empty() { Vec::new() } else { references(&context).await };
         let harm = harm::find(me, suspects, &history, &others);
-        let minute = history::sum(history.window());
+        let minute = counts::sum(history.window());
         context.health.outliers.0.store(Arc::new(Comparison { minute, harm }));
     }
 }

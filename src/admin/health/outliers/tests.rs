@@ -4,8 +4,7 @@ use tidings_telemetry::outcome::{Action, Harm, Outcome, Reason};
 use tidings_telemetry::trace::Transport;
 use tidings_tracker::outcomes::HostCounts;
 
-use super::counts::{Class, Series};
-use super::history::MINUTE;
+use super::counts::{Class, MINUTE, Series};
 use super::*;
 
 /// The requests of one step: announces over IPv4.
@@ -41,7 +40,7 @@ impl Node {
     }
 
     fn harm(&self, others: &[Load<'_>]) -> Option<String> {
-        let report = |load: &Load<'_>| CountsReport::from(&history::sum(steady(load).0.window()));
+        let report = |load: &Load<'_>| CountsReport::from(&counts::sum(steady(load).0.window()));
         let others: Vec<_> = others.iter().map(|load| Counts::from(&report(load))).collect();
         harm::find("eu-1", harm::suspects(&self.0), &self.0, &others)
     }

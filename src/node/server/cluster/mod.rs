@@ -1,6 +1,5 @@
 //! The cluster components of a node: membership, links, RPC services and the partition manager.
 
-mod advertise;
 mod connectivity;
 mod error;
 mod identity;
@@ -14,10 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-pub use advertise::AdvertisedAddrs;
 use arc_swap::ArcSwap;
 pub use error::ClusterError;
-pub use identity::Identity;
+pub use identity::{AdvertisedAddrs, Identity};
 pub(crate) use keys::Keys;
 pub use membership::MemberSource;
 use membership::MembershipHandle;
@@ -179,7 +177,7 @@ impl Cluster {
             if settings.cluster.advertise_host.as_ref().is_some_and(|host| host.parse::<IpAddr>().is_err()) {
                 let state = (Arc::new(settings.clone()), membership.clone(), links.clone());
                 workers.spawn("advertised-address", state, |(settings, membership, links)| {
-                    advertise::follow(settings, membership, links)
+                    identity::follow_address(settings, membership, links)
                 });
             }
         }
