@@ -19,19 +19,13 @@ const PEER_ID: &[u8; 20] = b"-TIDNGS-readiness-v1";
 /// Retransmit until the check times out.
 const RETRY_POLICY: RetryPolicy = RetryPolicy { after: Duration::from_millis(300), times: u32::MAX };
 
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ProbeReply {
-    Announced,
-    /// The tracker returned this failure reason.
-    Rejected(String),
-}
-
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
     #[error("timed out after {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("{0}")]
     Unavailable(#[from] Unavailable),
+    /// The tracker returned this failure reason.
     #[error("rejected: {0}")]
     Rejected(String),
     #[error("UDP: {0}")]
@@ -47,11 +41,11 @@ pub(crate) enum ProbeError {
 }
 
 /// Connects over UDP, then announces `started` and `stopped`.
-pub(crate) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<ProbeReply, ProbeError> {
+pub(crate) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<(), ProbeError> {
     let mut client = UdpClient::new(addr, TransactionId(1), RETRY_POLICY).await.map_err(UdpError::Io)?;
     let connection_id = match client.exchange(udp::encode_connect).await? {
         Response::Connect { connection_id, .. } => connection_id,
-        Response::Error { message, .. } => return Ok(rejected(message)),
+        Response::Error { message, .. } => return Err(rejected(message)),
         _ => return Err(ProbeError::UnexpectedUdpReply),
     };
     for event in [Event::Started, Event::Stopped] {
@@ -59,45 +53,39 @@ pub(crate) async fn udp(addr: SocketAddr, info_hash: InfoHash) -> Result<ProbeRe
         let encode = |out: &mut Vec<u8>, id| params.encode_udp(out, connection_id, id, Options::default());
         match client.exchange(encode).await? {
             Response::Announce { interval: 1.., .. } => {}
-            Response::Error { message, .. } => return Ok(rejected(message)),
+            Response::Error { message, .. } => return Err(rejected(message)),
             _ => return Err(ProbeError::UnexpectedUdpReply),
         }
     }
-    Ok(ProbeReply::Announced)
+    Ok(())
 }
 
 fn params(info_hash: InfoHash, event: Event) -> AnnounceParams {
     AnnounceParams { info_hash, peer_id: *PEER_ID, key: 0, event, left: 1, num_want: 1, port: PORT }
 }
 
-fn rejected(message: &[u8]) -> ProbeReply {
-    ProbeReply::Rejected(String::from_utf8_lossy(message).into_owned())
+fn rejected(message: &[u8]) -> ProbeError {
+    ProbeError::Rejected(String::from_utf8_lossy(message).into_owned())
 }
 
 /// Announces `started` and `stopped` over one plain HTTP connection.
 ///
 /// The requests carry a forwarded address in case this host is a trusted proxy. Otherwise the tracker ignores it.
-pub(crate) async fn http(
-    addr: SocketAddr,
-    info_hash: InfoHash,
-    proxies: &ProxyRules,
-) -> Result<ProbeReply, ProbeError> {
+pub(crate) async fn http(addr: SocketAddr, info_hash: InfoHash, proxies: &ProxyRules) -> Result<(), ProbeError> {
     let mut client = HttpClient::new(addr, &addr.to_string(), None);
     client.set_preface(proxies.preface(addr.ip()));
     client.add_header(proxies.header.as_str(), &ProxyRules::value(proxies.header.as_str(), addr.ip()));
     for event in [Event::Started, Event::Stopped] {
         let mut target = Vec::new();
         announce_target(&mut target, "/announce", &params(info_hash, event));
-        if let ProbeReply::Rejected(reason) = check_reply(client.get(&target).await?.body())? {
-            return Ok(ProbeReply::Rejected(reason));
-        }
+        check_reply(client.get(&target).await?.body())?;
     }
-    Ok(ProbeReply::Announced)
+    Ok(())
 }
 
-fn check_reply(body: &[u8]) -> Result<ProbeReply, ProbeError> {
+fn check_reply(body: &[u8]) -> Result<(), ProbeError> {
     let reply = match read_announce(body) {
-        Err(ReplyError::Rejected(reason)) => return Ok(ProbeReply::Rejected(reason)),
+        Err(ReplyError::Rejected(reason)) => return Err(ProbeError::Rejected(reason)),
         reply => reply?,
     };
     if reply.interval == 0 {
@@ -112,7 +100,7 @@ fn check_reply(body: &[u8]) -> Result<ProbeReply, ProbeError> {
             return Err(ProbeError::Key(key));
         }
     }
-    Ok(ProbeReply::Announced)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -125,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    async fn udp(addr: SocketAddr) -> Result<ProbeReply, ProbeError> {
+    async fn udp(addr: SocketAddr) -> Result<(), ProbeError> {
         super::udp(addr, INFO_HASH).await
     }
 
@@ -164,8 +152,8 @@ mod tests {
     #[tokio::test]
     async fn udp_probe_validates_replies() {
         let probed = |extra, interval| async move { udp(tracker(move |data| good(data, interval, extra)).await).await };
-        assert_eq!(probed(0, 1800).await.unwrap(), ProbeReply::Announced);
-        assert_eq!(probed(6, 1800).await.unwrap(), ProbeReply::Announced);
+        probed(0, 1800).await.unwrap();
+        probed(6, 1800).await.unwrap();
         assert!(matches!(probed(5, 1800).await, Err(ProbeError::Udp(_))), "truncated peer");
         assert!(matches!(probed(0, 0).await, Err(ProbeError::UnexpectedUdpReply)), "no interval");
         let garbage = tracker(|_| vec![0xff; 16]).await;
@@ -176,7 +164,7 @@ mod tests {
             udp::write_error(&mut out, transaction_id, tidings_protocol::TrackerMessage::NoHash, 16);
             out
         });
-        assert_eq!(udp(rejecting.await).await.unwrap(), ProbeReply::Rejected("no hash".into()));
+        assert!(matches!(udp(rejecting.await).await, Err(ProbeError::Rejected(reason)) if reason == "no hash"));
     }
 
     #[tokio::test]
@@ -186,7 +174,7 @@ mod tests {
             0 | 2 => Vec::new(),
             _ => good(data, 1800, 0),
         });
-        assert_eq!(udp(lossy.await).await.unwrap(), ProbeReply::Announced);
+        udp(lossy.await).await.unwrap();
     }
 
     #[tokio::test]
@@ -202,7 +190,7 @@ mod tests {
     }
 
     /// Probes a stub HTTP tracker that sends `reply` to every request.
-    async fn probe_http_stub(reply: &'static str) -> Result<ProbeReply, ProbeError> {
+    async fn probe_http_stub(reply: &'static str) -> Result<(), ProbeError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -220,9 +208,9 @@ mod tests {
     async fn http_probe_validates_responses() {
         let good =
             "HTTP/1.1 200 OK\r\nContent-Length: 55\r\n\r\nd8:completei0e10:incompletei1e8:intervali900e5:peers0:e";
-        assert_eq!(probe_http_stub(good).await.unwrap(), ProbeReply::Announced);
+        probe_http_stub(good).await.unwrap();
         let failure = "HTTP/1.1 200 OK\r\nContent-Length: 23\r\n\r\nd14:failure reason2:noe";
-        assert_eq!(probe_http_stub(failure).await.unwrap(), ProbeReply::Rejected("no".into()));
+        assert!(matches!(probe_http_stub(failure).await, Err(ProbeError::Rejected(reason)) if reason == "no"));
         for bad in [
             "HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n",
             "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nde",
@@ -230,7 +218,7 @@ mod tests {
             "tracker\r\n\r\n",
         ] {
             let result = probe_http_stub(bad).await;
-            assert!(result.is_err(), "{bad:?}: {result:?}");
+            assert!(!matches!(result, Ok(()) | Err(ProbeError::Rejected(_))), "{bad:?}: {result:?}");
         }
     }
 
@@ -242,9 +230,9 @@ mod tests {
     #[test]
     fn checks_every_required_key() {
         let valid = b"d8:completei0e10:incompletei1e8:intervali900e5:peers6:aaaaaae";
-        assert_eq!(check_reply(valid).unwrap(), ProbeReply::Announced);
+        check_reply(valid).unwrap();
         let valid = b"d8:completei0e10:incompletei1e8:intervali900e6:peers618:aaaaaaaaaaaaaaaaaae";
-        assert_eq!(check_reply(valid).unwrap(), ProbeReply::Announced);
+        check_reply(valid).unwrap();
         for (bad, key) in [
             (&b"d8:completei0e10:incompletei1e8:intervali0e5:peers0:e"[..], "interval"),
             (b"d10:incompletei1e8:intervali900e5:peers0:e", "complete"),

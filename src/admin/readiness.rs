@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::context::Context;
 use super::fanout::TtlCache;
 use super::health;
-use super::probe::{self, ProbeError, ProbeReply};
+use super::probe::{self, ProbeError};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(1);
@@ -115,11 +115,10 @@ impl Readiness {
     }
 
     /// A rejection counts as success if the access lists deny the probe's info hash.
-    async fn announced(&self, probe: impl Future<Output = Result<ProbeReply, ProbeError>>) -> Result<(), ProbeError> {
-        match probe.await? {
-            ProbeReply::Announced => Ok(()),
-            ProbeReply::Rejected(_) if !self.context.http.access.lists().permits(&self.info_hash()) => Ok(()),
-            ProbeReply::Rejected(reason) => Err(ProbeError::Rejected(reason)),
+    async fn announced(&self, probe: impl Future<Output = Result<(), ProbeError>>) -> Result<(), ProbeError> {
+        match probe.await {
+            Err(ProbeError::Rejected(_)) if !self.context.http.access.lists().permits(&self.info_hash()) => Ok(()),
+            result => result,
         }
     }
 
