@@ -7,8 +7,8 @@ use axum::extract::State;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
 use tokio_util::sync::CancellationToken;
 
-use super::api::traces::{self, TraceQuery, TracesError};
-use super::api::{events, history, nodes, swarms};
+use super::api::traces::{self, TraceQuery};
+use super::api::{ApiError, events, history, nodes, swarms};
 use super::auth::{Auth, Tokens};
 use super::context::Context;
 use super::fanout::TtlCache;
@@ -66,7 +66,7 @@ impl AdminState {
         self.swarms.get(&*self.context.clock, swarms::gather(&self.context)).await
     }
 
-    pub(crate) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, TracesError> {
+    pub(crate) async fn traces(&self, query: &str) -> Result<Arc<TracesReport>, ApiError> {
         let query = TraceQuery::parse(query)?;
         let gather = traces::gather(&self.context, &query);
         Ok(match query.cache_index() {

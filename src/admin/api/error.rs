@@ -1,13 +1,16 @@
-//! Errors of the handlers that read and change cluster metadata.
+//! Errors of the handlers, and their status codes.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
+use tidings_protocol::InfoHashError;
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
+use tidings_tracker::router::Unavailable;
 use tidings_tracker::tables::PlanError;
 use tidings_tracker::tables::acl::AclError;
 
+use super::traces::MAX_TRACES;
 use crate::response::problem;
 
 /// A failed admin API request. The message becomes the `detail` of the response.
@@ -45,6 +48,21 @@ pub enum ApiError {
     MemberRunning(String),
     #[error("{0} was running within the last minute, but is not admitted; `tidings status` shows why")]
     MemberRejected(String),
+    #[error(transparent)]
+    InfoHash(#[from] InfoHashError),
+    #[error("no recent announces for this info hash")]
+    UnknownSwarm,
+    #[error("the swarm's owner is unavailable; retry later")]
+    Owner(#[from] Unavailable),
+    #[error("invalid trace id {0:?}: expected 32 hexadecimal digits")]
+    TraceId(String),
+    #[error(
+        "invalid query parameter {0:?}: expected slow, failed, refused, cluster, node=ID, watch=ID or limit=N \
+         with N from 1 to {MAX_TRACES}"
+    )]
+    TraceQuery(String),
+    #[error("trace not found: it was not sampled, or has been evicted{}", missing_suffix(.0))]
+    UnknownTrace(Vec<String>),
     #[error("the node is stopping")]
     Stopping,
     /// The error of an optional feature, with the status of its response.
@@ -61,9 +79,11 @@ impl IntoResponse for ApiError {
 impl ApiError {
     fn status(&self) -> StatusCode {
         match self {
-            Self::UnknownAcl(_) | Self::UnknownMember => StatusCode::NOT_FOUND,
+            Self::UnknownAcl(_) | Self::UnknownMember | Self::UnknownSwarm | Self::UnknownTrace(_) => {
+                StatusCode::NOT_FOUND
+            }
             Self::Feature(status, _) => *status,
-            Self::CatchingUp | Self::Loading | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+            Self::CatchingUp | Self::Loading | Self::Owner(_) | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) | Self::MemberRejected(_) => {
                 StatusCode::CONFLICT
             }
@@ -80,4 +100,8 @@ impl ApiError {
             _ => StatusCode::BAD_REQUEST,
         }
     }
+}
+
+fn missing_suffix(missing: &[String]) -> String {
+    if missing.is_empty() { String::new() } else { format!("; no response from {}", missing.join(", ")) }
 }

@@ -1,44 +1,22 @@
 //! `/api/v1/swarms/{info_hash}`: counts and holders of one swarm. Peer addresses are never exposed.
 
-use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
 use tidings_api::{RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
 use tidings_cluster::RoutingTable;
-use tidings_protocol::{Counts, InfoHash, InfoHashError};
+use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
 use tidings_tracker::partition::Partitions;
-use tidings_tracker::router::Unavailable;
 
-use super::Segment;
+use super::{ApiError, Segment};
 use crate::context::Context;
 use crate::fanout;
 use crate::features::SwarmStatus;
-use crate::response::{ok, problem};
+use crate::response::ok;
 use crate::state::SharedState;
 
 /// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
 const MAX_AGE_SAMPLES: usize = 10_000;
-
-#[derive(Debug, thiserror::Error)]
-enum SwarmError {
-    #[error(transparent)]
-    InfoHash(#[from] InfoHashError),
-    #[error("no recent announces for this info hash")]
-    Unknown,
-    #[error("the swarm's owner is unavailable; retry later")]
-    Unavailable(#[from] Unavailable),
-}
-
-impl SwarmError {
-    fn status(&self) -> StatusCode {
-        match self {
-            Self::InfoHash(_) => StatusCode::BAD_REQUEST,
-            Self::Unknown => StatusCode::NOT_FOUND,
-            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-        }
-    }
-}
 
 /// Get the counts and holders of a swarm.
 #[utoipa::path(
@@ -52,15 +30,12 @@ impl SwarmError {
         (status = SERVICE_UNAVAILABLE, description = "The owner is unavailable"),
     )
 )]
-pub(super) async fn get_swarm(state: SharedState, Segment(hex): Segment) -> Response {
-    match find(&state.context, &hex).await {
-        Ok(swarm) => ok(&swarm),
-        Err(error) => problem(error.status(), &error.to_string()),
-    }
+pub(super) async fn get_swarm(state: SharedState, Segment(hex): Segment) -> Result<Response, ApiError> {
+    Ok(ok(&find(&state.context, &hex).await?))
 }
 
 /// Looks up a swarm on this node and at its owner in every region.
-async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
+async fn find(context: &Context, hex: &str) -> Result<SwarmReport, ApiError> {
     let info_hash: InfoHash = hex.parse()?;
     let owners = context.router.owners();
     let hash = owners.hash(&info_hash);
@@ -78,7 +53,7 @@ async fn find(context: &Context, hex: &str) -> Result<SwarmReport, SwarmError> {
     join_all(regions.iter_mut().map(|region| fill_counts(region, context, &info_hash, counts))).await;
     let webtorrent = webrtc_swarm(context, info_hash).await;
     if !known && webtorrent.is_none() && regions.iter().all(is_empty) {
-        return Err(SwarmError::Unknown);
+        return Err(ApiError::UnknownSwarm);
     }
     Ok(SwarmReport {
         info_hash: info_hash.to_string(),

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::RawQuery;
 use axum::response::Response;
-use hyper::StatusCode;
 use opentelemetry::trace::TraceId;
 use serde::{Deserialize, Serialize};
 use tidings_api::{ListedTrace, NodeSpan, TraceReport, TracesReport};
@@ -13,14 +12,14 @@ use tidings_telemetry::trace::{TraceFilter, TraceParts, TraceReason, TraceSummar
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::Segment;
+use super::{ApiError, Segment};
 use crate::context::Context;
 use crate::fanout::{self, Received, ReportRequest, Reports};
-use crate::response::{ok, problem};
+use crate::response::ok;
 use crate::state::SharedState;
 
 const DEFAULT_LIMIT: u16 = 100;
-const MAX_LIMIT: u16 = 1000;
+pub(super) const MAX_TRACES: u16 = 1000;
 /// Maximum number of linked traces returned with a trace.
 const MAX_LINKED: usize = 32;
 
@@ -42,11 +41,8 @@ const MAX_LINKED: usize = 32;
         (status = BAD_REQUEST, description = "Invalid query"),
     )
 )]
-pub(super) async fn list_traces(state: SharedState, RawQuery(query): RawQuery) -> Response {
-    match state.traces(query.as_deref().unwrap_or_default()).await {
-        Ok(report) => ok(&*report),
-        Err(error) => problem(error.status(), &error.to_string()),
-    }
+pub(super) async fn list_traces(state: SharedState, RawQuery(query): RawQuery) -> Result<Response, ApiError> {
+    Ok(ok(&*state.traces(query.as_deref().unwrap_or_default()).await?))
 }
 
 /// Get the spans of a trace, and of the traces that link to it, from all nodes.
@@ -63,24 +59,8 @@ pub(super) async fn list_traces(state: SharedState, RawQuery(query): RawQuery) -
         (status = NOT_FOUND, description = "Unknown trace"),
     )
 )]
-pub(super) async fn get_trace(state: SharedState, Segment(id): Segment) -> Response {
-    match find(&state.context, &id).await {
-        Ok(report) => ok(&report),
-        Err(error) => problem(error.status(), &error.to_string()),
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TracesError {
-    #[error("invalid trace id {0:?}: expected 32 hexadecimal digits")]
-    Id(String),
-    #[error(
-        "invalid query parameter {0:?}: expected slow, failed, refused, cluster, node=ID, watch=ID or limit=N \
-         with N from 1 to {MAX_LIMIT}"
-    )]
-    Query(String),
-    #[error("trace not found: it was not sampled, or has been evicted{}", missing_suffix(.0))]
-    Unknown(Vec<String>),
+pub(super) async fn get_trace(state: SharedState, Segment(id): Segment) -> Result<Response, ApiError> {
+    Ok(ok(&find(&state.context, &id).await?))
 }
 
 /// One node's contribution to a [`TracesReport`].
@@ -100,19 +80,6 @@ pub(crate) struct LocalSpans {
     parts: TraceParts,
 }
 
-impl TracesError {
-    pub(crate) fn status(&self) -> StatusCode {
-        match self {
-            Self::Id(_) | Self::Query(_) => StatusCode::BAD_REQUEST,
-            Self::Unknown(_) => StatusCode::NOT_FOUND,
-        }
-    }
-}
-
-fn missing_suffix(missing: &[String]) -> String {
-    if missing.is_empty() { String::new() } else { format!("; no response from {}", missing.join(", ")) }
-}
-
 pub(crate) async fn gather(context: &Context, query: &TraceQuery) -> TracesReport {
     let TraceQuery { filter, node } = query;
     let request = ReportRequest::FindTraces(filter.clone());
@@ -128,8 +95,8 @@ pub(crate) async fn gather(context: &Context, query: &TraceQuery) -> TracesRepor
 }
 
 /// Collects a trace and its linked traces from all nodes.
-pub(crate) async fn find(context: &Context, id: &str) -> Result<TraceReport, TracesError> {
-    let trace = parse_trace_id(id).ok_or_else(|| TracesError::Id(id.to_owned()))?;
+pub(crate) async fn find(context: &Context, id: &str) -> Result<TraceReport, ApiError> {
+    let trace = parse_trace_id(id).ok_or_else(|| ApiError::TraceId(id.to_owned()))?;
     let mut report = TraceReport { trace: trace.to_string(), ..TraceReport::default() };
     let mut linked = add_spans(&mut report, parts(context, vec![trace.to_bytes()]).await);
     linked.remove(&report.trace);
@@ -138,7 +105,7 @@ pub(crate) async fn find(context: &Context, id: &str) -> Result<TraceReport, Tra
         add_spans(&mut report, parts(context, linked).await);
     }
     if report.spans.is_empty() {
-        return Err(TracesError::Unknown(report.missing));
+        return Err(ApiError::UnknownTrace(report.missing));
     }
     Ok(report)
 }
@@ -181,7 +148,7 @@ async fn parts(context: &Context, mut traces: Vec<[u8; 16]>) -> Reports<LocalSpa
 impl LocalTraces {
     /// Returns this node's recent traces, or `None` on timeout.
     pub(crate) async fn find(context: &Context, mut filter: TraceFilter) -> Option<Self> {
-        filter.limit = filter.limit.min(MAX_LIMIT.into());
+        filter.limit = filter.limit.min(MAX_TRACES.into());
         let traces = read_traces(context, move |traces| traces.recent(&filter)).await?;
         Some(Self { retained: traces.is_some(), traces: traces.unwrap_or_default() })
     }
@@ -224,7 +191,7 @@ pub(crate) struct TraceQuery {
 }
 
 impl TraceQuery {
-    pub(crate) fn parse(query: &str) -> Result<Self, TracesError> {
+    pub(crate) fn parse(query: &str) -> Result<Self, ApiError> {
         let mut filter = TraceFilter { limit: DEFAULT_LIMIT.into(), ..TraceFilter::default() };
         let mut node = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -237,10 +204,10 @@ impl TraceQuery {
                 ("node", id) => node = Some(id.to_owned()),
                 ("watch", id) => filter.attribute = Some((key::WATCH.into(), id.to_owned())),
                 ("limit", number) => {
-                    let limit = number.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
-                    filter.limit = limit.ok_or_else(|| TracesError::Query(pair.to_owned()))?.into();
+                    let limit = number.parse().ok().filter(|limit| (1..=MAX_TRACES).contains(limit));
+                    filter.limit = limit.ok_or_else(|| ApiError::TraceQuery(pair.to_owned()))?.into();
                 }
-                _ => return Err(TracesError::Query(pair.to_owned())),
+                _ => return Err(ApiError::TraceQuery(pair.to_owned())),
             }
         }
         Ok(Self { filter, node })
