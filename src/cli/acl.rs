@@ -14,7 +14,7 @@ use tidings_tracker::access::{first_field, read_list, read_networks, without_com
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
 use tidings_tracker::tables::acl::normalize_entry;
 
-use super::admin::AdminArgs;
+use super::admin::{AdminArgs, Note};
 
 /// Longer than the default, because a replacement can rebuild a list of millions of entries.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,12 +90,8 @@ struct Import {
 
 #[derive(Clone, Debug, clap::Args)]
 struct ChangeOptions {
-    /// Reason to record with the change
-    #[arg(long, value_name = "TEXT")]
-    reason: String,
-    /// Author to record with the change
-    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
-    by: String,
+    #[command(flatten)]
+    note: Note,
     /// Show the effect without applying the change
     #[arg(long)]
     dry_run: bool,
@@ -225,7 +221,7 @@ impl Import {
 
 impl ChangeOptions {
     fn request(&self, action: AclAction, entries: Vec<String>, replacement: Option<u64>) -> AclRequest {
-        let Self { reason, by, dry_run, .. } = self.clone();
+        let Self { note: Note { reason, by }, dry_run, .. } = self.clone();
         AclRequest { action, entries, author: by, reason, dry_run, replacement }
     }
 }

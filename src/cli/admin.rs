@@ -1,4 +1,4 @@
-//! Selects the node for an admin command.
+//! The arguments that admin commands share: the node to address, and the author and reason of a change.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,6 +23,16 @@ pub(super) struct AdminArgs {
     /// File with the API token, required for changes and remote access (a copy of admin.token_file)
     #[arg(long, value_name = "FILE", global = true)]
     pub token_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct Note {
+    /// Reason to record with the change
+    #[arg(long, value_name = "TEXT")]
+    pub reason: String,
+    /// Author to record with the change
+    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
+    pub by: String,
 }
 
 impl AdminArgs {

@@ -7,7 +7,7 @@ use tidings_api::{EmergencyReport, EmergencyRequest};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{print, print_json};
 
-use crate::admin::AdminArgs;
+use crate::admin::{AdminArgs, Note};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -44,16 +44,6 @@ enum Action {
         #[command(flatten)]
         note: Note,
     },
-}
-
-#[derive(Debug, clap::Args)]
-struct Note {
-    /// Reason to record with the change
-    #[arg(long, value_name = "TEXT")]
-    reason: String,
-    /// Author to record with the change
-    #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]
-    by: String,
 }
 
 impl Args {
