@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use rand::SeedableRng;
-use rand::rngs::{StdRng, SysRng};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_probe::{Discovery, Exporter, Limits, Round, Spec, client_config};
@@ -167,9 +165,9 @@ impl Args {
     }
 
     async fn probe(&self, spec: &Spec, shutdown: &CancellationToken) -> Result<(), Failure> {
-        let mut random = random()?;
+        let mut random = rand::make_rng();
         let clock = Arc::new(SystemClock::start());
-        let exporter = Exporter::new(spec.clone(), self.vantage.clone(), clock.clone(), StdRng::from_rng(&mut random));
+        let exporter = Exporter::new(spec.clone(), self.vantage.clone(), clock.clone(), rand::make_rng());
         if let Some(addr) = self.listen {
             let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
             tokio::spawn(exporter.clone().serve(listener, shutdown.clone()));
@@ -264,10 +262,6 @@ impl Args {
         };
         Ok(if self.health { spec.into_health_check() } else { spec })
     }
-}
-
-fn random() -> anyhow::Result<StdRng> {
-    StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use rand::rngs::{StdRng, SysRng};
-use rand::{RngExt, SeedableRng};
+use rand::RngExt;
+use rand::rngs::StdRng;
 use tidings_api::{Addresses, NodeSpan, TraceReport};
 use tidings_common::clock::SystemClock;
 use tidings_probe::{Limits, Session, Spec, Trace, client_config, random_peer, resolve};
@@ -63,7 +63,7 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
         .then(|| client_config(None, false))
         .transpose()
         .map_err(|error| Failure::Settings(error.into()))?;
-    let mut random = StdRng::try_from_rng(&mut SysRng).context("cannot seed the random number generator")?;
+    let mut random: StdRng = rand::make_rng();
     let clock = SystemClock::start();
     let trace = Trace::new(&mut random);
     let limits = Limits { timeout: ANNOUNCE_TIMEOUT, slow: ANNOUNCE_TIMEOUT, replication: ANNOUNCE_TIMEOUT };
