@@ -28,13 +28,14 @@ impl HttpsFiles {
         let leaf = CertificateParams::new([PUBLIC_NAME.to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
         let files = Self(TempDir::new().unwrap());
         fs::write(files.path("root.pem"), root.pem()).unwrap();
+        fs::write(files.path("leaf.pem"), leaf.pem()).unwrap();
         fs::write(files.path("chain.pem"), leaf.pem() + &intermediate.pem()).unwrap();
         fs::write(files.path("key.pem"), key.serialize_pem()).unwrap();
         fs::set_permissions(files.path("key.pem"), fs::Permissions::from_mode(0o600)).unwrap();
         files
     }
 
-    /// `name` is `root.pem`, `chain.pem` or `key.pem`.
+    /// `name` is `root.pem`, `leaf.pem`, `chain.pem` or `key.pem`.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
