@@ -20,7 +20,7 @@ use tidings_protocol::InfoHash;
 use tidings_protocol::client::AnyCertificate;
 use tidings_testkit::binary::binary;
 use tidings_testkit::process::Run;
-use tidings_testkit::udp_client::{ANNOUNCE, Client, be32, leecher, next_transaction};
+use tidings_testkit::udp_client::{ANNOUNCE, Client, ERROR, be32, leecher, next_transaction};
 use tidings_testkit::wait::{WAIT_TIMEOUT, eventually};
 use tidings_testkit::{http, tls};
 use tokio::net::UdpSocket;
@@ -133,8 +133,9 @@ impl Tracker {
 
     /// Returns whether the original connection ID is still valid. Uses an info hash that the ACL never denies.
     fn is_connected(&self) -> bool {
-        be32(&self.client.request(&leecher(6881).bytes(self.client.id, next_transaction())).expect("an answer"))
-            == ANNOUNCE
+        let reply = self.client.request(&leecher(6881).bytes(self.client.id, next_transaction())).expect("an answer");
+        assert!(matches!(be32(&reply), ANNOUNCE | ERROR), "{}", reply.escape_ascii());
+        be32(&reply) == ANNOUNCE
     }
 
     async fn is_gossip_accepted(&self, seal: &Seal) -> bool {

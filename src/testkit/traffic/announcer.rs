@@ -1,5 +1,7 @@
 //! UDP announces at a fixed rate and without retries, to measure latency, gaps and loss.
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +20,7 @@ pub struct Announcer {
     started: Instant,
     /// The transaction id of an announce is the index of its sample.
     samples: Arc<Mutex<Vec<Sample>>>,
+    refusals: Arc<AtomicU64>,
     _thread: Background,
 }
 
@@ -26,6 +29,7 @@ impl Announcer {
     pub fn start(routes: impl IntoIterator<Item = Route>, per_second: u32, announce: fn(usize) -> Announce) -> Self {
         let mut hosts = Hosts::new(routes.into_iter().map(|route| route.udp().unwrap()));
         hosts.connect();
+        let refusals = hosts.refusals.clone();
         let started = Instant::now();
         let samples = Arc::<Mutex<Vec<Sample>>>::default();
         let shared = samples.clone();
@@ -47,7 +51,12 @@ impl Announcer {
                 samples.push(Sample { sent: started.elapsed(), still_missing: Duration::MAX, answered: None });
             }
         });
-        Self { started, samples, _thread: thread }
+        Self { started, samples, refusals, _thread: thread }
+    }
+
+    /// Returns the number of error replies so far. Their announces count as unanswered.
+    pub fn refusals(&self) -> u64 {
+        self.refusals.load(Relaxed)
     }
 
     pub fn now(&self) -> Duration {

@@ -1,5 +1,8 @@
 //! Many UDP clients on one thread. They never block or spin.
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -12,7 +15,7 @@ use socket2::SockRef;
 
 use crate::cluster::Cluster;
 use crate::route::Route;
-use crate::udp_client::{ANNOUNCE, Announce, CONNECT, CONNECT_MAGIC, be32, head, next_transaction};
+use crate::udp_client::{ANNOUNCE, Announce, CONNECT, CONNECT_MAGIC, ERROR, be32, head, next_transaction};
 use crate::wait::wait_until;
 
 const MAX_IN_FLIGHT: usize = 4096;
@@ -46,6 +49,8 @@ impl Host {
 pub struct Hosts {
     hosts: Vec<Host>,
     poll: Poll,
+    /// The number of error replies so far.
+    pub refusals: Arc<AtomicU64>,
 }
 
 impl Hosts {
@@ -60,7 +65,7 @@ impl Hosts {
             poll.registry().register(source, Token(hosts.len()), Interest::READABLE).unwrap();
             hosts.push(Host { socket, connection_id: None, next_connect: Instant::now() });
         }
-        Self { hosts, poll }
+        Self { hosts, poll, refusals: Arc::default() }
     }
 
     /// Waits until every host has a connection id. Only a few ask at a time, so that no rate limit drops them.
@@ -96,6 +101,7 @@ impl Hosts {
                         host.next_connect = Instant::now() + CONNECTION_ID_LIFETIME;
                     }
                     Ok(length) if be32(&buffer) == ANNOUNCE => on_reply(be32(&buffer[4..]), &buffer[..length]),
+                    Ok(_) if be32(&buffer) == ERROR => _ = self.refusals.fetch_add(1, Relaxed),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     _ => {}
                 }

@@ -76,6 +76,6 @@ fn upgrade(stream: TcpStream, headers: &[(&str, &str)]) -> anyhow::Result<Client
 /// Sends a request on a persistent connection, and returns the body of the response, whose status must be 200.
 fn get(connection: &mut Connection, target: &str) -> Vec<u8> {
     let reply = connection.get(target);
-    assert_eq!(reply.status, 200, "{}", reply.head);
+    assert!(reply.status == 200 && reply.header("content-length").is_some(), "{}", reply.head);
     reply.body
 }

@@ -150,7 +150,9 @@ fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u6
         sleep(Duration::from_secs(seconds));
     });
     let datagrams_per_second = sent.load(Relaxed) as f64 / (clients.now() - start).as_secs_f64();
-    FloodReport { start, datagrams_per_second, samples: clients.samples_since(start, TIMEOUT) }
+    let samples = clients.samples_since(start, TIMEOUT);
+    assert_eq!(clients.refusals(), 0, "honest clients got errors");
+    FloodReport { start, datagrams_per_second, samples }
 }
 
 /// Floods from attacker and spoofed addresses. Packets are prebuilt to leave CPU time for the node and its clients.

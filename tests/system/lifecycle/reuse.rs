@@ -143,8 +143,8 @@ impl<'a> Site<'a> {
         for first in (1..=TORRENTS).step_by(REQUESTS_PER_CONNECTION as usize) {
             let mut connection = Connection::over(self.connect(scheme, origin).0);
             for torrent in first..first + REQUESTS_PER_CONNECTION {
-                connection.send(self.mode.request(torrent, run, 0, "started"));
-                let reply = connection.reply();
+                let reply = connection.exchange(self.mode.request(torrent, run, 0, "started"));
+                assert!(connection.unread.is_empty(), "more than one reply");
                 assert!(reply.is_served(), "{}", reply.text());
             }
         }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use tidings_common::faults::DOUBLE_COUNT_VAR;
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, elements};
 use tidings_testkit::database::Database;
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{Figures, choose};
@@ -80,7 +80,9 @@ fn restart(site: &mut Cluster, node: &str, down: Duration) {
 fn wait_for_repair(site: &Cluster) -> Duration {
     let start = Instant::now();
     site.wait_ready_at(&NODES);
-    while let Some(node) = NODES.into_iter().find(|node| site.has_condition(node, "loading")) {
+    // `status` panics if a node is unreachable, which must not pass for having caught up.
+    let is_loading = |node: &&str| elements(&site.status(node)["conditions"]).any(|it| it["name"] == "loading");
+    while let Some(node) = NODES.into_iter().find(is_loading) {
         assert!(start.elapsed() < REPAIR_TIMEOUT, "{node} has not caught up after {REPAIR_TIMEOUT:?}");
         sleep(Duration::from_millis(250));
     }
