@@ -186,7 +186,7 @@ impl<S: Stream> Connection<S> {
     }
 }
 
-/// A keep-alive client that opens a new connection after an error.
+/// A keep-alive client that opens a new connection after an error, or when the server closes the old one.
 pub struct Session {
     route: Route,
     connection: Option<Connection>,
@@ -202,7 +202,7 @@ impl Session {
         let mut connection = self.connection.take().map_or_else(|| self.route.tcp().map(Connection::over), Ok)?;
         connection.stream.write_all(request(target, headers).as_bytes())?;
         let reply = connection.try_reply()?;
-        self.connection = Some(connection);
+        self.connection = (reply.header("connection") != Some("close")).then_some(connection);
         Ok(reply)
     }
 }
