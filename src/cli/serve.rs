@@ -15,7 +15,7 @@ use tidings_common::clock::SystemClock;
 use tidings_common::identity::ClusterId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
-use tidings_node::server::descriptors::{fit_connections, raise_limit};
+use tidings_node::server::limits::{fit_connections, raise_descriptor_limit};
 use tidings_node::server::{Addrs, ClusterError, Departure, Launch, Node, StartError};
 use tidings_telemetry::logs::Logs;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
@@ -97,7 +97,7 @@ fn serve(
             let more = others.len();
             tracing::info!("ignoring Kubernetes service link variables: {first} and {more} more");
         }
-        let lowered = fit_connections(&mut settings, raise_limit());
+        let lowered = fit_connections(&mut settings, raise_descriptor_limit());
         let mut warnings = Warnings::default();
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             warnings.add(advice.clone());

@@ -14,7 +14,6 @@ mod exporter;
 mod identity;
 mod loss;
 mod metrics;
-mod module;
 mod replication;
 mod report;
 mod round;

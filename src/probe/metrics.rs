@@ -7,8 +7,8 @@ use std::time::Duration;
 use tidings_telemetry::exposition::{Exposition, Format};
 use tidings_telemetry::probe_metrics as metric;
 
+use crate::exporter::Module;
 use crate::loss::Loss;
-use crate::module::Module;
 use crate::round::Round;
 use crate::target::TargetProbe;
 

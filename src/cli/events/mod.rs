@@ -1,6 +1,5 @@
 //! `tidings events`: reads and replays announce events.
 
-mod checkpoint;
 mod replay;
 mod tail;
 

@@ -21,8 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, Reply, Request, VERSION};
-use super::token::JoinToken;
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, JoinToken, MAX_REPLY_BYTES, Reply, Request, VERSION};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {

@@ -1,13 +1,18 @@
-//! Messages between a node and the issuer.
+//! Messages between a node and the issuer, and the join token with which they begin.
+//!
+//! The text form of a token is `tidings1-` and, in Base64, the CA pin, the secret, the address and a checksum.
 
-use std::io;
 use std::net::IpAddr;
+use std::str::FromStr;
 use std::time::Duration;
+use std::{fmt, io};
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidings_common::identity::{Label, Requirement};
-use tidings_pki::{Credentials, TokenSecret};
+use tidings_pki::{Credentials, Pin, TokenSecret};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 /// The version of these messages and of join tokens. `tests/formats/enrollment` has its samples.
@@ -58,4 +63,88 @@ pub(super) async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unp
     let mut line = Vec::new();
     BufReader::new(stream.take(max_bytes)).read_until(b'\n', &mut line).await?;
     Ok(serde_json::from_slice(&line)?)
+}
+
+/// Precedes the version.
+const PREFIX: &str = "tidings";
+
+/// Everything that a host needs to find the issuer, authenticate it, and authenticate to it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct JoinToken {
+    /// The issuer's `host:port`.
+    pub address: String,
+    pub pin: Pin,
+    pub secret: TokenSecret,
+}
+
+/// Never includes the input, which may be most of a valid token.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("not a join token: it must start with {PREFIX}{VERSION}-; create one with `tidings cluster token create`")]
+    Prefix,
+    #[error("the join token has version {0}, and this release supports up to {VERSION}; upgrade Tidings on this host")]
+    Newer(u16),
+    #[error("the join token is incomplete or mistyped; copy it again")]
+    Corrupt,
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut bytes = [&self.pin[..], &self.secret, self.address.as_bytes()].concat();
+        bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
+        write!(f, "{PREFIX}{VERSION}-{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
+        let (version, encoded) = rest.split_once('-').ok_or(TokenError::Prefix)?;
+        match version.parse::<u16>() {
+            Ok(VERSION) => {}
+            Ok(version) if version > VERSION => return Err(TokenError::Newer(version)),
+            _ => return Err(TokenError::Prefix),
+        }
+        let decode = || {
+            let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+            let (body, _) =
+                bytes.split_last_chunk().filter(|(body, sum)| crc32fast::hash(body).to_be_bytes() == **sum)?;
+            let (&pin, rest) = body.split_first_chunk()?;
+            let (&secret, address) = rest.split_first_chunk()?;
+            Some(Self { address: str::from_utf8(address).ok()?.to_owned(), pin, secret })
+        };
+        decode().ok_or(TokenError::Corrupt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn names_a_newer_version() {
+        assert_eq!("tidings9-anything".parse::<JoinToken>().err(), Some(TokenError::Newer(9)));
+    }
+
+    proptest! {
+        #![proptest_config(crate::proptest_config())]
+
+        #[test]
+        fn round_trips_and_detects_truncation(address in "[a-z0-9.:]{1,40}", pin: Pin, secret: TokenSecret, cut in 1usize..60) {
+            let token = JoinToken { address, pin, secret };
+            let text = token.to_string();
+            let padded = format!(" {text}\n");
+            prop_assert!(padded.parse() == Ok(token));
+            prop_assert!(text[..text.len() - cut].parse::<JoinToken>() == Err(TokenError::Corrupt));
+        }
+
+        #[test]
+        fn rejects_arbitrary_text(text in "(tidings1-)?[ -~]{0,120}") {
+            prop_assert!(text.parse::<JoinToken>().is_err());
+        }
+    }
 }

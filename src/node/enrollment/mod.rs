@@ -12,16 +12,15 @@ mod renewal;
 mod revocation;
 mod seeds;
 mod server;
-mod token;
 
 use std::sync::Arc;
 
 pub use client::{ClientError, join};
+pub use message::JoinToken;
 pub(crate) use revocation::{LISTS_FILE, RevocationMark, SavedLists};
 pub(crate) use seeds::add_remembered_seeds;
 use tidings_admin::Context;
 use tidings_tracker::workers::Workers;
-pub use token::JoinToken;
 use tokio::net::TcpListener;
 
 /// Settings that a joining node copies from the issuer.

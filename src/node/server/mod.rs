@@ -7,14 +7,13 @@ mod background;
 mod claim;
 pub mod cluster;
 pub mod core;
-pub mod descriptors;
 mod error;
 pub mod features;
 mod files;
 pub mod frontends;
 mod heap;
 mod inspection;
-mod memory;
+pub mod limits;
 mod network;
 mod restarts;
 mod scaling;
@@ -134,7 +133,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         let features = features.select(&settings)?;
         let configured = settings.clone();
-        settings.limits.fit_into(memory::available());
+        settings.limits.fit_into(limits::available_memory());
         crate::enrollment::add_remembered_seeds(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);

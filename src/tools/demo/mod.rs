@@ -12,13 +12,12 @@ mod remote;
 mod report;
 mod run;
 mod screen;
-mod spawn;
 mod topology;
 mod view;
 mod workdir;
 
 pub use self::control::{Request, Response};
+pub use self::nodes::exec;
 pub use self::remote::send;
 pub use self::run::{Options, run};
-pub use self::spawn::exec;
 pub use self::topology::{MAX_NODES, REGIONS};

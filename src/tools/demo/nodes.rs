@@ -1,16 +1,20 @@
-//! Node processes and their settings files.
+//! Node processes, which cannot outlive the demo, and their settings files.
+//!
+//! With `PR_SET_PDEATHSIG`, the kernel kills a child when the thread that spawned it exits, so children must be
+//! spawned from the main thread.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
-use anyhow::Context;
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, anyhow};
+use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use tidings_api::{ApiClient, Token};
 use tidings_common::files;
 use tidings_pki::ensure;
 
-use super::spawn;
 use super::topology::{ADMIN_PORT, ANNOUNCE_PORT, GOSSIP_PORT, NodeSpec, RPC_PORT};
 use crate::failure::Failure;
 
@@ -68,14 +72,14 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts a node. Must be called on the main thread, because of the parent-death signal set by [`spawn`].
+    /// Starts a node. Must be called on the main thread, because of the parent-death signal set by [`exec`].
     pub(super) fn start(&mut self, id: &str) -> anyhow::Result<()> {
         let settings = self.file(id, "toml");
         let log = self.file(id, "log");
         let Some(node) = self.list.iter_mut().find(|node| node.spec.id == id) else { return Ok(()) };
         let log = File::options().create(true).append(true).open(&log).context("cannot open the node log")?;
         let settings = settings.to_string_lossy();
-        let mut command = spawn::command(&["serve", "--config", &settings]);
+        let mut command = child_command(&["serve", "--config", &settings]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         node.child = Some(command.spawn().with_context(|| format!("cannot start {id}"))?);
         node.pace = Pace::Full;
@@ -218,6 +222,39 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
          ack = \"replica\"\nrebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
          [telemetry]\ntrusted_probes = [\"127.0.0.0/8\"]\n"
     )
+}
+
+/// Builds a command that runs this binary through [`exec`]. The child inherits no settings from the environment and
+/// gets its own process group, so Ctrl-C reaches only the demo.
+fn child_command(args: &[&str]) -> Command {
+    let mut command = Command::new(program());
+    command.args(["demo", "exec", &std::process::id().to_string(), "--"]).args(args).process_group(0);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("TIDINGS_") && !text.starts_with("TIDINGS_LOG") {
+            command.env_remove(&name);
+        }
+    }
+    command.env("TIDINGS_CONFIG", "");
+    command
+}
+
+/// Sets the parent-death signal and re-executes this binary with `args`. Returns only on failure.
+pub fn exec(parent: u32, args: &[OsString]) -> Failure {
+    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+        return Failure::Run(anyhow!("cannot set the parent-death signal: {error}"));
+    }
+    // The parent may have exited before the signal was set.
+    if getppid() != Pid::from_raw(parent.cast_signed()) {
+        return Failure::Run(anyhow!("parent process {parent} has exited"));
+    }
+    let error = Command::new(program()).args(args).exec();
+    Failure::Run(anyhow::Error::new(error).context("cannot start a node"))
+}
+
+/// Returns a path to the running binary that works even after a rebuild has replaced the file.
+fn program() -> PathBuf {
+    std::env::current_exe().ok().filter(|path| path.is_file()).unwrap_or_else(|| "/proc/self/exe".into())
 }
 
 #[cfg(test)]

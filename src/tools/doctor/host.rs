@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 use tidings_config::Settings;
-use tidings_node::server::descriptors::fit_connections;
+use tidings_node::server::limits::fit_connections;
 use tidings_tracker::net::bind::UDP_RECEIVE_BUFFER;
 use tidings_tracker::net::{bind, is_clock_synchronised};
 

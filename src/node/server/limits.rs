@@ -1,14 +1,43 @@
-//! Detection of the process's memory limit.
+//! The limits of the process: its memory, its file descriptors, and the share of those available to HTTP connections.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// Returns the minimum of physical memory and all cgroup limits in bytes, or `u64::MAX` if none is readable.
-pub(crate) fn available() -> u64 {
-    available_below(Path::new("/"))
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tidings_config::Settings;
+
+/// Descriptors reserved for listeners, links, the admin API and files. Capped at half the limit.
+const RESERVED_DESCRIPTORS: u64 = 2048;
+
+/// Raises the soft limit to the hard limit and returns the result, or `None` if unlimited.
+pub fn raise_descriptor_limit() -> Option<u64> {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    // On failure, the existing limit is returned.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile).current
 }
 
-fn available_below(root: &Path) -> u64 {
+/// Lowers `limits.max_http_connections` to fit the descriptor limit. Returns a warning if it was lowered.
+pub fn fit_connections(settings: &mut Settings, limit: Option<u64>) -> Option<String> {
+    let limit = limit?;
+    let available = usize::try_from(limit - RESERVED_DESCRIPTORS.min(limit / 2)).unwrap_or(usize::MAX);
+    let connections = &mut settings.limits.max_http_connections;
+    if *connections <= available {
+        return None;
+    }
+    let configured = std::mem::replace(connections, available);
+    Some(format!(
+        "lowered limits.max_http_connections from {configured} to {available} because the open file limit is {limit}; raise it \
+         with LimitNOFILE= (systemd) or --ulimit nofile= (Docker)"
+    ))
+}
+
+/// Returns the minimum of physical memory and all cgroup limits in bytes, or `u64::MAX` if none is readable.
+pub(crate) fn available_memory() -> u64 {
+    memory_below(Path::new("/"))
+}
+
+fn memory_below(root: &Path) -> u64 {
     let machine = read_to_string(root.join("proc/meminfo")).ok().and_then(|text| machine(&text));
     let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().filter_map(group_limit_files).flat_map(|(mount, group, file)| {
@@ -18,7 +47,7 @@ fn available_below(root: &Path) -> u64 {
         let group: PathBuf = mount.join(group.trim_start_matches('/'));
         let groups: Vec<PathBuf> =
             group.ancestors().take_while(|it| it.starts_with(&mount)).map(Path::to_owned).collect();
-        groups.into_iter().filter_map(move |group| limit(&group.join(file)))
+        groups.into_iter().filter_map(move |group| read_limit(&group.join(file)))
     });
     limits.chain(machine).min().unwrap_or(u64::MAX)
 }
@@ -38,7 +67,7 @@ fn group_limit_files(line: &str) -> Option<(&'static str, &str, &'static str)> {
 }
 
 /// Reads a limit file. Returns `None` for `max`.
-fn limit(file: &Path) -> Option<u64> {
+fn read_limit(file: &Path) -> Option<u64> {
     read_to_string(file).ok()?.trim().parse().ok()
 }
 
@@ -53,6 +82,17 @@ fn machine(meminfo: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn connection_limit_leaves_reserved_descriptors() {
+        for (limit, connections) in
+            [(None, 16_384), (Some(1 << 20), 16_384), (Some(18_432), 16_384), (Some(8_192), 6_144), (Some(256), 128)]
+        {
+            let mut settings = Settings::default();
+            assert_eq!(fit_connections(&mut settings, limit).is_some(), connections < 16_384);
+            assert_eq!(settings.limits.max_http_connections, connections);
+        }
+    }
+
     /// Detects the limit in a fake root directory.
     fn with_files(files: &[(&str, &str)]) -> u64 {
         let root = tempfile::tempdir().unwrap();
@@ -61,7 +101,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        available_below(root.path())
+        memory_below(root.path())
     }
 
     const MACHINE: (&str, &str) = ("proc/meminfo", "MemTotal:        4096 kB\nMemFree:         100 kB\n");
@@ -70,7 +110,7 @@ mod tests {
     fn defaults_to_physical_memory() {
         assert_eq!(with_files(&[MACHINE]), 4 << 20);
         assert_eq!(with_files(&[]), u64::MAX);
-        assert!((64 << 20..u64::MAX).contains(&available()), "implausible limit on this machine");
+        assert!((64 << 20..u64::MAX).contains(&available_memory()), "implausible limit on this machine");
     }
 
     #[test]
