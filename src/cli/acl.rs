@@ -9,7 +9,7 @@ use clap::Subcommand;
 use indicatif::ProgressIterator;
 use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part};
+use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, utc};
 use tidings_tracker::access::{first_field, read_list, read_networks, without_comment};
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
 use tidings_tracker::tables::acl::normalize_entry;
@@ -143,15 +143,8 @@ fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
         return print_json(&report.history);
     }
     let rows = report.history.into_iter().map(|change| {
-        let time = std::time::UNIX_EPOCH + Duration::from_millis(change.time_unix_millis);
         let action = format!("{:?}", change.action).to_lowercase();
-        [
-            humantime::format_rfc3339_seconds(time).to_string(),
-            action,
-            change.entries.to_string(),
-            change.author,
-            change.reason,
-        ]
+        [utc(change.time_unix_millis / 1000), action, change.entries.to_string(), change.author, change.reason]
     });
     print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON"], &rows.collect::<Vec<_>>()))
 }

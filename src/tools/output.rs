@@ -1,6 +1,7 @@
 //! Text, JSON and tables on standard output.
 
 use std::io::{self, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use comfy_table::{CellAlignment, Table, presets};
@@ -38,6 +39,12 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
 /// Formats a count with the matching noun: "1 entry", "2 entries".
 pub fn counted(count: usize, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
+}
+
+/// Formats seconds since the Unix epoch as a UTC time.
+pub fn utc(unix_seconds: u64) -> String {
+    // humantime cannot format years above 9999.
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(unix_seconds.min(253_402_300_799))).to_string()
 }
 
 /// Renders a borderless, left-aligned table.

@@ -10,7 +10,7 @@ mod token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context, anyhow};
@@ -25,7 +25,7 @@ use tidings_config::Settings;
 use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
 use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, print, print_json};
+use tidings_tools::output::{columns, print, print_json, utc};
 use tidings_tools::runtime::block_on;
 
 use self::node::{NodeArgs, assignment};
@@ -449,9 +449,7 @@ fn list_certificates(settings: &Settings, json: bool) -> Result<(), Failure> {
     let token = |certified: &CertifiedNode| {
         tokens.iter().rfind(|token| token.nodes().contains(&&*certified.node)).map(|it| it.id())
     };
-    let expires = |certified: &CertifiedNode| {
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(certified.expires_unix_seconds)).to_string()
-    };
+    let expires = |certified: &CertifiedNode| utc(certified.expires_unix_seconds);
     if json {
         let object = |it: &CertifiedNode| json!({"node": it.node, "expires": expires(it), "token": token(it)});
         return print_json(&certified_nodes.iter().map(object).collect::<Vec<_>>());

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Subcommand;
@@ -13,7 +13,7 @@ use tidings_edge::plans::{
     verify_audit_log,
 };
 use tidings_tools::failure::Failure;
-use tidings_tools::output::print;
+use tidings_tools::output::{print, utc};
 use tidings_tools::runtime::block_on;
 
 use super::{ConfigArg, failed, invalid};
@@ -188,7 +188,7 @@ impl AuditArgs {
 }
 
 fn format_record(record: &AuditRecord) -> String {
-    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(record.published));
+    let time = utc(record.published / 1000);
     let outcome = match &record.outcome {
         PlanOutcome::Executed => "executed".to_owned(),
         PlanOutcome::Rejected(reason) => format!("rejected: {reason}"),

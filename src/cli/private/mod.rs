@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Subcommand;
@@ -155,13 +154,6 @@ fn read_lines<T: DeserializeOwned>(file: &Path, key: impl Fn(&T) -> Option<Strin
         Ok(items)
     };
     read().with_context(|| format!("cannot read {}", file.display())).map_err(Failure::Settings)
-}
-
-/// Formats seconds since the Unix epoch as a UTC time.
-fn time(unix_seconds: u64) -> String {
-    // humantime cannot format years above 9999.
-    humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(unix_seconds.min(253_402_300_799)))
-        .to_string()
 }
 
 fn factors(upload: u8, download: u8) -> String {

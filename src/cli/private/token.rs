@@ -5,9 +5,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use tidings_api::{IssuedToken, Revocation, RotationRequest, TokenKey, TokenRequest};
 use tidings_tools::failure::Failure;
+use tidings_tools::output::utc;
 
+use super::Common;
 use super::torrent::resolve;
-use super::{Common, time};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -77,7 +78,7 @@ impl Args {
             common.show(&issued, |IssuedToken { token, id, expires_at }| {
                 format!(
                     "ID:           {id}\nExpires:      {}\nAnnounce URL: http://HOST:6969/announce/{token}\n",
-                    time(*expires_at)
+                    utc(*expires_at)
                 )
             })
         };
@@ -92,7 +93,7 @@ impl Args {
                 })
             }
             Action::Key => common.show(&common.get("token-key")?, |TokenKey { alg, kid, key, refresh_at }| {
-                format!("Algorithm:  {alg}\nKey ID:     {kid}\nKey:        {key}\nRefresh at: {}\n", time(*refresh_at))
+                format!("Algorithm:  {alg}\nKey ID:     {kid}\nKey:        {key}\nRefresh at: {}\n", utc(*refresh_at))
             }),
             Action::Rotate { grace } => {
                 let key: TokenKey = common.post("token-key", &RotationRequest { grace_seconds: grace.as_secs() })?;

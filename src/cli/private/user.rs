@@ -8,9 +8,9 @@ use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::Serialize;
 use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{aligned_columns, columns, counted};
+use tidings_tools::output::{aligned_columns, columns, counted, utc};
 
-use super::{Common, FactorArgs, factors, read_lines, time};
+use super::{Common, FactorArgs, factors, read_lines};
 
 /// Each page sums all accounts of its users.
 const USERS_PER_PAGE: usize = 200;
@@ -261,12 +261,12 @@ fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
         );
     }
     if let Some(at) = user.old_passkeys_expire_at {
-        text += &format!("An earlier passkey is valid until {}.\n", time(at));
+        text += &format!("An earlier passkey is valid until {}.\n", utc(at));
     }
     let row = |it: &AccountInfo| {
         let torrent = it.info_hash.clone().unwrap_or_else(|| it.torrent.to_string());
         let [up, down, _, seed_time] = cells(&it.totals);
-        let [completed, last] = [it.completed_at, it.last_announce_at].map(|at| at.map_or("-".into(), time));
+        let [completed, last] = [it.completed_at, it.last_announce_at].map(|at| at.map_or("-".into(), utc));
         [torrent, up, down, seed_time, completed, last]
     };
     if !accounts.is_empty() {
