@@ -2,7 +2,7 @@
 //!
 //! | Need | Modules |
 //! |---|---|
-//! | Nodes | [`tracker`] for one, [`cluster`] for several, and [`process`] for any other program |
+//! | Nodes | [`tracker`] for one, [`cluster`] for several, [`node`] for one in this process, and [`process`] for any other program |
 //! | A client that shares no code with the tracker | [`udp_client`], [`http`] and [`websocket_client`], over a [`route`] |
 //! | Honest traffic | [`traffic`], or [`load`] for `tidings load` |
 //! | Hostile traffic | [`hostile`] |
@@ -33,6 +33,7 @@ pub mod load_report;
 pub mod metrics;
 pub mod namespace;
 pub mod network;
+pub mod node;
 pub mod openapi;
 pub mod pinned;
 pub mod process;

@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_cluster::KeyDir;
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{Format, Tree};
-use tidings_config::Settings;
-use tidings_node::server::{Launch, Node};
+use tidings_node::server::Launch;
 use tidings_pki as pki;
 use tidings_testkit::binary::command;
 use tidings_testkit::clock::{TestClock, now_millis};
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
-use tokio::runtime::Runtime;
 
 const TORRENT: [u8; 20] = [0x61; 20];
 const DENIED: &str = "dddddddddddddddddddddddddddddddddddddddd";
@@ -30,12 +29,6 @@ const PRIVATE_SETTINGS: &str = "[node]\ndata_dir = \"data\"\n\n[private]\nenable
 
 /// A directory with a node's `data`. That of a sample also has the `time` at which it was written.
 struct Host(TempDir);
-
-/// A node in this process.
-struct Running {
-    runtime: Runtime,
-    node: Node,
-}
 
 impl Host {
     fn new() -> Self {
@@ -72,19 +65,12 @@ impl Host {
         TrackerProcess::start(&[data_dir, format!("private.enabled={is_private}"), "announce.threads=1".into()])
     }
 
-    fn start(&self, is_private: bool, later: Duration) -> Running {
-        let loopback: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let mut settings = Settings::default();
-        settings.announce.udp_listen = vec![loopback];
-        settings.announce.http_listen = vec![loopback];
-        settings.announce.threads = 1;
-        settings.admin.listen = Some(loopback);
+    fn start(&self, is_private: bool, later: Duration) -> Node {
+        let mut settings = local_settings(1);
         settings.node.data_dir = Some(self.path("data"));
         settings.private.enabled = is_private;
-        let runtime = Runtime::new().unwrap();
         let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
-        let node = runtime.block_on(Node::launch(launch, settings, self.clock(later), None)).unwrap();
-        Running { runtime, node }
+        Node::launch(launch, settings, self.clock(later), None).unwrap()
     }
 
     fn command(&self, arguments: &str) -> Command {
@@ -122,20 +108,6 @@ impl Host {
         );
         assert!(output.status.code() == Some(2) && errors.contains(&reason), "{arguments}: {output:?}");
         assert!(Tree::read(self.0.path()) == before, "{arguments} has changed a file");
-    }
-}
-
-impl Running {
-    fn admin(&self) -> SocketAddr {
-        self.node.addrs().admin.unwrap()
-    }
-
-    fn http(&self) -> SocketAddr {
-        self.node.addrs().http[0]
-    }
-
-    fn stop(self) {
-        self.runtime.block_on(self.node.stop());
     }
 }
 
@@ -201,7 +173,6 @@ fn assert_private_data(host: &Host, later: Duration) {
     let path = fs::read_to_string(host.path("announce-path")).unwrap();
     announce(node.http(), &path, 6881, "uploaded=750&downloaded=900&left=0");
     assert_eq!(totals(), [750, 900, 1]);
-    node.stop();
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reloads are atomic: one invalid file leaves everything unchanged, and the error names that file.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use arc_swap::ArcSwap;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection};
 use tempfile::TempDir;
+use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::gossip::seal::Seal;
 use tidings_common::clock::SystemClock;
 use tidings_config::{AccessMode, Settings};
-use tidings_node::server::Node;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::InfoHash;
 use tidings_protocol::client::AnyCertificate;
 use tidings_testkit::binary::binary;
 use tidings_testkit::process::Run;
 use tidings_testkit::udp_client::{ANNOUNCE, Client, ERROR, be32, leecher, next_transaction};
-use tidings_testkit::wait::{WAIT_TIMEOUT, eventually};
+use tidings_testkit::wait::{WAIT_TIMEOUT, wait_for};
 use tidings_testkit::{http, tls};
-use tokio::net::UdpSocket;
 
 const HASH: InfoHash = InfoHash([0xab; 20]);
 const NODE: &str = "reload-1";
@@ -69,12 +69,8 @@ fn write_files(dir: &Path, first: bool) {
 }
 
 fn settings(dir: &Path) -> Settings {
-    let localhost: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-    let mut settings = Settings::default();
-    settings.node.id = NODE.into();
-    settings.announce.udp_listen = vec![localhost];
-    settings.announce.http_listen = vec![localhost];
-    settings.announce.threads = 1;
+    let mut settings = local_settings(1);
+settings.node.id = NODE.into();
     settings.admin.listen = None;
     settings.acl.mode = AccessMode::Deny;
     settings.acl.torrents_file = Some(File::AccessList.path(dir));
@@ -82,16 +78,16 @@ fn settings(dir: &Path) -> Settings {
     settings.tls.key_file = Some(dir.join("key.pem"));
     settings.cluster.secret_file = Some(File::Secret.path(dir));
     settings.cluster.keys_dir = Some(dir.join("keys"));
-    settings.cluster.gossip_listen = Some(std::net::UdpSocket::bind(localhost).unwrap().local_addr().unwrap());
-    settings.cluster.rpc_listen = Some(TcpListener::bind(localhost).unwrap().local_addr().unwrap());
+    settings.cluster.gossip_listen = Some(free_udp_addr());
+    settings.cluster.rpc_listen = Some(free_tcp_addr());
     settings.cluster.leave_timeout = Duration::from_secs(0);
     settings
 }
 
 /// A node running the first generation of files, with the credentials observed at startup.
 struct Tracker {
-    dir: TempDir,
     node: Node,
+    dir: TempDir,
     settings: Settings,
     client: Client,
     certificates: [CertificateDer<'static>; 2],
@@ -99,14 +95,14 @@ struct Tracker {
 }
 
 impl Tracker {
-    async fn start() -> Self {
+    fn start() -> Self {
         // Otherwise the file watcher would load the valid files independently of the reload.
         tidings_common::faults::IGNORE_CHANGED_FILES.set(true);
         let dir = tempfile::tempdir().unwrap();
         write_files(dir.path(), true);
         let settings = settings(dir.path());
-        let node = Node::start(settings.clone(), Arc::new(SystemClock::start()), None).await.unwrap();
-        let client = Client::new(node.addrs().udp[0]);
+        let node = Node::start(settings.clone());
+        let client = node.v4();
         let certificates = certificates(&node, &settings);
         let gossip = seal(dir.path());
         Self { dir, node, settings, client, certificates, gossip }
@@ -114,19 +110,19 @@ impl Tracker {
 
     /// Returns whether each first-generation item is still in use: ACL, connection ID key, HTTPS certificate, RPC
     /// certificate and gossip keys.
-    async fn unchanged(&self) -> [bool; 5] {
+    fn unchanged(&self) -> [bool; 5] {
         let [https, link] = certificates(&self.node, &self.settings);
         [
             self.is_permitted(),
             self.is_connected(),
             https == self.certificates[0],
             link == self.certificates[1],
-            self.is_gossip_accepted(&self.gossip).await,
+            self.is_gossip_accepted(&self.gossip),
         ]
     }
 
     fn is_permitted(&self) -> bool {
-        let reply = http::announce(self.node.addrs().http[0], &HASH.0, 6881, "");
+        let reply = http::announce(self.node.http(), &HASH.0, 6881, "");
         assert!(reply.is_served() || !reply.failure().is_empty());
         reply.is_served()
     }
@@ -138,19 +134,17 @@ impl Tracker {
         be32(&reply) == ANNOUNCE
     }
 
-    async fn is_gossip_accepted(&self, seal: &Seal) -> bool {
+    fn is_gossip_accepted(&self, seal: &Seal) -> bool {
         let sealed = self.node.context().cluster.as_ref().unwrap().sealed.as_ref().unwrap();
         let opened = || sealed.counts().opened;
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let before = opened();
         let rejected_before = sealed.counts().bad_key_or_cluster;
-        socket.send_to(&seal.seal(b"not gossip").unwrap(), self.settings.cluster.gossip_listen.unwrap()).await.unwrap();
-        let outcome = || {
+        socket.send_to(&seal.seal(b"not gossip").unwrap(), self.settings.cluster.gossip_listen.unwrap()).unwrap();
+        wait_for("the datagram is accepted or rejected", || {
             let accepted = opened() > before;
             (accepted || sealed.counts().bad_key_or_cluster > rejected_before).then_some(accepted)
-        };
-        eventually("the datagram is accepted or rejected", async || outcome().is_some()).await;
-        outcome().unwrap()
+        })
     }
 }
 
@@ -161,7 +155,7 @@ fn seal(dir: &Path) -> Seal {
 
 /// Returns the certificates served on the HTTPS and RPC ports.
 fn certificates(node: &Node, settings: &Settings) -> [CertificateDer<'static>; 2] {
-    [served_certificate(node.addrs().http[0]), served_certificate(settings.cluster.rpc_listen.unwrap())]
+    [served_certificate(node.http()), served_certificate(settings.cluster.rpc_listen.unwrap())]
 }
 
 fn served_certificate(addr: SocketAddr) -> CertificateDer<'static> {
@@ -180,53 +174,51 @@ fn served_certificate(addr: SocketAddr) -> CertificateDer<'static> {
     connection.peer_certificates().expect("a certificate")[0].clone().into_owned()
 }
 
-async fn one_bad_file_changes_nothing(bad: File) {
-    let tracker = Tracker::start().await;
+fn one_bad_file_changes_nothing(bad: File) {
+    let tracker = Tracker::start();
     write_files(tracker.dir.path(), false);
     let path = bad.path(tracker.dir.path());
     fs::write(&path, "neither a key nor an info hash nor a certificate\n").unwrap();
 
-    let error = tracker.node.reload().unwrap_err().to_string();
+    let error = tracker.node.runtime.block_on(async { tracker.node.reload() }).unwrap_err().to_string();
     assert!(error.contains(path.to_str().unwrap()), "{error}");
-    assert_eq!(tracker.unchanged().await, [true; 5], "{bad:?}");
-    tracker.node.stop().await;
+    assert_eq!(tracker.unchanged(), [true; 5], "{bad:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
 #[ignore = "needs fault-injection"]
-async fn bad_access_list_changes_nothing() {
-    one_bad_file_changes_nothing(File::AccessList).await;
+fn bad_access_list_changes_nothing() {
+    one_bad_file_changes_nothing(File::AccessList);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
 #[ignore = "needs fault-injection"]
-async fn bad_certificate_changes_nothing() {
-    one_bad_file_changes_nothing(File::Certificate).await;
+fn bad_certificate_changes_nothing() {
+    one_bad_file_changes_nothing(File::Certificate);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
 #[ignore = "needs fault-injection"]
-async fn bad_secret_changes_nothing() {
-    one_bad_file_changes_nothing(File::Secret).await;
+fn bad_secret_changes_nothing() {
+    one_bad_file_changes_nothing(File::Secret);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
 #[ignore = "needs fault-injection"]
-async fn bad_gossip_keys_change_nothing() {
-    one_bad_file_changes_nothing(File::GossipKeys).await;
+fn bad_gossip_keys_change_nothing() {
+    one_bad_file_changes_nothing(File::GossipKeys);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
 #[ignore = "needs fault-injection"]
-async fn four_good_files_all_take_effect() {
-    let tracker = Tracker::start().await;
-    assert_eq!(tracker.unchanged().await, [true; 5]);
+fn four_good_files_all_take_effect() {
+    let tracker = Tracker::start();
+    assert_eq!(tracker.unchanged(), [true; 5]);
     write_files(tracker.dir.path(), false);
 
-    let installed = tracker.node.reload().unwrap().to_string();
+    let installed = tracker.node.runtime.block_on(async { tracker.node.reload() }).unwrap().to_string();
     assert_eq!(installed, "access lists, TLS certificate, connection id keys, cluster keys");
-    assert_eq!(tracker.unchanged().await, [false; 5]);
-    Client::new(tracker.node.addrs().udp[0]);
-    assert!(tracker.is_gossip_accepted(&seal(tracker.dir.path())).await);
-    tracker.node.stop().await;
+    assert_eq!(tracker.unchanged(), [false; 5]);
+    tracker.node.v4();
+    assert!(tracker.is_gossip_accepted(&seal(tracker.dir.path())));
 }

@@ -1,27 +1,19 @@
 //! Every datagram is counted by its outcome.
 
-use std::sync::Arc;
 
-use tidings_common::clock::SystemClock;
-use tidings_config::Settings;
-use tidings_node::server::Node;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
-use tidings_testkit::udp_client::{
-    Announce, CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, STARTED, STOPPED, head, leecher,
-};
+use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, HASH, SCRAPE, STARTED, STOPPED, head, leecher};
 use tidings_testkit::wait::wait_until;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn counts_each_datagram_once() {
-    let mut settings = Settings::default();
-    settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap()];
-    settings.announce.http_listen.clear();
-    settings.announce.threads = 1;
+#[test]
+fn counts_each_datagram_once() {
+    let mut settings = local_settings(1);
     settings.admin.listen = None;
-    let node = Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap();
-    let client = Client::new(node.addrs().udp[0]);
+    let node = Node::start(settings);
+    let client = node.v4();
     let announce = |event, port| Announce { event, ..leecher(port) }.bytes(client.id, 7);
     let scrape = |id| [&head(id, SCRAPE, 7)[..], &HASH].concat();
     let reply = |datagram: &[u8]| client.request(datagram).expect("request timed out");
@@ -61,5 +53,4 @@ async fn counts_each_datagram_once() {
     ];
     assert_eq!(counted(Family::V4), expected);
     assert_eq!(counted(Family::V6), []);
-    node.stop().await;
 }

@@ -4,20 +4,18 @@ use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_node::server::Node;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::binary::command;
 use tidings_testkit::clock::TestClock;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, leecher};
-use tidings_testkit::wait::{eventually, wait_until};
+use tidings_testkit::wait::{wait_for_ok, wait_until};
 use tidings_tracker::metadata::Audit;
 use tidings_tracker::partition::OwnerIndex;
 use tidings_tracker::router::Unavailable;
@@ -30,31 +28,24 @@ fn info_hash(swarm: u8) -> InfoHash {
 
 /// Settings for a node that writes a snapshot every second.
 fn settings(data_dir: &Path) -> Settings {
-    let mut settings = Settings::default();
-    settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap()];
-    settings.announce.http_listen = Vec::new();
-    settings.admin.listen = None;
-    settings.announce.threads = 2;
+    let mut settings = local_settings(2);
+settings.admin.listen = None;
     settings.node.data_dir = Some(data_dir.to_owned());
     settings.node.snapshot_interval = Duration::from_secs(1);
     settings
 }
 
-async fn start(settings: Settings) -> Node {
-    Node::start(settings, Arc::new(SystemClock::start()), None).await.unwrap()
-}
-
 /// Announces `peers` peers of each family to every swarm: leechers, the last of which completes its download.
-async fn announce(node: &Node, peers: u16) {
+fn announce(node: &Node, peers: u16) {
     for swarm in 0..SWARMS {
         for number in 1..=peers {
             for ip in [Ipv4Addr::new(10, 0, 0, 1).into(), Ipv6Addr::from(0x2001_0db8 << 96 | 1).into()] {
                 let peer = PeerAddr::new(ip, number);
                 let announce =
                     |event, seeder| Announce { info_hash: info_hash(swarm), peer, event, seeder, num_want: 0 };
-                node.router().announce(announce(Event::Started, false)).await.unwrap();
+                node.announce(announce(Event::Started, false));
                 if number == peers {
-                    node.router().announce(announce(Event::Completed, true)).await.unwrap();
+                    node.announce(announce(Event::Completed, true));
                 }
             }
         }
@@ -62,14 +53,14 @@ async fn announce(node: &Node, peers: u16) {
 }
 
 /// The sums of leechers, seeders and completed over the swarms of both families.
-async fn totals(node: &Node) -> (u32, u32, u32) {
+fn totals(node: &Node) -> (u32, u32, u32) {
     let mut sum = (0, 0, 0);
     for info_hash in (0..SWARMS).map(info_hash) {
         let hash = node.router().owners().hash(&info_hash);
         let families = node.router().visit(&info_hash, move |partitions, _| {
             [partitions.v4.counts(hash, &info_hash), partitions.v6.counts(hash, &info_hash)]
         });
-        let Ok(families) = families.await else { return (0, 0, 0) };
+        let Ok(families) = node.runtime.block_on(families) else { return (0, 0, 0) };
         for counts in families {
             sum = (sum.0 + counts.leechers, sum.1 + counts.seeders, sum.2 + counts.completed);
         }
@@ -78,11 +69,11 @@ async fn totals(node: &Node) -> (u32, u32, u32) {
 }
 
 /// Waits for a snapshot that began after this call.
-async fn snapshot(node: &Node) {
+fn snapshot(node: &Node) {
     let last = || node.context().snapshots.as_ref().unwrap().last_millis.load(Relaxed);
     for _ in 0..2 {
         let before = last();
-        eventually("a snapshot is written", async || last() > before).await;
+        wait_until("a snapshot is written", || last() > before);
     }
 }
 
@@ -94,14 +85,14 @@ fn files(data_dir: &Path) -> Vec<String> {
     names
 }
 
-#[tokio::test]
-async fn restart_with_different_layout_keeps_peers() {
+#[test]
+fn restart_with_different_layout_keeps_peers() {
     let dir = TempDir::new().unwrap();
-    let node = start(settings(dir.path())).await;
-    announce(&node, 20).await;
-    let all = totals(&node).await;
+    let node = Node::start(settings(dir.path()));
+    announce(&node, 20);
+    let all = totals(&node);
     assert_eq!(all, (50 * 2 * 19, 50 * 2, 50 * 2));
-    node.stop().await;
+    node.stop();
     assert_eq!(files(dir.path()), ["owner-0.snap", "owner-1.snap", "owner-2.snap", "owner-3.snap"]);
 
     // Fewer threads, another number of partitions, and another placement key.
@@ -109,25 +100,19 @@ async fn restart_with_different_layout_keeps_peers() {
     let mut other = settings(dir.path());
     other.announce.threads = 1;
     other.cluster.partitions = 16;
-    let node = start(other).await;
-    assert_eq!(totals(&node).await, all);
+    let node = Node::start(other);
+    assert_eq!(totals(&node), all);
     assert_eq!(node.context().snapshots.as_ref().unwrap().restored_records.load(Relaxed), 2_000);
-    snapshot(&node).await;
-    assert_eq!(totals(&node).await, all);
+    snapshot(&node);
+    assert_eq!(totals(&node), all);
     assert!(!files(dir.path()).iter().any(|name| name == "owner-2.snap" || name == "owner-3.snap"));
-    drop(node);
+    node.crash();
 
     // More threads.
     let mut other = settings(dir.path());
     other.announce.threads = 3;
-    eventually("the first node is gone", async || {
-        let settings = other.clone();
-        let Ok(node) = Node::start(settings, Arc::new(SystemClock::start()), None).await else { return false };
-        assert_eq!(totals(&node).await, all);
-        node.stop().await;
-        true
-    })
-    .await;
+    let node = wait_for_ok("the first node is gone", || Node::try_start(other.clone()));
+assert_eq!(totals(&node), all);
 }
 
 /// Whether any snapshot file has the IPv4 peer with this port.
@@ -136,14 +121,14 @@ fn is_on_disk(data_dir: &Path, port: u8) -> bool {
     files(data_dir).into_iter().any(|name| read(name).windows(6).any(|bytes| bytes == [10, 0, 0, 1, 0, port]))
 }
 
-#[tokio::test]
-async fn expired_addresses_leave_the_disk() {
+#[test]
+fn expired_addresses_leave_the_disk() {
     for (restarts, compaction_fails) in [(false, false), (true, false), (false, true)] {
         let dir = TempDir::new().unwrap();
         let clock = TestClock::skewed(0);
-        let mut node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
-        announce(&node, 2).await;
-        snapshot(&node).await;
+        let mut node = Node::with_clock(settings(dir.path()), clock.clone());
+        announce(&node, 2);
+        snapshot(&node);
         assert!(is_on_disk(dir.path(), 2));
         if compaction_fails {
             for at in 0..4 {
@@ -151,26 +136,24 @@ async fn expired_addresses_leave_the_disk() {
             }
         }
         if restarts {
-            node.stop().await;
-            node = Node::start(settings(dir.path()), TestClock::skewed(4_000), None).await.unwrap();
+            node.stop();
+            node = Node::with_clock(settings(dir.path()), TestClock::skewed(4_000));
         }
         clock.skip(4_000);
-        eventually("the addresses are gone", async || {
+        wait_until("the addresses are gone", || {
             clock.skip(if compaction_fails { 100 } else { 0 });
             !is_on_disk(dir.path(), 2)
-        })
-        .await;
-        node.stop().await;
+        });
     }
 }
 
-#[tokio::test]
-async fn failed_compaction_keeps_the_log() {
+#[test]
+fn failed_compaction_keeps_the_log() {
     let dir = TempDir::new().unwrap();
     let clock = TestClock::skewed(0);
-    let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
-    announce(&node, 2).await;
-    snapshot(&node).await;
+    let node = Node::with_clock(settings(dir.path()), clock.clone());
+    announce(&node, 2);
+    snapshot(&node);
     let obstacles = [0, 1, 2, 3].map(|at| dir.path().join(format!("snapshot/owner-{at}.snap.tmp")));
     for path in obstacles.iter() {
         fs::create_dir(path).unwrap();
@@ -178,45 +161,43 @@ async fn failed_compaction_keeps_the_log() {
     // The peers expire, which makes every file due for compaction.
     clock.skip(10_000);
     let errors = &node.context().snapshots.as_ref().unwrap().errors;
-    eventually("all compactions fail twice", async || errors.load(Relaxed) >= 8).await;
-    announce(&node, 3).await;
-    node.stop().await;
+    wait_until("all compactions fail twice", || errors.load(Relaxed) >= 8);
+    announce(&node, 3);
+    node.stop();
     for path in obstacles.iter() {
         fs::remove_dir(path).unwrap();
     }
-    let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
-    assert_eq!(totals(&node).await, (200, 100, 100));
-    node.stop().await;
+    let node = Node::with_clock(settings(dir.path()), clock);
+    assert_eq!(totals(&node), (200, 100, 100));
 }
 
-#[tokio::test]
-async fn clock_step_while_running_does_not_age_peers() {
+#[test]
+fn clock_step_while_running_does_not_age_peers() {
     let dir = TempDir::new().unwrap();
     let clock = TestClock::skewed(0);
-    let node = Node::start(settings(dir.path()), clock.clone(), None).await.unwrap();
-    announce(&node, 2).await;
-    snapshot(&node).await;
+    let node = Node::with_clock(settings(dir.path()), clock.clone());
+    announce(&node, 2);
+    snapshot(&node);
     clock.advance(Duration::from_secs(3_700));
-    node.stop().await;
-    let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
-    assert_eq!(totals(&node).await, (100, 100, 100));
-    node.stop().await;
+    node.stop();
+    let node = Node::with_clock(settings(dir.path()), clock);
+    assert_eq!(totals(&node), (100, 100, 100));
 }
 
-#[tokio::test]
-async fn torn_log_is_continued() {
+#[test]
+fn torn_log_is_continued() {
     for encrypted in [false, true] {
         let dir = TempDir::new().unwrap();
         let mut settings = settings(dir.path());
         fs::write(dir.path().join("key"), "5a".repeat(32)).unwrap();
         settings.node.snapshot_key_file = encrypted.then(|| dir.path().join("key"));
-        start(settings.clone()).await.stop().await;
+        Node::start(settings.clone()).stop();
         for peers in 1..=3 {
-            let node = start(settings.clone()).await;
+            let node = Node::start(settings.clone());
             assert_eq!(node.context().snapshots.as_ref().unwrap().corrupt_files.load(Relaxed), 0);
-            assert_eq!(totals(&node).await.2, u32::from(peers - 1) * 100);
-            announce(&node, peers).await;
-            node.stop().await;
+            assert_eq!(totals(&node).2, u32::from(peers - 1) * 100);
+            announce(&node, peers);
+            node.stop();
             for name in files(dir.path()) {
                 let path = dir.path().join("snapshot").join(name);
                 fs::write(&path, [&fs::read(&path).unwrap()[..], b"half a head"].concat()).unwrap();
@@ -225,37 +206,37 @@ async fn torn_log_is_continued() {
     }
 }
 
-#[tokio::test]
-async fn emergency_peer_ttl_survives_restart() {
+#[test]
+fn emergency_peer_ttl_survives_restart() {
     for ended_early in [false, true] {
         let dir = TempDir::new().unwrap();
-        let node = start(settings(dir.path())).await;
+        let node = Node::start(settings(dir.path()));
         let emergency = |seconds| {
+            let _context = node.runtime.enter();
             let audit = Audit { author: "ann".into(), reason: "flood".into() };
             node.context().tables.emergency.set(Duration::from_secs(seconds), audit).unwrap();
         };
         emergency(600);
-        announce(&node, 2).await;
+        announce(&node, 2);
         if ended_early {
             emergency(0);
         }
-        let all = totals(&node).await;
-        node.stop().await;
+        let all = totals(&node);
+        node.stop();
 
         let clock = TestClock::skewed(4_500);
-        let node = Node::start(settings(dir.path()), clock, None).await.unwrap();
-        assert_eq!(totals(&node).await, all, "{ended_early}");
-        node.stop().await;
+        let node = Node::with_clock(settings(dir.path()), clock);
+        assert_eq!(totals(&node), all, "{ended_early}");
     }
 }
 
-#[tokio::test]
-async fn corrupt_snapshots_are_quarantined_at_startup() {
+#[test]
+fn corrupt_snapshots_are_quarantined_at_startup() {
     let dir = TempDir::new().unwrap();
-    let node = start(settings(dir.path())).await;
-    announce(&node, 20).await;
-    let all = totals(&node).await;
-    node.stop().await;
+    let node = Node::start(settings(dir.path()));
+    announce(&node, 20);
+    let all = totals(&node);
+    node.stop();
 
     let path = |owner: usize| dir.path().join(format!("snapshot/owner-{owner}.snap"));
     // Cut within the base. A log may end anywhere.
@@ -266,101 +247,91 @@ async fn corrupt_snapshots_are_quarantined_at_startup() {
     fs::write(path(1), newer).unwrap();
     fs::write(path(2), "not a snapshot").unwrap();
 
-    let node = start(settings(dir.path())).await;
+    let node = Node::start(settings(dir.path()));
     let status = node.context().snapshots.as_ref().unwrap();
     assert_eq!(status.corrupt_files.load(Relaxed), 3);
     let names = files(dir.path());
     assert_eq!(names.iter().filter(|name| name.contains(".snap.corrupt-")).count(), 3, "{names:?}");
-    let restored = totals(&node).await;
+    let restored = totals(&node);
     assert!(restored.0 > 0 && restored.0 < all.0, "{restored:?} of {all:?}");
     assert_eq!(u64::from(restored.0 + restored.1), status.restored_records.load(Relaxed));
     // The node still serves announces.
-    announce(&node, 20).await;
-    assert_eq!(totals(&node).await.0, all.0);
-    node.stop().await;
+    announce(&node, 20);
+    assert_eq!(totals(&node).0, all.0);
 }
 
-#[tokio::test]
-async fn panicked_owner_is_restored_while_others_serve() {
+#[test]
+fn panicked_owner_is_restored_while_others_serve() {
     let dir = TempDir::new().unwrap();
-    let node = start(settings(dir.path())).await;
-    announce(&node, 20).await;
-    let all = totals(&node).await;
-    snapshot(&node).await;
+    let node = Node::start(settings(dir.path()));
+    announce(&node, 20);
+    let all = totals(&node);
+    snapshot(&node);
 
     let owners = node.router().owners().clone();
     let others: Vec<_> =
         (0..SWARMS).map(info_hash).filter(|it| owners.owner_of_swarm(owners.hash(it)) != OwnerIndex(1)).collect();
     // `resume_unwind` skips the panic hook, whose backtrace is slow in debug builds.
     let panics =
-        node.router().visit_owner(OwnerIndex(1), |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
-    assert!(panics.is_err_and(|Unavailable| true));
+        node.router().visit_owner(OwnerIndex(1), |_, _| std::panic::resume_unwind(Box::new("on purpose")));
+    assert!(node.runtime.block_on(panics).is_err_and(|Unavailable| true));
     for _ in 0..20 {
-        let counts = node.router().scrape(&others).await.unwrap();
+        let counts = node.runtime.block_on(node.router().scrape(&others)).unwrap();
         assert!(counts.iter().all(|counts| (counts.leechers, counts.seeders, counts.completed) == (19, 1, 1)));
     }
-    eventually("the owner is back with its peers", async || totals(&node).await == all).await;
+    wait_until("the owner is back with its peers", || totals(&node) == all);
     assert_eq!(owners.restarts.load(Relaxed), 1);
     // No snapshot of the empty owner was written in between.
-    snapshot(&node).await;
-    assert_eq!(totals(&node).await, all);
-    drop(node);
-    eventually("the first node is gone", async || {
-        let Ok(node) = Node::start(settings(dir.path()), Arc::new(SystemClock::start()), None).await else {
-            return false;
-        };
-        assert_eq!(totals(&node).await, all);
-        node.stop().await;
-        true
-    })
-    .await;
+    snapshot(&node);
+    assert_eq!(totals(&node), all);
+    node.crash();
+    let node = wait_for_ok("the first node is gone", || Node::try_start(settings(dir.path())));
+assert_eq!(totals(&node), all);
 }
 
-#[tokio::test]
-async fn node_survives_and_counts_disk_errors() {
+#[test]
+fn node_survives_and_counts_disk_errors() {
     let dir = TempDir::new().unwrap();
-    let node = start(settings(dir.path())).await;
-    announce(&node, 2).await;
+    let node = Node::start(settings(dir.path()));
+    announce(&node, 2);
     let snapshots = dir.path().join("snapshot");
     // In one step, because the node may still be creating its first files there.
     fs::rename(&snapshots, dir.path().join("lost")).unwrap();
     fs::write(&snapshots, "").unwrap();
     let status = node.context().snapshots.as_ref().unwrap();
-    eventually("an error is counted", async || status.errors.load(Relaxed) > 0).await;
-    assert_eq!(totals(&node).await.1, 100);
+    wait_until("an error is counted", || status.errors.load(Relaxed) > 0);
+    assert_eq!(totals(&node).1, 100);
     fs::remove_file(&snapshots).unwrap();
     fs::create_dir(&snapshots).unwrap();
-    snapshot(&node).await;
+    snapshot(&node);
     assert_eq!(status.last_records.load(Relaxed), 200);
-    node.stop().await;
 }
 
-#[tokio::test]
-async fn encrypted_snapshots_require_their_key() {
+#[test]
+fn encrypted_snapshots_require_their_key() {
     let dir = TempDir::new().unwrap();
     let data = dir.path().join("data");
     let key = dir.path().join("key");
     fs::write(&key, "5a".repeat(32)).unwrap();
     let mut settings = settings(&data);
     settings.node.snapshot_key_file = Some(key);
-    let node = start(settings.clone()).await;
-    announce(&node, 2).await;
-    let before = totals(&node).await;
-    node.stop().await;
+    let node = Node::start(settings.clone());
+    announce(&node, 2);
+    let before = totals(&node);
+    node.stop();
     let files = fs::read_dir(data.join("snapshot")).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
     let files: Vec<_> = files.collect();
     let shows = |file: &Vec<u8>| file.windows(20).any(|bytes| bytes == info_hash(7).0);
     // Four snapshots and their label.
     assert!(files.len() == 5 && !files.iter().any(shows), "{} files", files.len());
 
-    let node = start(settings.clone()).await;
-    assert_eq!(totals(&node).await, before);
-    node.stop().await;
+    let node = Node::start(settings.clone());
+    assert_eq!(totals(&node), before);
+    node.stop();
     settings.node.snapshot_key_file = None;
-    let node = start(settings).await;
+    let node = Node::start(settings);
     assert_eq!(node.context().snapshots.as_ref().unwrap().corrupt_files.load(Relaxed), 4);
-    assert_eq!(totals(&node).await.1, 0);
-    node.stop().await;
+    assert_eq!(totals(&node).1, 0);
 }
 
 /// A tracker process that writes a snapshot every second.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_node::server::Node;
+use tidings_testkit::node::Node;
 use tidings_testkit::http;
 use tidings_testkit::openapi::violations;
 
@@ -11,27 +11,27 @@ use super::{get_json, node, settings};
 const DENIED: &str = "/api/v1/acl/denied-torrents";
 
 /// Starts a node with a data directory. Returns it with its admin address and an `authorization` header line.
-pub async fn node_with_token(dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
-    start_with_token(settings(), dir).await
+pub fn node_with_token(dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
+    start_with_token(settings(), dir)
 }
 
-pub async fn start_with_token(mut settings: super::Settings, dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
+pub fn start_with_token(mut settings: super::Settings, dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
     settings.node.data_dir = Some(dir.path().to_owned());
-    let (node, admin) = node(settings).await;
+    let (node, admin) = node(settings);
     (node, admin, http::authorization(dir.path()))
 }
 
 pub fn send(admin: std::net::SocketAddr, line: &str, token: &str, body: &str) -> (u16, Value) {
-    let reply = tokio::task::block_in_place(|| http::submit(admin, line, token, body));
+    let reply = http::submit(admin, line, token, body);
     (reply.status, reply.json())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acl_changes_apply_and_match_schema() {
+#[test]
+fn acl_changes_apply_and_match_schema() {
     let dir = TempDir::new().unwrap();
-    let (node, admin, token) = node_with_token(&dir).await;
-    let tracker = node.addrs().http[0];
-    let (_, document) = get_json(admin, "/api/v1/openapi.json").await;
+    let (node, admin, token) = node_with_token(&dir);
+    let tracker = node.http();
+    let (_, document) = get_json(admin, "/api/v1/openapi.json");
     let change = |entries: &[&str], more: Value| {
         let mut body = json!({ "action": "add", "entries": entries, "author": "ann", "reason": "notice 4711" });
         body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -39,7 +39,7 @@ async fn acl_changes_apply_and_match_schema() {
     };
     let hash = [0xab; 20];
     let hex = hex::encode(hash);
-    let announce = || tokio::task::block_in_place(|| http::announce(tracker, &hash, 7000, "")).text();
+    let announce = || http::announce(tracker, &hash, 7000, "").text();
 
     let (status, response) = change(&[&hex], json!({ "dry_run": true }));
     assert_eq!((status, &response["changed"], &response["dry_run"]), (200, &1.into(), &true.into()));
@@ -66,23 +66,22 @@ async fn acl_changes_apply_and_match_schema() {
     assert_eq!(send(admin, "POST /api/v1/acl/blocked-clients", &token, &body.to_string()).0, 200);
     let program = |id: &str| {
         let rest = format!("&peer_id={id}-000000000000");
-        tokio::task::block_in_place(|| http::announce(tracker, &[7; 20], 7000, &rest)).text()
+        http::announce(tracker, &[7; 20], 7000, &rest).text()
     };
     assert!(program("-XL0012").contains("does not serve your BitTorrent client"));
     assert!(program("-TR4000").contains("8:interval"));
     let agent = |name: &str| {
         let target = http::announce_target(&[7; 20], 7000, "");
-        tokio::task::block_in_place(|| http::get_with(tracker, &target, &format!("user-agent: {name}\r\n"))).text()
+        http::get_with(tracker, &target, &format!("user-agent: {name}\r\n")).text()
     };
     assert!(agent("Taker/1.0").contains("does not serve your BitTorrent client"));
     assert!(agent("Giver/1.0").contains("8:interval"));
-    node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejected_requests_change_nothing() {
+#[test]
+fn rejected_requests_change_nothing() {
     let dir = TempDir::new().unwrap();
-    let (node, admin, token) = node_with_token(&dir).await;
+    let (_node, admin, token) = node_with_token(&dir);
     let good = json!({ "action": "add", "entries": ["ab".repeat(20)], "author": "ann", "reason": "why" });
     let with = |key: &str, value: Value| {
         let mut body = good.clone();
@@ -124,5 +123,4 @@ async fn rejected_requests_change_nothing() {
     }
     let (_, lists) = send(admin, "GET /api/v1/acl", &token, "");
     assert!(lists["lists"].as_array().unwrap().iter().all(|list| list["entries"] == 0 && list["changes"] == 0));
-    node.stop().await;
 }

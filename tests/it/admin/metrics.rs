@@ -1,57 +1,53 @@
 //! `/metrics` of a standalone node.
 
+use std::thread::sleep;
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use tidings_node::server::Node;
+use tidings_testkit::node::Node;
 use tidings_protocol::Event;
-use tidings_testkit::wait::eventually;
+use tidings_testkit::wait::wait_until;
 use tidings_testkit::{http, promtool, udp_client};
-use tokio::time::sleep;
 
 use super::{Hang, announce, get, get_json, metric, node, scrape, settings};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs promtool"]
-async fn promtool_accepts_the_metrics() {
+fn promtool_accepts_the_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
     settings.node.data_dir = Some(dir.path().into());
-    let (node, admin) = node(settings).await;
-    promtool::check(&get(admin, "/metrics").await.1);
-    node.stop().await;
+    let (_node, admin) = node(settings);
+    promtool::check(&get(admin, "/metrics").1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocked_thread_shows_event_loop_lag() {
-    let (node, admin) = node(settings()).await;
+#[test]
+fn blocked_thread_shows_event_loop_lag() {
+    let (node, admin) = node(settings());
     let samples = r#"tidings_event_loop_lag_seconds_count{thread="serve-0"}"#;
-    eventually("the lag timer is running", async || scrape(admin).await[samples] > 0.0).await;
-    let hang = Hang::start(&node).await;
-    sleep(Duration::from_secs(1)).await;
+    wait_until("the lag timer is running", || scrape(admin)[samples] > 0.0);
+    let hang = Hang::start(&node);
+    sleep(Duration::from_secs(1));
     drop(hang);
-    eventually("a lag above half a second is counted", async || {
-        let metrics = scrape(admin).await;
+    wait_until("a lag above half a second is counted", || {
+        let metrics = scrape(admin);
         let lag = |rest: &str| metrics[&format!("tidings_event_loop_lag_seconds_{rest}")];
         lag(r#"count{thread="serve-0"}"#) > lag(r#"bucket{thread="serve-0",le="0.5"}"#)
-    })
-    .await;
-    node.stop().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gauge_counts_open_http_connections() {
-    let (node, admin) = node(settings()).await;
+#[test]
+fn gauge_counts_open_http_connections() {
+    let (node, admin) = node(settings());
     let connect = |_| {
-        let mut stream = TcpStream::connect(node.addrs().http[0]).unwrap();
+        let mut stream = TcpStream::connect(node.http()).unwrap();
         stream.write_all(http::request("/", "").as_bytes()).unwrap();
         stream
     };
     let connections: Vec<_> = (0..20).map(connect).collect();
-    eventually("all connections are counted", async || scrape(admin).await["tidings_http_connections"] == 20.0).await;
+    wait_until("all connections are counted", || scrape(admin)["tidings_http_connections"] == 20.0);
     drop(connections);
-    node.stop().await;
 }
 
 fn announce_to_every_listener(node: &Node) {
@@ -67,27 +63,26 @@ fn announce_to_every_listener(node: &Node) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_reflect_announces() {
+#[test]
+fn metrics_reflect_announces() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
     (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
-    let (node, admin) = node(settings).await;
-    let before = scrape(admin).await;
-    announce(&node, 1000, 3, Event::Started, false).await;
-    announce(&node, 2000, 2, Event::None, true).await;
-    announce(&node, 3000, 1, Event::Paused, false).await;
-    announce(&node, 1000, 1, Event::Stopped, false).await;
-    eventually("the node is ready", async || get(admin, "/readyz").await.0 == 200).await;
+    let (node, admin) = node(settings);
+    let before = scrape(admin);
+    announce(&node, 1000, 3, Event::Started, false);
+    announce(&node, 2000, 2, Event::None, true);
+    announce(&node, 3000, 1, Event::Paused, false);
+    announce(&node, 1000, 1, Event::Stopped, false);
+    wait_until("the node is ready", || get(admin, "/readyz").0 == 200);
     // Owners publish their totals every tick, and threads measure their lag a few times a second.
     let lags =
         ["serve-0", "control"].map(|thread| format!("tidings_event_loop_lag_seconds_count{{thread=\"{thread}\"}}"));
-    eventually("totals and lags are published", async || {
-        let metrics = scrape(admin).await;
+    wait_until("totals and lags are published", || {
+        let metrics = scrape(admin);
         metrics[r#"tidings_tombstones{family="ipv4"}"#] == 2.0 && lags.iter().all(|lag| metrics[lag] >= 5.0)
-    })
-    .await;
-    let after = scrape(admin).await;
+    });
+    let after = scrape(admin);
     // Including the swarm of the readiness probe.
     for (name, value) in [
         (r#"tidings_swarms{family="ipv4"}"#, 2.0),
@@ -107,8 +102,8 @@ async fn metrics_reflect_announces() {
     }
 
     // The readiness probe is no client, so these series need announces from outside.
-    tokio::task::block_in_place(|| announce_to_every_listener(&node));
-    let served = scrape(admin).await;
+    announce_to_every_listener(&node);
+    let served = scrape(admin);
     for name in [
         r#"tidings_requests_total{transport="udp",family="ipv4",action="announce",outcome="ok",reason="served"}"#,
         r#"tidings_requests_total{transport="udp",family="ipv6",action="connect",outcome="ok",reason="served"}"#,
@@ -139,7 +134,7 @@ async fn metrics_reflect_announces() {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
     assert!((now - 3600.0..now + 5.0).contains(&after["process_start_time_seconds"]));
     let buckets = after.keys().filter(|name| name.contains("_bucket")).count();
-    let workers = super::get_json(admin, "/api/v1/workers").await.1["workers"].as_array().unwrap().len();
+    let workers = super::get_json(admin, "/api/v1/workers").1["workers"].as_array().unwrap().len();
     let per_worker = after.keys().filter(|name| name.starts_with("tidings_worker_")).count();
     assert_eq!(per_worker, 2 * workers);
     // The series of health checks appear with the first one: two transports in two families.
@@ -151,31 +146,30 @@ async fn metrics_reflect_announces() {
         after.len()
     );
     assert!(!after.keys().any(|name| name.contains("198.51")));
-    node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_metrics_require_data_directory() {
-    let (without, admin) = node(settings()).await;
-    assert!(!scrape(admin).await.keys().any(|name| name.starts_with("tidings_snapshot")));
-    assert!(get_json(admin, "/api/v1/node").await.1["snapshots"].is_null());
-    without.stop().await;
+#[test]
+fn snapshot_metrics_require_data_directory() {
+    let (without, admin) = node(settings());
+    assert!(!scrape(admin).keys().any(|name| name.starts_with("tidings_snapshot")));
+    assert!(get_json(admin, "/api/v1/node").1["snapshots"].is_null());
+    without.stop();
 
     let unused = tempfile::tempdir().unwrap();
     let mut hourly = settings();
     (hourly.node.data_dir, hourly.node.snapshot_interval) = (Some(unused.path().into()), Duration::from_secs(3600));
-    let (early, admin) = node(hourly).await;
-    assert!(get_json(admin, "/api/v1/node").await.1["snapshots"]["last"].is_null());
-    early.stop().await;
+    let (early, admin) = node(hourly);
+    assert!(get_json(admin, "/api/v1/node").1["snapshots"]["last"].is_null());
+    early.stop();
 
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
     (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
-    let (first, admin) = node(settings.clone()).await;
-    announce(&first, 1000, 5, Event::Started, false).await;
-    let records = async || scrape(admin).await["tidings_snapshot_last_records"];
-    eventually("a snapshot has all five peers", async || records().await == 5.0).await;
-    let metrics = scrape(admin).await;
+    let (first, admin) = node(settings.clone());
+    announce(&first, 1000, 5, Event::Started, false);
+    let records = || scrape(admin)["tidings_snapshot_last_records"];
+    wait_until("a snapshot has all five peers", || records() == 5.0);
+    let metrics = scrape(admin);
     let age =
         std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - metrics["tidings_snapshot_last_timestamp_seconds"];
     assert!((0.0..3600.0).contains(&age), "{age}");
@@ -185,19 +179,18 @@ async fn snapshot_metrics_require_data_directory() {
         (metrics["tidings_snapshot_errors_total"], metrics["tidings_snapshot_restored_records_total"]),
         (0.0, 0.0)
     );
-    first.stop().await;
+    first.stop();
 
-    let (second, admin) = node(settings.clone()).await;
-    let report = get_json(admin, "/api/v1/node").await.1;
+    let (second, admin) = node(settings.clone());
+    let report = get_json(admin, "/api/v1/node").1;
     assert_eq!(report["snapshots"]["restored_records"], 5, "{report:#}");
-    second.stop().await;
+    second.stop();
     for entry in std::fs::read_dir(dir.path().join("snapshot")).unwrap() {
         let path = entry.unwrap().path();
         if !path.ends_with("site") {
             std::fs::write(path, "torn").unwrap();
         }
     }
-    let (third, admin) = node(settings).await;
-    assert!(scrape(admin).await["tidings_snapshot_corrupt_files_total"] >= 1.0);
-    third.stop().await;
+    let (_third, admin) = node(settings);
+    assert!(scrape(admin)["tidings_snapshot_corrupt_files_total"] >= 1.0);
 }

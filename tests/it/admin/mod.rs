@@ -17,52 +17,50 @@ use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 
 use serde_json::Value;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
-use tidings_node::server::{Launch, Node};
+use tidings_node::server::Launch;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::http;
 use tidings_tracker::partition::OwnerIndex;
-use tokio::sync::oneshot;
 
 const HASH: InfoHash = InfoHash([0xab; 20]);
 
 fn settings() -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = local_settings(1);
     settings.announce.udp_listen = vec!["127.0.0.1:0".parse().unwrap(), "[::]:0".parse().unwrap()];
     settings.announce.http_listen = vec!["0.0.0.0:0".parse().unwrap(), "[::1]:0".parse().unwrap()];
-    settings.announce.threads = 1;
-    settings.admin.listen = Some("127.0.0.1:0".parse().unwrap());
     settings.node.id = "test-1".into();
     settings
 }
 
-async fn node(settings: Settings) -> (Node, SocketAddr) {
+fn node(settings: Settings) -> (Node, SocketAddr) {
     let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
-    let node = Node::launch(launch, settings, Arc::new(SystemClock::start()), None).await.unwrap();
-    let admin = node.addrs().admin.unwrap();
+    let node = Node::launch(launch, settings, Arc::new(SystemClock::start()), None).unwrap();
+    let admin = node.admin();
     (node, admin)
 }
 
 /// Sends `METHOD TARGET` and returns the response's status, head and body.
-async fn request(admin: SocketAddr, line: &str) -> (u16, String, String) {
-    let reply = tokio::task::block_in_place(|| http::send(admin, line, "")).unwrap();
+fn request(admin: SocketAddr, line: &str) -> (u16, String, String) {
+    let reply = http::send(admin, line, "").unwrap();
     (reply.status, reply.head.clone(), reply.text())
 }
 
-async fn get(admin: SocketAddr, path: &str) -> (u16, String) {
-    let (status, _, body) = request(admin, &format!("GET {path}")).await;
+fn get(admin: SocketAddr, path: &str) -> (u16, String) {
+    let (status, _, body) = request(admin, &format!("GET {path}"));
     (status, body)
 }
 
-async fn get_json(admin: SocketAddr, path: &str) -> (u16, Value) {
-    let (status, body) = get(admin, path).await;
+fn get_json(admin: SocketAddr, path: &str) -> (u16, Value) {
+    let (status, body) = get(admin, path);
     (status, serde_json::from_str(&body).unwrap())
 }
 
 /// Returns the samples of `/metrics` by name and labels. Panics on an invalid exposition.
-async fn scrape(admin: SocketAddr) -> HashMap<String, f64> {
-    let (status, head, body) = request(admin, "GET /metrics").await;
+fn scrape(admin: SocketAddr) -> HashMap<String, f64> {
+    let (status, head, body) = request(admin, "GET /metrics");
     assert_eq!(status, 200);
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
     let mut helped = HashSet::new();
@@ -96,11 +94,10 @@ fn metric(sample: &str) -> &str {
 }
 
 /// Announces `count` peers on consecutive ports.
-async fn announce(node: &Node, port: u16, count: u16, event: Event, seeder: bool) {
+fn announce(node: &Node, port: u16, count: u16, event: Event, seeder: bool) {
     for port in port..port + count {
         let peer = PeerAddr::new("198.51.100.7".parse().unwrap(), port);
-        let announce = Announce { info_hash: HASH, peer, event, seeder, num_want: 0 };
-        node.router().announce(announce).await.unwrap();
+        node.announce(Announce { info_hash: HASH, peer, event, seeder, num_want: 0 });
     }
 }
 
@@ -111,11 +108,11 @@ struct Hang {
 
 impl Hang {
     /// Returns once the thread is blocked.
-    async fn start(node: &Node) -> Self {
+    fn start(node: &Node) -> Self {
         let (release, released) = mpsc::channel::<()>();
-        let (block, blocked) = oneshot::channel();
+        let (block, blocked) = mpsc::channel();
         let router = node.router().clone();
-        tokio::spawn(async move {
+        node.runtime.spawn(async move {
             let visit = move |_: &mut _, _| {
                 let _ = block.send(());
                 // Returns when the sender is dropped.
@@ -123,7 +120,7 @@ impl Hang {
             };
             router.visit_owner(OwnerIndex(0), visit).await
         });
-        blocked.await.unwrap();
+        blocked.recv().unwrap();
         Self { _release: release }
     }
 }

@@ -5,33 +5,31 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
-use tidings_node::server::Node;
+use tidings_testkit::node::Node;
+use tidings_node::server::Launch;
 use tidings_protocol::Event;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_testkit::http;
 use tidings_testkit::openapi::violations;
-use tidings_testkit::wait::eventually;
+use tidings_testkit::wait::wait_for;
 
 use super::{HASH, announce, get, get_json, node, request, settings};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_match_openapi_document() {
+#[test]
+fn responses_match_openapi_document() {
     let mut settings = settings();
     settings.telemetry.sample_ratio = tidings_config::SampleRatio::Fixed(1.0);
     let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
-    let node = Node::start(settings, Arc::new(SystemClock::start()), export.as_ref()).await.unwrap();
-    let admin = node.addrs().admin.unwrap();
-    let http = node.addrs().http[0];
-    announce(&node, 1000, 3, Event::Started, false).await;
-    tokio::task::block_in_place(|| http::announce(http, &HASH.0, 7, ""));
-    let mut trace = String::new();
-    eventually("the announce is traced", async || {
-        let (_, list) = get_json(admin, "/api/v1/traces").await;
-        trace = list["traces"][0]["id"].as_str().unwrap_or_default().to_owned();
-        !trace.is_empty()
-    })
-    .await;
-    let (_, document) = get_json(admin, "/api/v1/openapi.json").await;
+    let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
+    let node = Node::launch(launch, settings, Arc::new(SystemClock::start()), export.as_ref()).unwrap();
+    let admin = node.admin();
+    let http = node.http();
+    announce(&node, 1000, 3, Event::Started, false);
+    http::announce(http, &HASH.0, 7, "");
+    let trace = wait_for("the announce is traced", || {
+ get_json(admin, "/api/v1/traces").1["traces"][0]["id"].as_str().map(str::to_owned)
+});
+    let (_, document) = get_json(admin, "/api/v1/openapi.json");
     let described: BTreeSet<&str> = document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
 
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/admin-api.md")).unwrap();
@@ -49,25 +47,24 @@ async fn responses_match_openapi_document() {
             || path.starts_with("/api/v1/private")
         {
             // This node has no token. `acl.rs` covers authorized requests.
-            assert_eq!(get(admin, &target).await.0, 403, "{path}");
+            assert_eq!(get(admin, &target).0, 403, "{path}");
         } else if path.ends_with("openapi.json") {
             assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         } else if has_get {
-            let (status, mut response) = get_json(admin, &target).await;
+            let (status, mut response) = get_json(admin, &target);
             assert_eq!(status, 200, "{path}: {response:#}");
             assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
             response.as_object_mut().unwrap().insert("invented".into(), Value::Null);
             assert_eq!(violations(&document, path, &response).len(), 1, "undocumented fields must be detected");
         } else {
-            assert_eq!(request(admin, &format!("GET {path}")).await.0, 405, "{path}");
+            assert_eq!(request(admin, &format!("GET {path}")).0, 405, "{path}");
         }
     }
-    node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn api_errors_are_problem_details() {
-    let (node, admin) = node(settings()).await;
+#[test]
+fn api_errors_are_problem_details() {
+    let (_node, admin) = node(settings());
     for (line, status, detail) in [
         ("GET /api/v1/swarms/xyz", 400, "40 hexadecimal digits"),
         ("GET /api/v1/swarms/%ff", 400, "40 hexadecimal digits"),
@@ -77,14 +74,13 @@ async fn api_errors_are_problem_details() {
         ("DELETE /api/v1/leave", 405, "method not allowed"),
         ("POST /api/v1/leave", 403, "admin.token_file"),
     ] {
-        let (actual, head, body) = request(admin, line).await;
+        let (actual, head, body) = request(admin, line);
         assert!(actual == status && head.contains("content-type: application/problem+json"), "{line}: {head}");
         let problem: Value = serde_json::from_str(&body).unwrap();
         assert_eq!((&problem["type"], &problem["status"]), (&"about:blank".into(), &status.into()), "{line}");
         assert!(problem["detail"].as_str().unwrap().contains(detail), "{line}: {body}");
         assert!(!problem["title"].as_str().unwrap().is_empty());
     }
-    let (_, head, _) = request(admin, "GET /unknown").await;
+    let (_, head, _) = request(admin, "GET /unknown");
     assert!(head.contains("text/plain"), "{head}");
-    node.stop().await;
 }

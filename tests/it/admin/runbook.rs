@@ -3,8 +3,7 @@
 use tidings_api::ApiClient;
 use tidings_config::Settings;
 use tidings_testkit::http;
-use tidings_testkit::wait::eventually;
-use tokio::task::block_in_place;
+use tidings_testkit::wait::wait_until;
 
 use super::{get, node, settings};
 
@@ -13,14 +12,13 @@ fn quoted<'a>(text: &'a str, before: &str) -> Vec<&'a str> {
     text.split(before).skip(1).map(|rest| rest.split_once('"').unwrap().0).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn links_of_alerts_and_of_the_page_itself_have_targets() {
-    let (_node, admin) = node(settings()).await;
+#[test]
+fn links_of_alerts_and_of_the_page_itself_have_targets() {
+    let (_node, admin) = node(settings());
     // The name is not an allowed host, for which other pages are refused.
-    let mut stream = std::net::TcpStream::connect(admin).unwrap();
-    let request = b"GET /runbook HTTP/1.1\r\nHost: tracker.example.org\r\nConnection: close\r\n\r\n";
-    std::io::Write::write_all(&mut stream, request).unwrap();
-    let page = block_in_place(|| std::io::read_to_string(stream)).unwrap();
+    let mut connection = http::Connection::open(admin);
+connection.send("GET /runbook HTTP/1.1\r\nHost: tracker.example.org\r\nConnection: close\r\n\r\n");
+let page = String::from_utf8(connection.rest()).unwrap();
     assert!(page.starts_with("HTTP/1.1 200"), "{page}");
 
     let rules = tidings_tools::slo::rules(&Settings::default(), tidings_telemetry::slo::RUNBOOK);
@@ -35,19 +33,18 @@ async fn links_of_alerts_and_of_the_page_itself_have_targets() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn condition_links_to_the_address_that_the_client_used() {
+#[test]
+fn condition_links_to_the_address_that_the_client_used() {
     let mut settings = settings();
     settings.limits.max_swarms = 1;
-    let (node, admin) = node(settings).await;
+    let (node, admin) = node(settings);
     let tracker = node.addrs().http[1];
     let base = format!("http://localhost:{}", admin.port());
     let client = ApiClient::new(&base, None);
     let link = format!("{base}/runbook#store_full");
-    eventually("the condition has the link", async || {
-        block_in_place(|| http::announce(tracker, &[1; 20], 1, ""));
-        client.nodes().await.unwrap().conditions.iter().any(|condition| condition.runbook == link)
-    })
-    .await;
-    assert!(get(admin, "/runbook").await.1.contains("<h3 id=\"store_full\">"));
+    wait_until("the condition has the link", || {
+        http::announce(tracker, &[1; 20], 1, "");
+        node.runtime.block_on(client.nodes()).unwrap().conditions.iter().any(|condition| condition.runbook == link)
+    });
+    assert!(get(admin, "/runbook").1.contains("<h3 id=\"store_full\">"));
 }

@@ -11,15 +11,15 @@ use super::{announce, settings};
 
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/admin/schemathesis.toml");
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "needs schemathesis"]
-async fn api_conforms_to_openapi_document() {
+fn api_conforms_to_openapi_document() {
     let dir = TempDir::new().unwrap();
     // Only a private tracker has all endpoints.
     let mut settings = settings();
     settings.private.enabled = true;
-    let (node, admin, token) = start_with_token(settings, &dir).await;
-    announce(&node, 1000, 3, Event::Started, false).await;
+    let (node, admin, token) = start_with_token(settings, &dir);
+    announce(&node, 1000, 3, Event::Started, false);
     let mut command = Command::new("schemathesis");
     command.args([
         "--config-file",
@@ -33,11 +33,10 @@ async fn api_conforms_to_openapi_document() {
     ]);
     command.args(["--max-examples", choose("30", "1000"), "--header", token.trim()]);
     command.arg(format!("http://{admin}/api/v1/openapi.json")).current_dir(&dir);
-    let output = tokio::task::block_in_place(|| command.output()).unwrap();
+    let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}");
     let mut figures = Figures::default();
     figures.check("Schemathesis result", output.status, "exit status: 0", output.status.success());
     figures.assert_passed();
-    node.stop().await;
 }

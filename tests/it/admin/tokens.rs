@@ -6,11 +6,11 @@ use tempfile::TempDir;
 use super::acl::{node_with_token, send};
 use super::get_json;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn protected_operations_require_the_token() {
+#[test]
+fn protected_operations_require_the_token() {
     let dir = TempDir::new().unwrap();
-    let (node, admin, _) = node_with_token(&dir).await;
-    let (_, document) = get_json(admin, "/api/v1/openapi.json").await;
+    let (_node, admin, _) = node_with_token(&dir);
+    let (_, document) = get_json(admin, "/api/v1/openapi.json");
     let needs_token = |operation: &Value| {
         let parameters = operation["parameters"].as_array();
         parameters.is_some_and(|all| all.iter().any(|parameter| parameter["name"] == "authorization"))
@@ -33,5 +33,4 @@ async fn protected_operations_require_the_token() {
         }
     }
     assert!(tried > changes && changes > 4, "{tried} operations need the token, {changes} change something");
-    node.stop().await;
 }

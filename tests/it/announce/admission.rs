@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
+use tidings_testkit::clock::TestClock;
+use tidings_testkit::node::Node;
 use tidings_api::{AclAction, AclName, AclRequest};
 use tidings_config::Settings;
 use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
@@ -15,7 +17,7 @@ use tidings_testkit::udp_proxy::forwarder;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::access::{FileLists, Refusal, TorrentList};
 
-use super::node::{Node, settings};
+use super::settings;
 
 const CLIENT_IP: [u8; 4] = [127, 3, 0, 1];
 const FORWARDED_FOR: &str = "x-forwarded-for: 127.3.0.1\r\n";
@@ -54,16 +56,17 @@ fn start(rule: Refusal) -> Node {
         Refusal::EmergencyRateLimit => emergency.max_requests_per_second = 5,
         _ => {}
     }
-    let node = Node::start(settings);
+    let clock = TestClock::skewed(0);
+    let node = Node::with_clock(settings, clock.clone());
     // Keeps the quotas from refilling.
-    node.clock.freeze();
+    clock.freeze();
     node
 }
 
 /// Arranges for `rule` to reject the next request. `succeed` sends a request and asserts that it is served.
 fn arm(node: &Node, rule: Refusal, succeed: impl Fn()) {
     succeed();
-    let context = node.get().context();
+    let context = node.context();
     let access = &context.udp.access;
     match rule {
         Refusal::EmergencyRateLimit => {
@@ -97,15 +100,15 @@ fn arm(node: &Node, rule: Refusal, succeed: impl Fn()) {
 
 /// Counts the leechers without going through admission.
 fn leechers(node: &Node) -> u32 {
-    node.runtime.block_on(node.get().router().scrape(&[InfoHash(HASH)])).unwrap()[0].leechers
+    node.runtime.block_on(node.router().scrape(&[InfoHash(HASH)])).unwrap()[0].leechers
 }
 
 fn direct_client(node: &Node) -> Client {
-    Client::from_address(node.get().addrs().udp[0], CLIENT_IP)
+    Client::from_address(node.addrs().udp[0], CLIENT_IP)
 }
 
 fn proxied_client(node: &Node) -> Client {
-    Client::from_address(forwarder(node.get().addrs().udp_proxied[0]), CLIENT_IP)
+    Client::from_address(forwarder(node.addrs().udp_proxied[0]), CLIENT_IP)
 }
 
 fn counted(node: &Node, transport: Transport, request: Request, reason: Reason) -> u64 {
@@ -113,7 +116,7 @@ fn counted(node: &Node, transport: Transport, request: Request, reason: Reason) 
         Request::Announce => Action::Announce,
         Request::Scrape => Action::Scrape,
     };
-    node.get().context().outcomes.requests(transport, Family::V4, action, reason)
+    node.context().outcomes.requests(transport, Family::V4, action, reason)
 }
 
 fn check_udp(connect: fn(&Node) -> Client) {
@@ -155,7 +158,7 @@ fn http_enforces_every_rule() {
     for (request, rule, reason) in CASES {
         let node = start(rule);
         let case = format!("{request:?}, {rule:?}");
-        let get = |target: String| http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body;
+        let get = |target: String| http::get_with(node.http(), &target, FORWARDED_FOR).body;
         let failure = |port| match request {
             Request::Announce => read_announce(&get(http::announce_target(&HASH, port, ""))).err(),
             Request::Scrape => read_scrape(&get(format!("/scrape?info_hash={}", http::escaped(&HASH)))).err(),
@@ -177,7 +180,7 @@ fn scrapes_hide_denied_torrents() {
     direct.announce(&leecher(1));
     let visible_leechers = || {
         let target = format!("/scrape?info_hash={}", http::escaped(&HASH));
-        let files = read_scrape(&http::get_with(node.get().addrs().http[0], &target, FORWARDED_FOR).body).unwrap();
+        let files = read_scrape(&http::get_with(node.http(), &target, FORWARDED_FOR).body).unwrap();
         (direct.scrape(&[HASH])[0][2], proxied.scrape(&[HASH])[0][2], files.first().map(|(_, counts)| counts.leechers))
     };
     arm(&node, Refusal::DeniedTorrent, || assert_eq!(visible_leechers(), (1, 1, Some(1))));

@@ -1,12 +1,13 @@
 //! The peers of a blocked host leave the replies.
 
 use ipnet::IpNet;
+use tidings_testkit::node::Node;
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{Announce, HASH, leecher};
 use tidings_testkit::wait::assert_converges;
 use tidings_tracker::access::FileLists;
 
-use super::node::{Node, settings};
+use super::settings;
 
 const BLOCKED: &str = "203.0.113.1";
 const EXEMPT: &str = "203.0.113.2";
@@ -17,9 +18,9 @@ fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     settings.rate_limit.exempt_networks = vec![format!("{EXEMPT}/32").parse().unwrap()];
     let node = Node::start(settings);
-    let access = &node.get().context().udp.access;
+    let access = &node.context().udp.access;
     let announce = |client: &str, port| {
-        http::announce_for(client, node.get().addrs().http[0], &Announce { event: 0, ..leecher(port) })
+        http::announce_for(client, node.http(), &Announce { event: 0, ..leecher(port) })
     };
     let addresses = |client| http::peer_addresses(&announce(client, 1));
     let leechers = || [node.v4(), node.v6()].map(|client| client.scrape(&[HASH])[0][2]);

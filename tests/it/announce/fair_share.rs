@@ -2,10 +2,11 @@
 
 use std::net::Ipv6Addr;
 
+use tidings_testkit::node::Node;
 use tidings_testkit::http::{self, Reply, compact_peers};
 use tidings_testkit::udp_client::{Announce, leecher};
 
-use super::node::{Node, settings};
+use super::settings;
 
 const SEEDER: u8 = 0;
 const LEECHER: u8 = 1;
@@ -18,7 +19,7 @@ fn node() -> Node {
 
 fn announce(node: &Node, client: &str, port: u16, left: u8) -> Reply {
     let announce = Announce { left: left.into(), event: 0, num_want: 50, ..leecher(port) };
-    http::announce_for(client, node.get().addrs().http[0], &announce)
+    http::announce_for(client, node.http(), &announce)
 }
 
 #[test]

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_testkit::node::Node;
 use tidings_protocol::InfoHash;
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::OwnerIndex;
 
-use super::node::{Node, settings};
+use super::settings;
 
 fn swarm(number: u8) -> Announce {
     Announce { info_hash: [number.wrapping_mul(151); 20], ..leecher(1) }
@@ -17,7 +18,7 @@ fn swarm(number: u8) -> Announce {
 fn owner_panic_is_isolated_and_counted() {
     let node = Node::start(settings());
     let client = node.v4();
-    let router = node.get().router();
+    let router = node.router();
     let owner_of = |number| router.owners().owner_of_swarm(router.owners().hash(&InfoHash(swarm(number).info_hash)));
     for number in 0..64 {
         client.announce(&swarm(number));
@@ -46,7 +47,7 @@ fn trap_37_slow_owner_queue_is_bounded() {
     let mut settings = settings();
     settings.limits.max_in_flight = 16;
     let node = Node::start(settings);
-    let router = node.get().router();
+    let router = node.router();
     // The kernel picks the socket by source port, so use enough clients to reach both threads.
     let clients: Vec<Client> = (0..16).map(|_| node.v4()).collect();
     let owners = router.owners();

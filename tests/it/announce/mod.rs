@@ -6,8 +6,14 @@ mod counts;
 mod fair_share;
 mod faults;
 mod lifecycle;
-mod node;
 mod proxied;
 mod requests;
 mod scrapes;
 mod threads;
+
+/// Returns settings with two threads and without the admin server, so that all requests are the test's own.
+fn settings() -> tidings_config::Settings {
+    let mut settings = tidings_testkit::node::local_settings(2);
+    settings.admin.listen = None;
+    settings
+}

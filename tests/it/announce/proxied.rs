@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, UdpSocket};
 
+use tidings_testkit::node::Node;
 use tidings_protocol::answered_by::WHICH_NODE;
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::{PROXY_IP, forwarder, header};
 
-use super::node::{Node, settings};
+use super::settings;
 
 fn node() -> Node {
     let mut settings = settings();
@@ -18,8 +19,8 @@ fn node() -> Node {
 #[test]
 fn supports_client_stats_and_node_identity() {
     let node = node();
-    let context = &node.get().context().udp;
-    let client = Client::new(forwarder(node.get().addrs().udp_proxied[0]));
+    let context = &node.context().udp;
+    let client = Client::new(forwarder(node.addrs().udp_proxied[0]));
     let request = [&head(client.id, SCRAPE, 9)[..], &WHICH_NODE.0].concat();
     assert_eq!(client.error(&request), context.answered_by.to_string());
     // Only one request in 16 is sampled.
@@ -33,8 +34,8 @@ fn supports_client_stats_and_node_identity() {
 #[test]
 fn uses_client_address_from_trusted_header() {
     let node = node();
-    let direct = node.get().addrs().udp[0];
-    let proxied = node.get().addrs().udp_proxied[0];
+    let direct = node.addrs().udp[0];
+    let proxied = node.addrs().udp_proxied[0];
     let proxy = forwarder(proxied);
 
     let [one, two] = ["127.3.0.1", "127.3.0.2"].map(|ip| Client::from_address(proxy, ip.parse::<IpAddr>().unwrap()));

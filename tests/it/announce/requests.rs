@@ -4,13 +4,15 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_testkit::clock::TestClock;
+use tidings_testkit::node::Node;
 use tidings_testkit::http;
 use tidings_testkit::udp_client::{
     ANNOUNCE, Announce, COMPLETED, CONNECT, CONNECT_MAGIC, Client, ERROR, HASH, SCRAPE, STARTED, STOPPED, be32, head,
     leecher, socket,
 };
 
-use super::node::{Node, settings};
+use super::settings;
 
 fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -18,14 +20,15 @@ fn local(port: u16) -> SocketAddr {
 
 #[test]
 fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
-    let node = Node::start(settings());
+    let clock = TestClock::skewed(0);
+    let node = Node::with_clock(settings(), clock.clone());
     let client = node.v4();
     client.announce(&leecher(1));
     for minutes in [5, 54] {
-        node.clock.advance(Duration::from_mins(minutes));
+        clock.advance(Duration::from_mins(minutes));
         client.announce(&leecher(1));
     }
-    node.clock.advance(Duration::from_mins(2));
+    clock.advance(Duration::from_mins(2));
     for id in [client.id, 0, u64::MAX, CONNECT_MAGIC, client.id ^ 1] {
         let announce = leecher(1).bytes(id, 5);
         assert_eq!(client.error(&announce), "connection id expired, connect again");
@@ -42,7 +45,7 @@ fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
 fn trap_02_id_survives_port_change() {
     let node = Node::start(settings());
     let first = node.v4();
-    let other = Client { socket: socket(node.get().addrs().udp[0]), id: first.id };
+    let other = Client { socket: socket(node.addrs().udp[0]), id: first.id };
     assert_ne!(first.socket.local_addr().unwrap(), other.socket.local_addr().unwrap());
     assert_eq!(other.announce(&leecher(1)).leechers, 1);
 }
@@ -55,9 +58,9 @@ fn trap_03_nodes_sharing_secret_accept_id() {
     settings.cluster.secret_file = Some(secret.path().to_owned());
     let one = Node::start(settings.clone());
     let other = Node::start(settings);
-    let foreign = Node::start(super::node::settings());
+    let foreign = Node::start(super::settings());
     let client = one.v4();
-    let at = |node: &Node| Client { socket: socket(node.get().addrs().udp[0]), id: client.id };
+    let at = |node: &Node| Client { socket: socket(node.addrs().udp[0]), id: client.id };
     assert_eq!(at(&other).announce(&leecher(1)).leechers, 1);
     at(&foreign).error(&leecher(1).bytes(client.id, 5));
 }
@@ -169,7 +172,7 @@ fn trap_20_unknown_size_counts_as_leecher() {
 fn trap_21_no_amplification_for_unverified_sources() {
     let node = Node::start(settings());
     let client = node.v4();
-    let socket = socket(node.get().addrs().udp[0]);
+    let socket = socket(node.addrs().udp[0]);
     let full = [&leecher(1).bytes(client.id ^ 1, 0)[..], &[0; 100]].concat();
     let mut sent = 0;
     let mut replies = 0;
@@ -227,7 +230,7 @@ fn trap_23_stopped_yields_no_peers_or_swarm() {
     let reply = client.announce(&stopped(1));
     assert_eq!((reply.leechers, reply.seeders, reply.peers.len()), (0, 0, 0));
     let hash = tidings_protocol::InfoHash(HASH);
-    let visit = node.get().router().visit(&hash, |partitions, _| partitions.v4.is_empty());
+    let visit = node.router().visit(&hash, |partitions, _| partitions.v4.is_empty());
     assert!(node.runtime.block_on(visit).unwrap(), "stopped created a swarm");
     for port in 1..=5 {
         client.announce(&leecher(port));
@@ -284,7 +287,7 @@ fn trap_08_forwarded_mapped_address_is_ipv4() {
     let node = Node::start(settings);
     let announce = |client: &str, port: u16| {
         let target = http::announce_target(&HASH, port, "");
-        http::get_with(node.get().addrs().http[0], &target, &format!("x-forwarded-for: {client}\r\n"))
+        http::get_with(node.http(), &target, &format!("x-forwarded-for: {client}\r\n"))
     };
     announce("::ffff:198.51.100.7", 0x1234);
     let reply = announce("198.51.100.8", 1);

@@ -1,8 +1,9 @@
 //! Scrapes over UDP, which are positional.
 
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{Announce, HASH, SCRAPE, head, leecher, scraped};
 
-use super::node::{Node, settings};
+use super::settings;
 
 /// Info hashes that spread over all partitions.
 fn hash(number: u8) -> [u8; 20] {
@@ -17,7 +18,7 @@ fn scrape_stats_count_client_not_software() {
     for _ in 0..200 {
         client.scrape(&[HASH, hash(1)]);
     }
-    let context = node.get().context();
+    let context = node.context();
     let stats = context.udp.access.stats();
     assert!(!stats.busiest(context.clock.now(), 1).is_empty());
     assert_eq!(stats.programs()["other"], 0);

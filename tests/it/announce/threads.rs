@@ -4,19 +4,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
+use tidings_testkit::node::Node;
 use tidings_testkit::traffic;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::OwnerIndex;
 
-use super::node::{Node, settings};
+use super::settings;
 
 const THREADS: usize = 4;
 const SWARMS: u8 = 32;
 
 /// Returns the name of each owner's thread, which first spends `work`; `None` if the owner is too busy to tell.
 fn owner_threads(node: &Node, work: Duration) -> Vec<Option<String>> {
-    let router = node.get().router();
+    let router = node.router();
     let visit = move |_: &mut _, _| {
         thread::sleep(work);
         thread::current().name().unwrap().to_owned()
@@ -32,7 +33,7 @@ fn spread_over(active: usize) -> Vec<Option<String>> {
 
 /// Returns the number of threads that send any of the replies to 64 new clients.
 fn replying_threads(node: &Node) -> usize {
-    let sent = || node.get().context().outboxes.iter().map(|outbox| outbox.sent()).collect::<Vec<_>>();
+    let sent = || node.context().outboxes.iter().map(|outbox| outbox.sent()).collect::<Vec<_>>();
     let before = sent();
     for _ in 0..64 {
         node.v4();
@@ -66,7 +67,7 @@ fn owners_gather_on_one_thread_and_spread_under_load_without_losing_a_peer() {
             wait_until("all threads run owners", || owner_threads(&node, work) == spread_over(THREADS));
         }
     });
-    assert_eq!(node.get().router().owners().restarts.load(Relaxed), 0);
+    assert_eq!(node.router().owners().restarts.load(Relaxed), 0);
 }
 
 #[test]

@@ -1,15 +1,13 @@
 //! Data residency: other regions learn at most the number of a region's peers.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidings_common::clock::SystemClock;
 use tidings_common::faults;
 use tidings_config as config;
-use tidings_node::server::Node;
+use tidings_testkit::node::Node;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
@@ -109,20 +107,13 @@ fn violations_are_rejected_and_counted() {
     // us-1 runs in this process, where the fault can be enabled.
     faults::VIOLATE_RESIDENCY.set(true);
     let settings = config::load(Some(&cluster.config("us-1")), [], &["cluster.replicate=counts".to_owned()]).unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let node = runtime.block_on(Node::start(settings, Arc::new(SystemClock::start()), None)).unwrap();
-    wait_until("the nodes see each other", || {
-        let status = cluster.try_status("eu-1");
-        status.is_some_and(|status| {
-            status["members"].as_array().unwrap().iter().all(|it| it["state"] == "up")
-                && status["members"].as_array().unwrap().len() == 2
-        })
-    });
+    let node = Node::start(settings);
+wait_until("the nodes see each other", || cluster.members_up("eu-1") == 2);
     announce(&cluster, "us-1", Ipv4Addr::new(127, 0, 0, 1), 7002);
     wait_until("the record is rejected", || {
         cluster.metric("eu-1", "tidings_data_residency_violations_total", &[]) > 0.0
     });
     assert_eq!(announce(&cluster, "eu-1", Ipv4Addr::new(127, 0, 0, 1), 7001), []);
-    runtime.block_on(node.stop());
+    node.stop();
     faults::VIOLATE_RESIDENCY.set(false);
 }

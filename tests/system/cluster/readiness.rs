@@ -1,40 +1,28 @@
 //! Readiness of in-process nodes that are excluded or isolated from their cluster.
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
+use tidings_testkit::node::{Node, local_settings};
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::identity::{ClusterId, Label, Mode};
 use tidings_config::Settings;
-use tidings_node::server::{Node, Secret};
+use tidings_node::server::Secret;
 use tidings_swarm::PartitionCount;
 use tidings_testkit::clock::TestClock;
-use tidings_testkit::http;
-use tidings_testkit::wait::eventually;
-use tokio::task::block_in_place;
-
-const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
-
-fn free_udp_addr() -> SocketAddr {
-    UdpSocket::bind(LOCALHOST).unwrap().local_addr().unwrap()
-}
-
-fn free_tcp_addr() -> SocketAddr {
-    TcpListener::bind(LOCALHOST).unwrap().local_addr().unwrap()
-}
+use tidings_testkit::{http, traffic};
+use tidings_testkit::wait::wait_until;
 
 pub(super) fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
-    let mut settings = Settings::default();
+    let mut settings = local_settings(1);
     settings.node.id = id.into();
-    (settings.announce.udp_listen, settings.announce.http_listen) = (vec![LOCALHOST], vec![LOCALHOST]);
-    settings.announce.threads = 1;
-    settings.admin.listen = Some(LOCALHOST);
     let cluster = &mut settings.cluster;
     (cluster.gossip_listen, cluster.rpc_listen) = (Some(free_udp_addr()), Some(free_tcp_addr()));
     cluster.partitions = 8;
@@ -46,7 +34,7 @@ pub(super) fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
 }
 
 fn get(node: &Node, path: &str) -> (u16, Value, String) {
-    let reply = block_in_place(|| http::get(node.addrs().admin.unwrap(), path));
+    let reply = http::get(node.admin(), path);
     let text = reply.text();
     (reply.status, serde_json::from_str(&text).unwrap_or_default(), text)
 }
@@ -65,60 +53,53 @@ fn members_up(node: &Node) -> Vec<String> {
     members.map(|member| member["id"].as_str().unwrap().to_owned()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow"]
-async fn clock_skew_fails_readiness_until_corrected() {
+fn clock_skew_fails_readiness_until_corrected() {
     let dir = TempDir::new().unwrap();
     let a = settings(dir.path(), "a", &[]);
     let seeds = [a.cluster.gossip_listen.unwrap()];
     let b = settings(dir.path(), "b", &seeds);
     let c = settings(dir.path(), "c", &seeds);
     let clocks = [0, 0, -86_400].map(TestClock::skewed);
-    let [a, b, c] = [(a, 0), (b, 1), (c, 2)].map(|(settings, at)| {
-        let clock: Arc<dyn Clock> = clocks[at].clone();
-        async move { Node::start(settings, clock, None).await.unwrap() }
-    });
-    let (a, b, c) = tokio::join!(a, b, c);
+    let nodes = traffic::concurrently([(a, 0), (b, 1), (c, 2)], |(it, at)| Node::with_clock(it, clocks[at].clone()));
+let [a, b, c] = &nodes[..] else { unreachable!() };
 
-    eventually("c is not ready", async || {
-        let (ready, error) = readiness(&c);
+    wait_until("c is not ready", || {
+        let (ready, error) = readiness(c);
         !ready
             && error.starts_with("c reports: the clock of node a is 86400.")
             && error.contains("ahead of this node's")
-    })
-    .await;
-    for node in [&a, &b] {
-        eventually("a and b form a ready cluster", async || members_up(node) == ["a", "b"] && readiness(node).0).await;
+    });
+    for node in [a, b] {
+        wait_until("a and b form a ready cluster", || members_up(node) == ["a", "b"] && readiness(node).0);
     }
-    eventually("the skew is in the status", async || {
-        let (_, status, _) = get(&a, "/api/v1/cluster");
+    wait_until("the skew is in the status", || {
+        let (_, status, _) = get(a, "/api/v1/cluster");
         let clocks = status["clocks"].as_array().unwrap();
         clocks.iter().any(|clock| {
             clock["node"] == "c" && clock["rejected"] == true && clock["skew_seconds"].as_f64().unwrap() < -86_399.0
         }) && status["conditions"].to_string().contains("the clock of node c")
-    })
-    .await;
-    let (_, status, _) = get(&a, "/api/v1/cluster");
+    });
+    let (_, status, _) = get(a, "/api/v1/cluster");
     let conflict = status["conditions"].as_array().unwrap().iter().find(|condition| condition["name"] == "conflict");
     assert_eq!(conflict.unwrap()["subject"], "c", "{status}");
-    let (_, _, metrics) = get(&a, "/metrics");
+    let (_, _, metrics) = get(a, "/metrics");
     assert!(metrics.contains("tidings_cluster_clock_skew_seconds{node=\"c\"} -86"), "{metrics}");
-    let reply = block_in_place(|| http::announce(c.addrs().http[0], &[7; 20], 1, ""));
-    assert!(reply.contains(b"13:tracker stale"), "{} {}", reply.text(), get(&c, "/api/v1/cluster").2);
+    let reply = http::announce(c.addrs().http[0], &[7; 20], 1, "");
+    assert!(reply.contains(b"13:tracker stale"), "{} {}", reply.text(), get(c, "/api/v1/cluster").2);
 
     clocks[2].advance(Duration::from_secs(86_400));
-    for node in [&a, &b, &c] {
-        eventually("all nodes form a ready cluster", async || {
+    for node in [a, b, c] {
+        wait_until("all nodes form a ready cluster", || {
             members_up(node) == ["a", "b", "c"] && readiness(node) == (true, String::new())
-        })
-        .await;
+        });
     }
-    tokio::join!(a.stop(), b.stop(), c.stop());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow"]
-async fn gossip_without_rpc_fails_readiness() {
+fn gossip_without_rpc_fails_readiness() {
     let dir = TempDir::new().unwrap();
     let settings = settings(dir.path(), "a", &[]);
     let secret = Secret::load(&settings).unwrap().fingerprint();
@@ -148,43 +129,32 @@ async fn gossip_without_rpc_fails_readiness() {
         clocks: Arc::default(),
     };
     let transport = SealedTransport::new(&config.cluster, "b".into(), None, clock.clone());
-    let (other, node) = tokio::join!(
-        Membership::start(config, Arc::new(transport), clock.clone()),
-        Node::start(settings, clock.clone(), None)
-    );
-    let other = other.unwrap();
-    let node = node.unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+let other = runtime.block_on(Membership::start(config, Arc::new(transport), clock.clone())).unwrap();
+let node = Node::with_clock(settings, clock);
     other.set_held(PartitionSet::all(PartitionCount::new(8)));
-    eventually("a is not ready", async || {
+    wait_until("a is not ready", || {
         let (ready, error) = readiness(&node);
         !ready && error.starts_with("gossip works, but no other node responds to RPCs")
-    })
-    .await;
-    other.stop().await;
-    node.stop().await;
+    });
+    runtime.block_on(other.stop());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow"]
-async fn last_node_stays_ready() {
+fn last_node_stays_ready() {
     let dir = TempDir::new().unwrap();
     let a = settings(dir.path(), "a", &[]);
     let b = settings(dir.path(), "b", &[a.cluster.gossip_listen.unwrap()]);
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
-    let (a, b) = tokio::join!(Node::start(a, clock.clone(), None), Node::start(b, clock.clone(), None));
-    let a = a.unwrap();
-    let b = b.unwrap();
-    eventually("both nodes are ready and a holds all partitions", async || {
+    let [a, b] = [a, b].map(Node::start);
+    wait_until("both nodes are ready and a holds all partitions", || {
         readiness(&a).0 && readiness(&b).0 && members_up(&a) == ["a", "b"] && get(&a, "/api/v1/cluster").1["held"] == 8
-    })
-    .await;
-    b.stop().await;
+    });
+    b.stop();
     // The links close immediately, but gossip takes seconds to detect the failure.
-    eventually("a reports b as gone", async || {
+    wait_until("a reports b as gone", || {
         assert_eq!(readiness(&a).1, "", "the last node must stay ready");
         let (_, status, _) = get(&a, "/api/v1/cluster");
         status["members"].as_array().unwrap().iter().any(|member| member["state"] == "down")
-    })
-    .await;
-    a.stop().await;
+    });
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_node::server::Node;
+use tidings_testkit::node::Node;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
-use tidings_testkit::wait::eventually;
+use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::{OwnerIndex, SharedStatus};
 
 const SWARMS: u8 = 100;
@@ -38,53 +38,49 @@ fn swarms_on_disk(data_dir: &Path) -> usize {
 }
 
 /// Starts and fills node `a`, then starts node `b`.
-async fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
-    let start = async |name: &str, seeds: &[_]| {
+fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
+    let start = |name: &str, seeds: &[_]| {
         let mut settings = super::readiness::settings(dir, name, seeds);
         (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.join(name)), Duration::from_secs(1));
         (settings.announce.threads, settings.cluster.replicas_per_region) = (1, replicas);
-        Node::start(settings, Arc::new(SlowRestores(SystemClock::start())), None).await.unwrap()
+        Node::with_clock(settings, Arc::new(SlowRestores(SystemClock::start())))
     };
-    let a = start("a", &[]).await;
-    eventually("a holds all partitions", async || status(&a).now.load().held == 8).await;
+    let a = start("a", &[]);
+    wait_until("a holds all partitions", || status(&a).now.load().held == 8);
     for swarm in 1..=SWARMS {
         let info_hash = InfoHash([swarm; 20]);
         let peer = PeerAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 80);
-        let announce = Announce { info_hash, peer, event: Event::Started, seeder: false, num_want: 0 };
-        a.router().announce(announce).await.unwrap();
+        a.announce(Announce { info_hash, peer, event: Event::Started, seeder: false, num_want: 0 });
     }
-    eventually("a has written its swarms", async || swarms_on_disk(&dir.join("a")) == usize::from(SWARMS)).await;
-    let b = start("b", &[a.context().settings.cluster.gossip_listen.unwrap()]).await;
+    wait_until("a has written its swarms", || swarms_on_disk(&dir.join("a")) == usize::from(SWARMS));
+    let b = start("b", &[a.context().settings.cluster.gossip_listen.unwrap()]);
     (a, b)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow"]
-async fn restarted_owner_pulls_nothing_that_is_on_disk() {
+fn restarted_owner_pulls_nothing_that_is_on_disk() {
     let dir = TempDir::new().unwrap();
-    let (a, b) = start_pair(dir.path(), 2).await;
-    eventually("b has written what it pulled", async || {
+    let (_a, b) = start_pair(dir.path(), 2);
+    wait_until("b has written what it pulled", || {
         status(&b).now.load().held == 8 && swarms_on_disk(&dir.path().join("b")) == usize::from(SWARMS)
-    })
-    .await;
+    });
     let received = || b.router().owners().merged.new.load(Relaxed);
     let pulls = status(&b).pulls.load(Relaxed);
     let before = received();
-    let _ = b.router().visit_owner(OwnerIndex(0), |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
-    eventually("the owner's partitions are pulled", async || status(&b).pulls.load(Relaxed) >= pulls + 4).await;
+    let visit = b.router().visit_owner(OwnerIndex(0), |_, _| std::panic::resume_unwind(Box::new("on purpose")));
+let _ = b.runtime.block_on(visit);
+    wait_until("the owner's partitions are pulled", || status(&b).pulls.load(Relaxed) >= pulls + 4);
     assert_eq!((before, received()), (SWARMS.into(), SWARMS.into()));
-    tokio::join!(a.stop(), b.stop());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow"]
-async fn dropped_partitions_leave_the_disk() {
+fn dropped_partitions_leave_the_disk() {
     let dir = TempDir::new().unwrap();
-    let (a, b) = start_pair(dir.path(), 1).await;
-    eventually("each swarm is on one disk", async || {
+    let _nodes = start_pair(dir.path(), 1);
+    wait_until("each swarm is on one disk", || {
         let [a, b] = ["a", "b"].map(|name| swarms_on_disk(&dir.path().join(name)));
         b > 0 && a + b == usize::from(SWARMS)
-    })
-    .await;
-    tokio::join!(a.stop(), b.stop());
+    });
 }
