@@ -5,10 +5,10 @@
 
 use std::net::IpAddr;
 
+use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::uri::Authority;
+use axum::http::{Method, Request, StatusCode};
 use axum::response::Response;
-use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
-use hyper::http::uri::Authority;
-use hyper::{Method, Request, StatusCode};
 use ipnet::IpNet;
 use tidings_api::Token;
 use tidings_config::Settings;

@@ -105,7 +105,7 @@ fn check_reply(body: &[u8]) -> Result<(), ProbeError> {
 
 #[cfg(test)]
 mod tests {
-    use hyper::header::HeaderName;
+    use axum::http::header::HeaderName;
     use tidings_protocol::udp::ConnectionId;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, UdpSocket};
