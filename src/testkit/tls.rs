@@ -19,6 +19,18 @@ pub fn self_signed(directory: &Path, name: &str) -> CertificateDer<'static> {
     pair.cert.der().clone()
 }
 
+/// Writes a `cert.pem` for `host` that expires in January of the year `until`, reusing `key.pem` if it exists.
+pub fn write_certificate(dir: &Path, host: &str, until: i32) {
+    let file = dir.join("key.pem");
+    if !file.exists() {
+        fs::write(&file, KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    }
+    let key = KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
+    let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(until, 1, 2);
+    fs::write(dir.join("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+}
+
 /// Returns the settings with which a node serves `cert.pem` and `key.pem` from `directory`.
 pub fn settings(directory: &Path) -> [String; 2] {
     ["cert", "key"].map(|name| format!("tls.{name}_file={}/{name}.pem", directory.display()))

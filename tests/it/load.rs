@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::Value;
+use tidings_testkit::route::free_udp_addr;
 use tidings_protocol::udp::{
     ConnectionId, Request, parse_request, write_announce, write_connect, write_error, write_scrape, write_scrape_entry,
 };
@@ -352,7 +353,7 @@ fn accepts_http_responses_delimited_by_eof() {
 
 #[test]
 fn reports_unreachable_tracker() {
-    let addr = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let addr = free_udp_addr();
     let args = format!("load --target udp://{addr} --duration 100ms --timeout 100ms --fill");
     let (code, _, errors) = crate::cli::run(&Vec::from_iter(args.split(' ')), &[]);
     assert!(code == 1 && errors.contains("is the tracker running"), "{errors}");

@@ -144,8 +144,7 @@ fn survives_failures_and_cleans_up() {
         assert!(output.status.code() == Some(2) && text.contains(message), "{args:?}: {text}");
     }
 
-    demo.process.signal(Signal::TERM);
-    assert!(demo.process.wait().success(), "{}", demo.process.log());
+    demo.process.shut_down();
     assert!(!children.iter().any(ProcessId::is_alive), "a node is left");
     assert!(!demo.dir().exists(), "files are left");
     assert!(demo.process.log().contains("Demo stopped after"), "{}", demo.process.log());

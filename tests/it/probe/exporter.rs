@@ -1,32 +1,29 @@
 //! The Prometheus exporter, `tidings probe --listen`.
 
-use std::net::{SocketAddr, TcpListener};
-use std::process::{Child, Stdio};
+use std::net::{SocketAddr};
 
+use tidings_testkit::route::free_tcp_addr;
+use tidings_testkit::process::Process;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
-use tidings_testkit::{http, promtool};
+use tidings_testkit::{http, promtool, tls};
 
 use super::command;
 use super::udp_responder::UdpResponder;
 
 /// A running prober; killed when dropped.
 struct Prober {
-    child: Child,
+    _process: Process,
     addr: SocketAddr,
 }
 
 impl Prober {
     fn start(args: &str) -> Self {
-        let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let mut command = command(&format!("--listen {addr} --vantage here {args}"));
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let prober = Self { child, addr };
-        wait_until("the prober listens", || {
-            http::send(addr, "GET /healthz", "").is_ok_and(|reply| reply.status == 200)
-        });
-        prober
+        let addr = free_tcp_addr();
+        let process = Process::spawn(command(&format!("--listen {addr} --vantage here {args}")));
+process.wait_until("the prober listens", || http::is_ok(addr, "/healthz"));
+Self { _process: process, addr }
     }
 
     /// Requests `/probe` and returns the metrics.
@@ -34,13 +31,6 @@ impl Prober {
         let reply = http::get(self.addr, &format!("/probe?module={module}&target={target}"));
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply.text()
-    }
-}
-
-impl Drop for Prober {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
     }
 }
 
@@ -94,7 +84,7 @@ fn modules_run_their_phases() {
 #[test]
 fn exports_failures_and_rejects_invalid_queries() {
     let prober = Prober::start("");
-    let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unused = free_tcp_addr();
     let text = prober.probe("http_announce", &format!("http://{unused}/announce"));
     assert_eq!(value(&text, "tidings_probe_success", &[]), 0.0, "{text}");
     assert_eq!(value(&text, "tidings_probe_failure", &["reason=\"unreachable\""]), 1.0, "{text}");
@@ -137,18 +127,9 @@ fn probes_configured_targets_periodically() {
 #[test]
 fn exports_certificate_expiry() {
     let dir = tempfile::tempdir().unwrap();
-    let file = |name: &str| dir.path().join(name).display().to_string();
-    let key = rcgen::KeyPair::generate().unwrap();
-    let certificate = |until: i32| {
-        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        params.not_after = rcgen::date_time_ymd(until, 1, 2);
-        std::fs::write(file("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-    };
-    certificate(2100);
-    std::fs::write(file("key.pem"), key.serialize_pem()).unwrap();
-    let tls = [format!("tls.cert_file={}", file("cert.pem")), format!("tls.key_file={}", file("key.pem"))];
-    let tracker = TrackerProcess::start(&[&settings()[..], &tls].concat());
-    let prober = Prober::start(&format!("--ca {}", file("cert.pem")));
+    tls::write_certificate(dir.path(), "127.0.0.1", 2100);
+    let tracker = TrackerProcess::start(&[&settings()[..], &tls::settings(dir.path())].concat());
+    let prober = Prober::start(&format!("--ca {}", dir.path().join("cert.pem").display()));
     for module in ["certificate", "https_announce"] {
         let text = prober.probe(module, &format!("https://{}", tracker.http[0]));
         assert_eq!(value(&text, "tidings_probe_success", &[]), 1.0, "{text}");
@@ -156,7 +137,7 @@ fn exports_certificate_expiry() {
     }
 
     // An expired certificate fails the handshake, but its expiry is still exported.
-    certificate(2020);
+    tls::write_certificate(dir.path(), "127.0.0.1", 2020);
     wait_until("the expired certificate is served", || {
         let text = prober.probe("certificate", &format!("https://{}", tracker.http[0]));
         value(&text, "tidings_probe_certificate_expiry_timestamp_seconds", &[]) == 1_577_923_200.0

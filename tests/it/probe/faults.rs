@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings_testkit::route::free_udp_addr;
 use tidings_testkit::figures::Figures;
 
 use super::http_responder::{HttpResponder, response, response_with};
@@ -267,7 +268,7 @@ fn stale_response_fails_unless_allowed() {
 
 #[test]
 fn detects_unreachable_targets() {
-    let addr = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let addr = free_udp_addr();
     probe(&format!("--json --target udp://{addr}")).assert_failed("connect", "unreachable");
     probe(&format!("--json --target http://{addr}")).assert_failed("connect", "unreachable");
     probe("--json --target udp://nowhere.invalid:1").assert_failed("resolve", "unreachable");

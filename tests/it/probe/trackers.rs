@@ -1,10 +1,9 @@
 //! Probes of real nodes: every transport and address family, and a two-region cluster.
 
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::time::Duration;
 
 use rustix::process::Signal;
+use tidings_testkit::udp_client::{self, Client, SCRAPE};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
@@ -120,24 +119,13 @@ fn node_identifies_itself_only_on_request() {
     }
 
     // Over UDP this requires a valid connection ID, like any scrape.
-    let scrape = |connection_id: &[u8]| {
-        let question = [connection_id, &[0, 0, 0, 2, 1, 2, 3, 4], b"tidings which node 1"].concat();
-        exchange(tracker.udp[0], &question)
-    };
-    let connected = exchange(tracker.udp[0], &[&0x0417_2710_1980_u64.to_be_bytes()[..], &[0; 8]].concat());
-    assert_eq!(scrape(&connected[8..]), b"\0\0\0\x03\x01\x02\x03\x04node=probed-1 region=ap-south");
-    let refused = scrape(&[1; 8]);
+    let client = Client::new(tracker.udp[0]);
+let question = |id| [&udp_client::head(id, SCRAPE, 0x0102_0304)[..], b"tidings which node 1"].concat();
+let scrape = |id| client.request(&question(id)).unwrap();
+    assert_eq!(scrape(client.id), b"\0\0\0\x03\x01\x02\x03\x04node=probed-1 region=ap-south");
+    let refused = scrape(0x0101_0101_0101_0101);
     assert!(refused.starts_with(b"\0\0\0\x03\x01\x02\x03\x04connection id"), "{}", refused.escape_ascii());
     assert!(refused.len() <= 36, "amplification toward an unverified address");
-}
-
-fn exchange(addr: SocketAddr, request: &[u8]) -> Vec<u8> {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    socket.send_to(request, addr).unwrap();
-    let mut buffer = [0; 256];
-    let len = socket.recv(&mut buffer).unwrap();
-    buffer[..len].to_vec()
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! Stub UDP tracker (BEP 15) whose responses can be altered, delayed or dropped.
 
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::thread::JoinHandle;
 use std::time::Duration;
+
+use tidings_testkit::traffic::Background;
 
 use super::swarms::{Received, Swarms, compact};
 
@@ -13,8 +11,7 @@ use super::swarms::{Received, Swarms, compact};
 pub struct UdpResponder {
     pub addr: SocketAddr,
     pub swarms: Swarms,
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+    _thread: Background,
 }
 
 impl UdpResponder {
@@ -44,34 +41,21 @@ impl UdpResponder {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
         let addr = socket.local_addr().unwrap();
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
         let shared = swarms.clone();
-        let thread = std::thread::spawn(move || {
+        let thread = Background::repeat(Duration::ZERO, move || {
             let mut buffer = [0; 2048];
-            while !stopped.load(Relaxed) {
-                let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
+                let Ok((len, from)) = socket.recv_from(&mut buffer) else { return };
                 let (request, reply) = reply(&shared, &buffer[..len], from);
                 if let Some(reply) = fault(&request, reply) {
                     // The probe may have ended.
                     let _ = socket.send_to(&reply, from);
                 }
-            }
         });
-        Self { addr, swarms, stop, thread: Some(thread) }
+        Self { addr, swarms, _thread: thread }
     }
 
     pub fn url(&self) -> String {
         format!("udp://{}", self.addr)
-    }
-}
-
-impl Drop for UdpResponder {
-    fn drop(&mut self) {
-        self.stop.store(true, Relaxed);
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
     }
 }
 

@@ -5,10 +5,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::http;
 use tidings_testkit::wait::wait_until;
 
-use crate::slo::monitoring::{start_alertmanager, unused_addr};
+use crate::slo::monitoring::{start_alertmanager};
 use crate::slo::{alert_names, read, rules};
 
 #[test]
@@ -27,7 +28,7 @@ fn inhibition_rules_name_existing_alerts() {
 #[ignore = "needs prometheus-alertmanager"]
 fn page_inhibits_only_the_matching_ticket() {
     let dir = TempDir::new().unwrap();
-    let addr = unused_addr();
+    let addr = free_tcp_addr();
     fs::write(dir.path().join("alertmanager.yml"), read("deploy/observability/alertmanager.yml")).unwrap();
     let _alertmanager = start_alertmanager(dir.path(), addr);
 

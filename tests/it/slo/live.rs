@@ -1,11 +1,12 @@
 //! Injects faults into a six-node cluster and checks which alerts are delivered.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tidings_testkit::disk::Disk;
+use tidings_testkit::tls::write_certificate;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::http;
@@ -14,7 +15,7 @@ use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::dashboards::{self, Query};
 use crate::slo::monitoring::{Alerts, Monitoring, shortened};
-use crate::slo::{rules, write_certificate};
+use crate::slo::rules;
 
 #[test]
 #[ignore = "needs root, ip, mount, prometheus, prometheus-alertmanager"]
@@ -35,7 +36,7 @@ struct Scenario {
 impl Scenario {
     fn start(network: Network) -> Self {
         let files = TempDir::new().unwrap();
-        let disk = Disk::mount(files.path().join("ap-2"));
+        let disk = Disk::tmpfs(files.path().join("ap-2"), 32 << 20);
         let settings = ["node.snapshot_interval=1s", "telemetry.sample_ratio=1", NO_HEDGING];
         let cluster = Cluster::new(network, &settings);
         write_certificate(files.path(), &cluster.network.ip("ap-1").to_string(), 2100);
@@ -82,36 +83,29 @@ impl Scenario {
         self.cluster.signal("us-1", Signal::CONT);
         self.expect_resolved();
 
-        self.namespaces().isolate("eu");
+        self.cluster.network.namespaces().isolate("eu");
         self.expect_pages(&[("TidingsNodeDown", "eu-1"), ("TidingsNodeDown", "eu-2")]);
-        self.namespaces().heal();
+        self.cluster.network.namespaces().heal();
         self.expect_resolved();
 
         // An expired certificate pages; a full disk is a ticket for the next working day.
         let host = self.cluster.network.ip("ap-1").to_string();
         write_certificate(self.files.path(), &host, 2020);
-        self.disk.fill();
+        let filler = self.disk.path().join("filler");
+fs::write(&filler, vec![1; 30 << 20]).unwrap();
         let target = format!("https://{}/announce", self.cluster.announce("ap-1"));
         self.expect_pages(&[("TidingsHttpsCertificateExpiring", &target), ("TidingsProbeFailing", &target)]);
-        let full = ("TidingsDiskNearlyFull".to_owned(), format!("{}:7070", self.cluster.network.ip("ap-2")));
+        let full = ("TidingsDiskNearlyFull".to_owned(), self.cluster.admin("ap-2").to_string());
         wait_until("a full disk is a ticket", || self.monitoring.tickets().contains(&full));
         write_certificate(self.files.path(), &host, 2100);
-        self.disk.clear();
+        fs::remove_file(filler).unwrap();
         self.expect_resolved();
         wait_until("the ticket ends", || !self.monitoring.tickets().contains(&full));
     }
 
-    fn namespaces(&self) -> &Namespaces {
-        match &self.cluster.network {
-            Network::Namespaces(namespaces) => namespaces,
-            Network::Loopback(_) => unreachable!("the scenario uses namespaces"),
-        }
-    }
-
     /// Stops a node gracefully and restarts it once all other nodes see it as down.
     fn rolling_restart(&mut self) {
-        self.cluster.signal("eu-2", Signal::TERM);
-        assert!(self.cluster.wait_for_exit("eu-2").success());
+        self.cluster.stop("eu-2");
         self.monitoring.wait_value("max(tidings_cluster_node_alive{node=\"eu-2\"})", 0.0);
         self.monitoring.wait_value("count(ALERTS_FOR_STATE{alertname=\"TidingsNodeDown\"}) or vector(0)", 0.0);
         self.start_node("eu-2");
@@ -136,7 +130,7 @@ impl Scenario {
             let series = self.monitoring.exemplars("tidings_announce_duration_seconds_bucket");
             series.first()?["exemplars"][0]["labels"]["trace_id"].as_str().map(str::to_owned)
         });
-        let admin = format!("{}:7070", self.cluster.network.ip("us-1"));
+        let admin = self.cluster.admin("us-1").to_string();
         let output = Command::new(binary()).args(["trace", &id, "--admin", &admin]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("\nannounce "), "{id}: {output:?}");
@@ -153,32 +147,5 @@ fn every_query_returns_data(monitoring: &Monitoring) {
     queries.extend(needed.map(|query| shortened(&query.expr)));
     for query in queries {
         wait_until(&format!("{query} returns data"), || !monitoring.query(&query).is_empty());
-    }
-}
-
-/// A small tmpfs, unmounted on drop.
-struct Disk(PathBuf);
-
-impl Disk {
-    fn mount(path: PathBuf) -> Self {
-        fs::create_dir(&path).unwrap();
-        let mut mount = Command::new("mount");
-        assert!(mount.args(["-t", "tmpfs", "-o", "size=32m", "tidings"]).arg(&path).status().unwrap().success());
-        Self(path)
-    }
-
-    fn fill(&self) {
-        fs::write(self.0.join("full"), vec![1; 30 << 20]).unwrap();
-    }
-
-    fn clear(&self) {
-        fs::remove_file(self.0.join("full")).unwrap();
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // Best effort: a failure only leaves the directory behind.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }

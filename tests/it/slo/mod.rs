@@ -34,15 +34,3 @@ fn alert_names(rules: &str) -> Vec<&str> {
     names.dedup();
     names
 }
-
-/// Writes a `cert.pem` for `host` that expires in January of the year `until`, reusing `key.pem` if it exists.
-fn write_certificate(dir: &Path, host: &str, until: i32) {
-    let file = dir.join("key.pem");
-    if !file.exists() {
-        fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
-    }
-    let key = rcgen::KeyPair::from_pem(&fs::read_to_string(file).unwrap()).unwrap();
-    let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
-    params.not_after = rcgen::date_time_ymd(until, 1, 2);
-    fs::write(dir.join("cert.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-}

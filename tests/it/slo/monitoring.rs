@@ -5,11 +5,13 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tidings_testkit::route::free_tcp_addr;
+use tidings_testkit::process::Process;
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
@@ -34,25 +36,7 @@ pub struct Monitoring {
     prometheus: SocketAddr,
     sent: Arc<Mutex<Sent>>,
     _processes: Vec<Process>,
-    dir: TempDir,
-}
-
-/// A child process that is killed on drop.
-pub struct Process(Child);
-
-impl Process {
-    fn start(mut command: Command, log: &Path) -> Self {
-        let log = fs::File::create(log).unwrap();
-        Self(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    _dir: TempDir,
 }
 
 impl Monitoring {
@@ -60,7 +44,7 @@ impl Monitoring {
     pub fn start(cluster: &Cluster, probes: &[(&str, String)], ca: &Path) -> Self {
         let dir = TempDir::new().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let [prometheus, alertmanager, prober] = [(); 3].map(|()| unused_addr());
+        let [prometheus, alertmanager, prober] = [(); 3].map(|()| free_tcp_addr());
         let (webhook, sent) = receiver();
 
         fs::write(path("rules.yml"), shortened(&rules())).unwrap();
@@ -68,7 +52,7 @@ impl Monitoring {
         let routes = routes.replace("group_wait: 10s", "group_wait: 0s").replace("group_wait: 30s", "group_wait: 0s");
         let routes = routes.replace("group_interval: 5m", "group_interval: 1s");
         fs::write(path("alertmanager.yml"), routes.replace("127.0.0.1:9099", &webhook.to_string())).unwrap();
-        let nodes: Vec<String> = SIX_NODES.iter().map(|node| format!("{}:7070", cluster.network.ip(node))).collect();
+        let nodes = SIX_NODES.map(|node| cluster.admin(node));
         let probes = probes.iter().map(|(module, target)| {
             let labels =
                 json!({"instance": format!("{module} {target}"), "__param_module": module, "__param_target": target});
@@ -93,11 +77,11 @@ impl Monitoring {
         server.arg(format!("--web.listen-address={prometheus}")).arg("--query.lookback-delta=10s");
         server.arg("--enable-feature=exemplar-storage");
         let processes = vec![
-            Process::start(probe, &path("prober.log")),
+            Process::spawn(probe),
             start_alertmanager(dir.path(), alertmanager),
-            Process::start(server, &path("prometheus.log")),
+            Process::spawn(server),
         ];
-        Self { prometheus, sent, _processes: processes, dir }
+        Self { prometheus, sent, _processes: processes, _dir: dir }
     }
 
     pub fn pages(&self) -> Alerts {
@@ -144,24 +128,17 @@ impl Drop for Monitoring {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("alerts: {:#?}", self.query("ALERTS"));
-            let logs = ["am.log", "prometheus.log"].map(|name| fs::read_to_string(self.dir.path().join(name)).unwrap());
-            println!("{}", logs.join("\n"));
         }
     }
 }
 
-/// Starts Alertmanager with `dir/alertmanager.yml`. Its state and log also go to `dir`.
+/// Starts Alertmanager with `dir/alertmanager.yml`. Its state also goes to `dir`.
 pub fn start_alertmanager(dir: &Path, addr: SocketAddr) -> Process {
     let mut command = Command::new("prometheus-alertmanager");
     command.arg(format!("--config.file={}", dir.join("alertmanager.yml").display()));
     command.arg(format!("--storage.path={}", dir.join("alertmanager").display()));
     command.arg(format!("--web.listen-address={addr}")).arg("--cluster.listen-address=");
-    Process::start(command, &dir.join("am.log"))
-}
-
-/// An address that nothing listens on.
-pub fn unused_addr() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    Process::spawn(command)
 }
 
 /// Starts a webhook receiver for Alertmanager.

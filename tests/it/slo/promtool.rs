@@ -7,14 +7,13 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tidings_testkit::process::Run;
 
 use crate::slo::cases::{Case, cases};
 use crate::slo::{alert_names, rules};
 
 fn promtool(arguments: &[&str], file: &Path) {
-    let output = Command::new("promtool").args(arguments).arg(file).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "promtool {arguments:?}: {text}");
+    Command::new("promtool").args(arguments).arg(file).succeed();
 }
 
 #[test]

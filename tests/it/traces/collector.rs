@@ -1,7 +1,7 @@
 //! A failing collector must not delay announces or shutdown.
 
-use std::net::TcpListener;
 
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_for;
@@ -32,7 +32,7 @@ fn dropped(tracker: &TrackerProcess) -> f64 {
 
 #[test]
 fn absent_collector_drops_spans_without_blocking() {
-    let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unused = free_tcp_addr();
     let tracker = start(&format!("telemetry.otlp_endpoint=\"http://{unused}\""));
     let client = Client::new(tracker.udp[0]);
     announce_all(&client, 300);

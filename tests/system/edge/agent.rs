@@ -1,11 +1,11 @@
 //! The site agent's commands on a quiet site, with the shipped settings but without BIRD.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::PathBuf;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_edge::EXAMPLE;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::http;
@@ -24,7 +24,7 @@ impl Site {
     fn start() -> Self {
         let dir = TempDir::new().unwrap();
         let tracker = TrackerProcess::start(&["node.id=eu-1".into()]);
-        let metrics = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let metrics = free_tcp_addr();
         let mut text = EXAMPLE.to_owned();
         for (from, to) in [
             ("udp://198.51.100.1:6969", format!("udp://{}", tracker.udp[0])),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
@@ -25,10 +26,6 @@ use super::name_servers::{SECRET, Server, settings};
 const NAME: &str = "announce.tracker.test";
 /// Certificate lifetime in the renewal test. Renewal starts after two thirds of it.
 const VALIDITY_SECS: u64 = 30;
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
 
 struct Authority {
     _process: Process,
@@ -46,7 +43,7 @@ impl Authority {
         fs::create_dir(&dir).unwrap();
         tls::self_signed(&dir, "localhost");
         let [roots, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name));
-        let [port, management] = [free_port(), free_port()];
+        let [port, management] = [free_tcp_addr().port(), free_tcp_addr().port()];
         let config = serde_json::json!({ "pebble": {
             "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": format!("127.0.0.1:{management}"),
             "certificate": roots, "privateKey": key, "httpPort": 5002, "tlsPort": 5001,

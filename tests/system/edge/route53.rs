@@ -1,10 +1,11 @@
 //! The Route 53 provider against the moto emulator.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpStream};
 use std::process::Command;
 
 use tempfile::TempDir;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::process::{Process, Run};
 use tidings_testkit::wait::wait_until;
@@ -40,7 +41,7 @@ client.change_resource_record_sets(HostedZoneId=sys.argv[2], ChangeBatch={'Chang
 fn route53_applies_weighted_records() {
     let temporary = TempDir::new().unwrap();
     let dir = temporary.path();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_tcp_addr().port();
     let mut server = Command::new("moto_server");
     server.args(["-H", "127.0.0.1", "-p", &port.to_string()]);
     let _server = Process::logging_to(server, &dir.join("log"));
