@@ -214,7 +214,6 @@ fn restore() {
     // If the terminal is gone, there is nothing to restore.
     let _ = disable_raw_mode();
     let _ = execute!(io::stdout(), Show);
-    let _ = io::stdout().flush();
 }
 
 /// Reads keys until the terminal is gone or `stop` is set.
