@@ -1,7 +1,7 @@
 //! CPU time and memory, compared with aquatic_ws 0.9.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
 use std::thread::sleep;
@@ -15,6 +15,7 @@ use tidings_testkit::cluster::Cluster;
 use tidings_testkit::comparison::median;
 use tidings_testkit::network::Network;
 use tidings_testkit::pinned::{LOAD_CORE, Pinned, SERVER_CORE, pin};
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::websocket_client::{Client, announce};
 use tidings_testkit::{aquatic, tls};
@@ -45,10 +46,6 @@ struct Work {
 /// A directory with a certificate.
 struct Workspace(TempDir);
 
-fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
-}
-
 impl Workspace {
     fn new() -> Self {
         let it = Self(TempDir::new().unwrap());
@@ -71,7 +68,7 @@ impl Workspace {
     }
 
     fn tidings(&self) -> Server {
-        let addr = free_address();
+        let addr = free_tcp_addr();
         let fixed =
             [ENABLED, "announce.udp_listen=[]", "admin.listen=127.0.0.1:0", "limits.max_http_connections=100000"];
         let mut settings: Vec<String> = fixed.iter().chain(&ONE_HOST).map(ToString::to_string).collect();
@@ -83,7 +80,7 @@ impl Workspace {
     }
 
     fn aquatic(&self, enable_tls: bool) -> Server {
-        let addr = free_address();
+        let addr = free_tcp_addr();
         let config = format!(
             "[network]\naddress = \"{addr}\"\nenable_tls = {enable_tls}\ntls_certificate_path = \"cert.pem\"\n\
              tls_private_key_path = \"key.pem\"\n"

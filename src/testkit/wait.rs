@@ -43,12 +43,3 @@ pub fn assert_converges<T: PartialEq + Debug>(what: &str, expected: T, mut obser
         if found == expected { Ok(()) } else { Err(format!("expected {expected:?}, found {found:?}")) }
     });
 }
-
-/// Polls until an async `condition` returns true. Panics after [`WAIT_TIMEOUT`].
-pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?}: {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}

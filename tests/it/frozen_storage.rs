@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_testkit::node::{Node, local_settings};
 use tidings_cluster::KeyDir;
 use tidings_common::format::VERSION;
 use tidings_common::frozen::{Format, Tree};
@@ -18,6 +17,7 @@ use tidings_pki as pki;
 use tidings_testkit::binary::command;
 use tidings_testkit::clock::{TestClock, now_millis};
 use tidings_testkit::http;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 

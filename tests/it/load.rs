@@ -11,13 +11,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::Value;
-use tidings_testkit::route::free_udp_addr;
 use tidings_protocol::udp::{
     ConnectionId, Request, parse_request, write_announce, write_connect, write_error, write_scrape, write_scrape_entry,
 };
 use tidings_protocol::{Counts, Event, TrackerMessage};
 use tidings_testkit::binary::command;
 use tidings_testkit::load_report::interrupt;
+use tidings_testkit::route::free_udp_addr;
 use tidings_testkit::wait::wait_until;
 
 type Swarms = HashMap<[u8; 20], HashMap<SocketAddr, bool>>;

@@ -11,16 +11,16 @@ use arc_swap::ArcSwap;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection};
 use tempfile::TempDir;
-use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
 use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::gossip::seal::Seal;
 use tidings_common::clock::SystemClock;
 use tidings_config::{AccessMode, Settings};
-use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::InfoHash;
 use tidings_protocol::client::AnyCertificate;
 use tidings_testkit::binary::binary;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_testkit::process::Run;
+use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
 use tidings_testkit::udp_client::{ANNOUNCE, Client, ERROR, be32, leecher, next_transaction};
 use tidings_testkit::wait::{WAIT_TIMEOUT, wait_for};
 use tidings_testkit::{http, tls};
@@ -70,7 +70,7 @@ fn write_files(dir: &Path, first: bool) {
 
 fn settings(dir: &Path) -> Settings {
     let mut settings = local_settings(1);
-settings.node.id = NODE.into();
+    settings.node.id = NODE.into();
     settings.admin.listen = None;
     settings.acl.mode = AccessMode::Deny;
     settings.acl.torrents_file = Some(File::AccessList.path(dir));

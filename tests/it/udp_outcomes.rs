@@ -1,10 +1,9 @@
 //! Every datagram is counted by its outcome.
 
-
-use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, HASH, SCRAPE, STARTED, STOPPED, head, leecher};
 use tidings_testkit::wait::wait_until;
 

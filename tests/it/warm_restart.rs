@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_config::Settings;
-use tidings_testkit::node::{Node, local_settings};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::binary::command;
 use tidings_testkit::clock::TestClock;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, leecher};
 use tidings_testkit::wait::{wait_for_ok, wait_until};
@@ -29,7 +29,7 @@ fn info_hash(swarm: u8) -> InfoHash {
 /// Settings for a node that writes a snapshot every second.
 fn settings(data_dir: &Path) -> Settings {
     let mut settings = local_settings(2);
-settings.admin.listen = None;
+    settings.admin.listen = None;
     settings.node.data_dir = Some(data_dir.to_owned());
     settings.node.snapshot_interval = Duration::from_secs(1);
     settings
@@ -112,7 +112,7 @@ fn restart_with_different_layout_keeps_peers() {
     let mut other = settings(dir.path());
     other.announce.threads = 3;
     let node = wait_for_ok("the first node is gone", || Node::try_start(other.clone()));
-assert_eq!(totals(&node), all);
+    assert_eq!(totals(&node), all);
 }
 
 /// Whether any snapshot file has the IPv4 peer with this port.
@@ -272,8 +272,7 @@ fn panicked_owner_is_restored_while_others_serve() {
     let others: Vec<_> =
         (0..SWARMS).map(info_hash).filter(|it| owners.owner_of_swarm(owners.hash(it)) != OwnerIndex(1)).collect();
     // `resume_unwind` skips the panic hook, whose backtrace is slow in debug builds.
-    let panics =
-        node.router().visit_owner(OwnerIndex(1), |_, _| std::panic::resume_unwind(Box::new("on purpose")));
+    let panics = node.router().visit_owner(OwnerIndex(1), |_, _| std::panic::resume_unwind(Box::new("on purpose")));
     assert!(node.runtime.block_on(panics).is_err_and(|Unavailable| true));
     for _ in 0..20 {
         let counts = node.runtime.block_on(node.router().scrape(&others)).unwrap();
@@ -286,7 +285,7 @@ fn panicked_owner_is_restored_while_others_serve() {
     assert_eq!(totals(&node), all);
     node.crash();
     let node = wait_for_ok("the first node is gone", || Node::try_start(settings(dir.path())));
-assert_eq!(totals(&node), all);
+    assert_eq!(totals(&node), all);
 }
 
 #[test]

@@ -107,6 +107,17 @@ impl<'a> Host<'a> {
     }
 }
 
+/// Runs `tidings cluster init FLAGS` on the first host, joins the others, and waits until all are up.
+pub fn form<'a, const N: usize>(network: &'a Network, ids: [&'static str; N], flags: &str) -> [Host<'a>; N] {
+    let mut hosts = ids.map(|id| Host::new(network, id));
+    let token = hosts[0].init(flags);
+    for host in &mut hosts[1..] {
+        host.join(&token);
+    }
+    wait_for_cluster(&hosts.each_ref());
+    hosts
+}
+
 pub fn wait_for_cluster(hosts: &[&Host<'_>]) {
     // These begin as warnings.
     let transient =

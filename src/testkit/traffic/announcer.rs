@@ -1,8 +1,8 @@
 //! UDP announces at a fixed rate and without retries, to measure latency, gaps and loss.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;

@@ -1,12 +1,12 @@
 //! Many UDP clients on one thread. They never block or spin.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::AtomicU64;
-use std::sync::Arc;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_testkit::node::Node;
 use tidings_testkit::http;
+use tidings_testkit::node::Node;
 use tidings_testkit::openapi::violations;
 
 use super::{get_json, node, settings};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tidings_testkit::node::Node;
 use tidings_node::server::StartError;
 use tidings_protocol::{Event, InfoHash};
 use tidings_testkit::http::{self, Connection};
+use tidings_testkit::node::Node;
 use tidings_testkit::wait::wait_until;
 
 use super::{HASH, announce, get, get_json, node, request, settings};

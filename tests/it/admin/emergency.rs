@@ -52,9 +52,9 @@ fn public_statistics_are_opt_in() {
     let tracker = running.http();
     announce(&running, 1000, 3, Event::Started, false);
     announce(&running, 2000, 1, Event::None, true);
-        for port in 0..200 {
-            http::announce(tracker, &[7; 20], 7000 + port, "");
-        }
+    for port in 0..200 {
+        http::announce(tracker, &[7; 20], 7000 + port, "");
+    }
     wait_until("the owners publish their totals", || {
         get_json(admin, "/api/v1/nodes").1["nodes"][0]["report"]["peers"] == 204
     });

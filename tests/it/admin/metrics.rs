@@ -1,12 +1,12 @@
 //! `/metrics` of a standalone node.
 
-use std::thread::sleep;
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::thread::sleep;
 use std::time::Duration;
 
-use tidings_testkit::node::Node;
 use tidings_protocol::Event;
+use tidings_testkit::node::Node;
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::{http, promtool, udp_client};
 

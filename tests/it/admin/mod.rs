@@ -17,12 +17,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 
 use serde_json::Value;
-use tidings_testkit::node::{Node, local_settings};
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_node::server::Launch;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_testkit::http;
+use tidings_testkit::node::{Node, local_settings};
 use tidings_tracker::partition::OwnerIndex;
 
 const HASH: InfoHash = InfoHash([0xab; 20]);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidings_common::clock::SystemClock;
-use tidings_testkit::node::Node;
 use tidings_node::server::Launch;
 use tidings_protocol::Event;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_testkit::http;
+use tidings_testkit::node::Node;
 use tidings_testkit::openapi::violations;
 use tidings_testkit::wait::wait_for;
 
@@ -20,15 +20,14 @@ fn responses_match_openapi_document() {
     let mut settings = settings();
     settings.telemetry.sample_ratio = tidings_config::SampleRatio::Fixed(1.0);
     let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
-    let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
-    let node = Node::launch(launch, settings, Arc::new(SystemClock::start()), export.as_ref()).unwrap();
+    let node = Node::launch(Launch::default(), settings, Arc::new(SystemClock::start()), export.as_ref()).unwrap();
     let admin = node.admin();
     let http = node.http();
     announce(&node, 1000, 3, Event::Started, false);
     http::announce(http, &HASH.0, 7, "");
     let trace = wait_for("the announce is traced", || {
- get_json(admin, "/api/v1/traces").1["traces"][0]["id"].as_str().map(str::to_owned)
-});
+        get_json(admin, "/api/v1/traces").1["traces"][0]["id"].as_str().map(str::to_owned)
+    });
     let (_, document) = get_json(admin, "/api/v1/openapi.json");
     let described: BTreeSet<&str> = document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
 

@@ -160,8 +160,8 @@ fn proxy_header_is_accepted_but_earns_no_trust() {
     for header in [&b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n"[..], b"PROXY UNKNOWN\r\n", local_v2] {
         for (path, status) in [("/healthz", "200"), ("/readyz", "200"), ("/metrics", "403")] {
             let mut connection = Connection::open(admin);
-connection.send([header, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()].concat());
-let response = String::from_utf8(connection.rest()).unwrap();
+            connection.send([header, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()].concat());
+            let response = String::from_utf8(connection.rest()).unwrap();
             assert_eq!(response.split(' ').nth(1), Some(status), "{}: {response}", header.escape_ascii());
         }
     }
@@ -182,8 +182,7 @@ fn peer_limits_are_enforced_and_reported() {
         // Each has a prefix of its own.
         let client = std::net::Ipv4Addr::from_bits(0xC612_0001 + (u32::from(host) << 8));
         let target = format!("/announce?info_hash={hash}&peer_id=-GO0000-aaaaaaaaaaaa&port=1&left={left}&compact=1");
-        let reply =
-            http::get_with(addr, &target, &format!("x-forwarded-for: {client}\r\n"));
+        let reply = http::get_with(addr, &target, &format!("x-forwarded-for: {client}\r\n"));
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply
     };

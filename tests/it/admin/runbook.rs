@@ -17,8 +17,8 @@ fn links_of_alerts_and_of_the_page_itself_have_targets() {
     let (_node, admin) = node(settings());
     // The name is not an allowed host, for which other pages are refused.
     let mut connection = http::Connection::open(admin);
-connection.send("GET /runbook HTTP/1.1\r\nHost: tracker.example.org\r\nConnection: close\r\n\r\n");
-let page = String::from_utf8(connection.rest()).unwrap();
+    connection.send("GET /runbook HTTP/1.1\r\nHost: tracker.example.org\r\nConnection: close\r\n\r\n");
+    let page = String::from_utf8(connection.rest()).unwrap();
     assert!(page.starts_with("HTTP/1.1 200"), "{page}");
 
     let rules = tidings_tools::slo::rules(&Settings::default(), tidings_telemetry::slo::RUNBOOK);

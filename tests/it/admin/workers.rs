@@ -45,8 +45,7 @@ fn failed_worker_is_visible_to_operators() {
     assert_eq!(nodes["conditions"][0]["cause"], message, "{nodes:#}");
     assert_eq!(metrics[r#"tidings_condition{condition="worker_failed",subject="test-1",severity="error"}"#], 1.0);
     for tool in [&["status"][..], &["doctor"]] {
-        let output =
-            command(None).args(tool).args(["--admin", &admin.to_string()]).output().unwrap();
+        let output = command(None).args(tool).args(["--admin", &admin.to_string()]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains(&format!("worker_failed (test-1): {message}")), "{tool:?}: {text}");
     }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tidings_testkit::clock::TestClock;
-use tidings_testkit::node::Node;
 use tidings_api::{AclAction, AclName, AclRequest};
 use tidings_config::Settings;
 use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
 use tidings_protocol::{Family, InfoHash};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
+use tidings_testkit::clock::TestClock;
 use tidings_testkit::http;
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{Client, ERROR, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::forwarder;
 use tidings_testkit::wait::wait_until;

@@ -1,8 +1,8 @@
 //! The peers of a blocked host leave the replies.
 
 use ipnet::IpNet;
-use tidings_testkit::node::Node;
 use tidings_testkit::http;
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{Announce, HASH, leecher};
 use tidings_testkit::wait::assert_converges;
 use tidings_tracker::access::FileLists;
@@ -19,9 +19,8 @@ fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     settings.rate_limit.exempt_networks = vec![format!("{EXEMPT}/32").parse().unwrap()];
     let node = Node::start(settings);
     let access = &node.context().udp.access;
-    let announce = |client: &str, port| {
-        http::announce_for(client, node.http(), &Announce { event: 0, ..leecher(port) })
-    };
+    let announce =
+        |client: &str, port| http::announce_for(client, node.http(), &Announce { event: 0, ..leecher(port) });
     let addresses = |client| http::peer_addresses(&announce(client, 1));
     let leechers = || [node.v4(), node.v6()].map(|client| client.scrape(&[HASH])[0][2]);
     for (client, port) in [(BLOCKED, 1), (EXEMPT, 1), ("2001:db8:1::1", 2)] {

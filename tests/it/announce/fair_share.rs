@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use tidings_testkit::node::Node;
 use tidings_testkit::http::{self, Reply, compact_peers};
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{Announce, leecher};
 
 use super::settings;

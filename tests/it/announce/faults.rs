@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidings_testkit::node::Node;
 use tidings_protocol::InfoHash;
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, Client, be32, leecher};
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::OwnerIndex;

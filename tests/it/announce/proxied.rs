@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, UdpSocket};
 
-use tidings_testkit::node::Node;
 use tidings_protocol::answered_by::WHICH_NODE;
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, HASH, SCRAPE, be32, head, leecher};
 use tidings_testkit::udp_proxy::{PROXY_IP, forwarder, header};
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_testkit::clock::TestClock;
-use tidings_testkit::node::Node;
 use tidings_testkit::http;
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{
     ANNOUNCE, Announce, COMPLETED, CONNECT, CONNECT_MAGIC, Client, ERROR, HASH, SCRAPE, STARTED, STOPPED, be32, head,
     leecher, socket,

@@ -1,10 +1,10 @@
 //! The Prometheus exporter, `tidings probe --listen`.
 
-use std::net::{SocketAddr};
+use std::net::SocketAddr;
 
-use tidings_testkit::route::free_tcp_addr;
-use tidings_testkit::process::Process;
 use tidings_testkit::metrics::Metrics;
+use tidings_testkit::process::Process;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 use tidings_testkit::{http, promtool, tls};
@@ -22,8 +22,8 @@ impl Prober {
     fn start(args: &str) -> Self {
         let addr = free_tcp_addr();
         let process = Process::spawn(command(&format!("--listen {addr} --vantage here {args}")));
-process.wait_until("the prober listens", || http::is_ok(addr, "/healthz"));
-Self { _process: process, addr }
+        process.wait_until("the prober listens", || http::is_ok(addr, "/healthz"));
+        Self { _process: process, addr }
     }
 
     /// Requests `/probe` and returns the metrics.

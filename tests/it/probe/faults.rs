@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use tidings_testkit::route::free_udp_addr;
 use tidings_testkit::figures::Figures;
+use tidings_testkit::route::free_udp_addr;
+use tidings_testkit::traffic::concurrently;
 
 use super::http_responder::{HttpResponder, response, response_with};
 use super::probe;
@@ -59,16 +60,6 @@ fn fails_http_with(
     probe(&format!("--json {limits} --target {}", responder.url())).assert_failed(phase, reason);
 }
 
-/// Runs the phases concurrently, because each waits for a timeout.
-fn concurrently(phases: &[&'static str], test: impl Fn(&'static str) + Sync) {
-    let test = &test;
-    std::thread::scope(|scope| {
-        for &phase in phases {
-            scope.spawn(move || test(phase));
-        }
-    });
-}
-
 /// Prints a result row for `tests/acceptance`.
 fn report_detected(fault: &str) {
     Figures::default().check(&format!("responders: {fault}"), "detected", "phase and reason reported", true);
@@ -113,7 +104,7 @@ fn detects_truncated_and_padded_responses() {
 
 #[test]
 fn detects_late_responses() {
-    concurrently(&PHASES, |phase| {
+    concurrently(PHASES, |phase| {
         fails_udp_with(SLOW_FLAG, phase, "late", |_, reply| {
             std::thread::sleep(RESPONSE_DELAY);
             Some(reply)
@@ -124,7 +115,7 @@ fn detects_late_responses() {
 
 #[test]
 fn detects_timeouts_in_every_phase() {
-    concurrently(&PHASES, |phase| fails_udp_with(TIMEOUT_FLAG, phase, "timeout", |_, _| None));
+    concurrently(PHASES, |phase| fails_udp_with(TIMEOUT_FLAG, phase, "timeout", |_, _| None));
     report_detected("timeouts at any phase");
 }
 
@@ -214,7 +205,7 @@ fn detects_invalid_http_responses() {
         fails_http(phase, "malformed", |_, _| Some(b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n".to_vec()));
         fails_http(phase, "refused", |_, _| Some(response(b"d14:failure reason7:go awaye")));
     }
-    concurrently(&PHASES[1..], |phase| {
+    concurrently(&PHASES[1..], |&phase| {
         fails_http_with(TIMEOUT_FLAG, phase, "timeout", |_, _| None);
         fails_http_with(SLOW_FLAG, phase, "late", |_, body| {
             std::thread::sleep(RESPONSE_DELAY);

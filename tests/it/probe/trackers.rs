@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use rustix::process::Signal;
-use tidings_testkit::udp_client::{self, Client, SCRAPE};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::udp_client::{self, Client, SCRAPE};
 use tidings_testkit::wait::wait_until;
 
 use super::{ProbeOutput, probe};
@@ -120,8 +120,8 @@ fn node_identifies_itself_only_on_request() {
 
     // Over UDP this requires a valid connection ID, like any scrape.
     let client = Client::new(tracker.udp[0]);
-let question = |id| [&udp_client::head(id, SCRAPE, 0x0102_0304)[..], b"tidings which node 1"].concat();
-let scrape = |id| client.request(&question(id)).unwrap();
+    let question = |id| [&udp_client::head(id, SCRAPE, 0x0102_0304)[..], b"tidings which node 1"].concat();
+    let scrape = |id| client.request(&question(id)).unwrap();
     assert_eq!(scrape(client.id), b"\0\0\0\x03\x01\x02\x03\x04node=probed-1 region=ap-south");
     let refused = scrape(0x0101_0101_0101_0101);
     assert!(refused.starts_with(b"\0\0\0\x03\x01\x02\x03\x04connection id"), "{}", refused.escape_ascii());

@@ -44,12 +44,12 @@ impl UdpResponder {
         let shared = swarms.clone();
         let thread = Background::repeat(Duration::ZERO, move || {
             let mut buffer = [0; 2048];
-                let Ok((len, from)) = socket.recv_from(&mut buffer) else { return };
-                let (request, reply) = reply(&shared, &buffer[..len], from);
-                if let Some(reply) = fault(&request, reply) {
-                    // The probe may have ended.
-                    let _ = socket.send_to(&reply, from);
-                }
+            let Ok((len, from)) = socket.recv_from(&mut buffer) else { return };
+            let (request, reply) = reply(&shared, &buffer[..len], from);
+            if let Some(reply) = fault(&request, reply) {
+                // The probe may have ended.
+                let _ = socket.send_to(&reply, from);
+            }
         });
         Self { addr, swarms, _thread: thread }
     }

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_testkit::tls::write_certificate;
 use tidings_testkit::binary::{binary, edge_binary};
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
+use tidings_testkit::tls::write_certificate;
 use tidings_testkit::wait::wait_until;
 
-use crate::slo::runbook::{sections, spans};
 use crate::slo::read;
+use crate::slo::runbook::{sections, spans};
 
 /// Programs that are safe to run. Others (`dig`, `sysctl`, `chronyc`, `perf`) contact other hosts or modify this one.
 const PROGRAMS: [&str; 9] = ["curl", "df", "du", "ls", "nstat", "openssl", "ss", "tidings", "tidings-edge"];

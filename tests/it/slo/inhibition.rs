@@ -5,11 +5,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::http;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::wait::wait_until;
 
-use crate::slo::monitoring::{start_alertmanager};
+use crate::slo::monitoring::start_alertmanager;
 use crate::slo::{alert_names, read, rules};
 
 #[test]

@@ -5,12 +5,12 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_testkit::disk::Disk;
-use tidings_testkit::tls::write_certificate;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
+use tidings_testkit::disk::Disk;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
+use tidings_testkit::tls::write_certificate;
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::dashboards::{self, Query};
@@ -92,7 +92,7 @@ impl Scenario {
         let host = self.cluster.network.ip("ap-1").to_string();
         write_certificate(self.files.path(), &host, 2020);
         let filler = self.disk.path().join("filler");
-fs::write(&filler, vec![1; 30 << 20]).unwrap();
+        fs::write(&filler, vec![1; 30 << 20]).unwrap();
         let target = format!("https://{}/announce", self.cluster.announce("ap-1"));
         self.expect_pages(&[("TidingsHttpsCertificateExpiring", &target), ("TidingsProbeFailing", &target)]);
         let full = ("TidingsDiskNearlyFull".to_owned(), self.cluster.admin("ap-2").to_string());

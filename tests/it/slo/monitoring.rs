@@ -5,16 +5,16 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Command};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidings_testkit::route::free_tcp_addr;
-use tidings_testkit::process::Process;
 use tidings_testkit::binary::command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
+use tidings_testkit::process::Process;
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::wait::wait_for;
 
 use crate::slo::{read, rules};
@@ -76,11 +76,8 @@ impl Monitoring {
         server.arg(format!("--storage.tsdb.path={}", path("prometheus").display()));
         server.arg(format!("--web.listen-address={prometheus}")).arg("--query.lookback-delta=10s");
         server.arg("--enable-feature=exemplar-storage");
-        let processes = vec![
-            Process::spawn(probe),
-            start_alertmanager(dir.path(), alertmanager),
-            Process::spawn(server),
-        ];
+        let processes =
+            vec![Process::spawn(probe), start_alertmanager(dir.path(), alertmanager), Process::spawn(server)];
         Self { prometheus, sent, _processes: processes, _dir: dir }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::{Client as ClientSpan, Internal, Server};
 use rustix::process::Signal;
+use tidings_testkit::cluster::private::info_hash;
 use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
 use tidings_testkit::network::Network;
 use tidings_testkit::promtool;
@@ -20,28 +21,18 @@ const DELTAS: &str = "tidings.Rpc/Deltas";
 /// The spans of an announce that another node owns, by name.
 const FORWARDED: [&str; 7] = ["admit", "announce", "partition.announce", "reply", "route", ANNOUNCES, ANNOUNCES];
 
-fn hash(number: u8) -> [u8; 20] {
-    let mut hash = [0x5e; 20];
-    hash[..8].copy_from_slice(&u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-    hash
-}
-
 /// Announces with a trace context until another node of the region owns the info hash, and returns that trace.
-fn forwarded(receiver: &Receiver, mut announce: impl FnMut([u8; 20], &Caller)) -> (u8, Caller, Vec<ExportedSpan>) {
+fn forwarded(receiver: &Receiver, mut announce: impl FnMut([u8; 20], &Caller)) -> (u32, Caller, Vec<ExportedSpan>) {
     for number in 0..50 {
         let caller = Caller::new();
-        announce(hash(number), &caller);
+        announce(info_hash(number), &caller);
         let spans = wait_for("the trace of an announce", || {
             let spans = receiver.trace(&caller.trace);
             spans.iter().any(|seen| seen.span.name == "announce").then_some(spans)
         });
         if spans.iter().any(|seen| seen.span.name == ANNOUNCES) {
             // The other node exports its spans itself.
-            let spans = wait_for("the owner's spans", || {
-                let spans = receiver.trace(&caller.trace);
-                (tree::names(&spans).len() >= FORWARDED.len()).then_some(spans)
-            });
-            return (number, caller, spans);
+            return (number, caller, receiver.wait_for_trace(&caller.trace, FORWARDED.len()));
         }
     }
     panic!("no announce was forwarded");
@@ -139,7 +130,7 @@ fn a_forwarded_announce_is_one_trace() {
     println!("{}", tree::waterfall(&spans));
     promtool::check(&cluster.get("eu-1", "/metrics").unwrap());
     check_announce(&spans, &caller, "udp");
-    let prefix = hex::encode(&hash(number)[..4]);
+    let prefix = hex::encode(&info_hash(number)[..4]);
     assert_eq!(tree::find(&spans, "announce", Server).attribute("tidings.info_hash.prefix").unwrap(), prefix);
 
     let batches = replication(&receiver, &spans);
@@ -162,13 +153,13 @@ fn a_forwarded_announce_is_one_trace() {
     assert!(!replication(&receiver, &spans).is_empty());
 
     // Pausing the owner makes an attempt of an unsampled announce fail, which triggers tail sampling.
-    let prefix = hex::encode(&hash(number)[..4]);
+    let prefix = hex::encode(&info_hash(number)[..4]);
     let is_slow = |seen: &ExportedSpan| {
         (seen.node.as_str(), seen.span.name.as_str()) == ("eu-1", "announce")
             && seen.attribute("tidings.sampling.reason").as_deref() == Some("failed")
             && seen.attribute("tidings.info_hash.prefix").as_ref() == Some(&prefix)
     };
-    let announce = Announce { info_hash: hash(number), ..leecher(4003) };
+    let announce = Announce { info_hash: info_hash(number), ..leecher(4003) };
     let slow = wait_for("the trace of a slow announce", || {
         cluster.signal("eu-2", Signal::STOP);
         client.announce(&announce);

@@ -1,10 +1,9 @@
 //! A failing collector must not delay announces or shutdown.
 
-
 use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
-use tidings_testkit::wait::wait_for;
+use tidings_testkit::wait::wait_until;
 
 use super::FAST_EXPORT;
 use super::receiver::Receiver;
@@ -36,7 +35,7 @@ fn absent_collector_drops_spans_without_blocking() {
     let tracker = start(&format!("telemetry.otlp_endpoint=\"http://{unused}\""));
     let client = Client::new(tracker.udp[0]);
     announce_all(&client, 300);
-    wait_for("drops to be counted", || (dropped(&tracker) > 0.0).then_some(()));
+    wait_until("drops to be counted", || dropped(&tracker) > 0.0);
     assert_eq!(tracker.metrics().sum("tidings_trace_spans_total", &["exported"]), 0.0);
     assert!(tracker.terminate().success());
 }
@@ -48,9 +47,7 @@ fn hung_collector_blocks_neither_announces_nor_shutdown() {
     let client = Client::new(tracker.udp[0]);
     announce_all(&client, 300);
     // More spans than the queue has room for.
-    wait_for("drops to be counted", || {
-        (tracker.metrics().sum("tidings_trace_spans_total", &["queue_full"]) > 0.0).then_some(())
-    });
+    wait_until("drops to be counted", || tracker.metrics().sum("tidings_trace_spans_total", &["queue_full"]) > 0.0);
     assert!(tracker.terminate().success());
 }
 
@@ -60,10 +57,10 @@ fn killed_collector_does_not_block_announces() {
     let tracker = start(&receiver.setting());
     let client = Client::new(tracker.udp[0]);
     announce_all(&client, 20);
-    wait_for("spans to arrive", || (!receiver.spans().is_empty()).then_some(()));
+    wait_until("spans to arrive", || !receiver.spans().is_empty());
     receiver.kill();
     announce_all(&client, 300);
-    wait_for("drops to be counted", || (dropped(&tracker) > 0.0).then_some(()));
+    wait_until("drops to be counted", || dropped(&tracker) > 0.0);
     assert!(tracker.metrics().sum("tidings_trace_spans_total", &["exported"]) > 0.0);
     assert!(tracker.terminate().success());
 }

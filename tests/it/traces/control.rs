@@ -36,8 +36,7 @@ fn cluster_operations_are_always_traced() {
     assert_eq!(handoff.attribute("server.address").unwrap(), served.node);
     let log_before = cluster.log("eu-1");
     cluster.signal("eu-2", Signal::KILL);
-    let failover =
-        wait_for("the failover", || receiver.spans().into_iter().find(|seen| seen.span.name == "cluster.failover"));
+    let failover = receiver.wait_for_span("cluster.failover");
     assert_eq!((failover.node.as_str(), failover.attribute("tidings.node").unwrap()), ("eu-1", "eu-2".into()));
     assert!(failover.attribute("tidings.partitions").unwrap().parse::<u32>().unwrap() > 0);
     let resource = &failover.resource.attributes;

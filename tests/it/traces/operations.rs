@@ -68,10 +68,6 @@ fn traceparent(caller: &Caller) -> String {
     format!("traceparent: {}\r\n", caller.traceparent())
 }
 
-fn exported(receiver: &Receiver, name: &str) -> ExportedSpan {
-    wait_for(name, || receiver.spans().into_iter().find(|seen| seen.span.name == name))
-}
-
 fn has_failed(seen: &ExportedSpan) -> bool {
     seen.span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error)
 }
@@ -83,13 +79,13 @@ fn change_is_traced_by_route_without_credentials() {
     let request = format!("DELETE /api/v1/private/torrents/{}?passkey={PASSKEY}", hex::encode(INFO_HASH));
     assert_eq!(node.send(&request, "", "").status, 200);
 
-    let seen = exported(&node.receiver, NAME);
+    let seen = node.receiver.wait_for_span(NAME);
     assert_eq!(seen.span.kind(), Server);
     assert_eq!(seen.attribute("http.request.method").unwrap(), "DELETE");
     assert_eq!(seen.attribute("http.route").unwrap(), "/api/v1/private/torrents/{info_hash}");
     assert_eq!(seen.attribute("http.response.status_code").unwrap(), "200");
     assert!(!has_failed(&seen), "{seen:?}");
-    exported(&node.receiver, "POST /api/v1/private/users");
+    node.receiver.wait_for_span("POST /api/v1/private/users");
     let text = format!("{:?}", node.receiver.spans());
     assert!(!text.contains(PASSKEY) && !text.contains(&node.token), "{text}");
     tree::check_private_text(&text);
@@ -131,7 +127,7 @@ fn backup_is_a_child_of_its_request() {
     let reply = node.send(BACKUP, "", "");
     assert_eq!(reply.status, 200, "{}", reply.text());
 
-    let spans = node.receiver.trace(&exported(&node.receiver, BACKUP).span.trace_id);
+    let spans = node.receiver.trace(&node.receiver.wait_for_span(BACKUP).span.trace_id);
     tree::check(&spans, &[]);
     let backup = tree::find(&spans, "backup", Internal);
     assert_eq!(backup.attribute("tidings.bytes").unwrap(), reply.body.len().to_string());
@@ -151,7 +147,7 @@ fn failed_backup_has_an_error_status() {
     assert_eq!(http::send(admin, BACKUP, &authorization).unwrap().status, 503);
 
     for (name, error_type) in [(BACKUP, "503"), ("backup", "incomplete")] {
-        let seen = exported(&receiver, name);
+        let seen = receiver.wait_for_span(name);
         assert!(has_failed(&seen), "{seen:?}");
         assert_eq!(seen.attribute("error.type").unwrap(), error_type);
     }
@@ -172,7 +168,7 @@ fn checkpoint_is_traced_unless_idle() {
     assert!(!reply.contains(b"failure reason"), "{}", reply.text());
 
     // The idle checkpoint would have been exported first.
-    let checkpoint = exported(&node.receiver, NAME);
+    let checkpoint = node.receiver.wait_for_span(NAME);
     assert_eq!(checkpoint.attribute("tidings.announces").unwrap(), "1");
     assert_eq!(checkpoint.attribute("tidings.accounts").unwrap(), "1");
     assert!(node.listed("cluster").iter().any(|root| root == NAME));

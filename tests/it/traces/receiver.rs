@@ -13,6 +13,7 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use parking_lot::Mutex;
+use tidings_testkit::wait::wait_for;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
@@ -91,6 +92,16 @@ impl Receiver {
 
     pub fn spans(&self) -> Vec<ExportedSpan> {
         self.stored.spans.lock().clone()
+    }
+
+    /// Waits for a span with this name, and returns the first.
+    pub fn wait_for_span(&self, name: &str) -> ExportedSpan {
+        wait_for(name, || self.spans().into_iter().find(|seen| seen.span.name == name))
+    }
+
+    /// Waits until [`super::tree::names`] finds at least `count` spans in a trace, and returns the trace.
+    pub fn wait_for_trace(&self, id: &[u8], count: usize) -> Vec<ExportedSpan> {
+        wait_for("the whole trace", || Some(self.trace(id)).filter(|spans| super::tree::names(spans).len() >= count))
     }
 
     pub fn trace(&self, id: &[u8]) -> Vec<ExportedSpan> {

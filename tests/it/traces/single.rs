@@ -38,9 +38,7 @@ fn only_trusted_probes_can_force_tracing() {
     probe::udp(&trusted, &leecher(3), &by_udp);
     probe::http(tracker.http[1], &leecher(4), &by_http);
     for (caller, transport) in [(by_udp, "udp"), (by_http, "tcp")] {
-        let spans = wait_for(transport, || {
-            Some(receiver.trace(&caller.trace)).filter(|spans| tree::names(spans).len() >= NAMES.len())
-        });
+        let spans = receiver.wait_for_trace(&caller.trace, NAMES.len());
         tree::check(&spans, &caller.span);
         assert_eq!(tree::find(&spans, "announce", Server).attribute("network.transport").unwrap(), transport);
         assert_eq!(tree::find(&spans, "announce", Server).attribute("network.type").unwrap(), "ipv6");
@@ -55,7 +53,7 @@ fn first_announce_is_traced_by_default_and_names_its_owner() {
     let receiver = Receiver::start();
     let tracker = start(&receiver, &["node.id=eu-1"]);
     Client::new(tracker.udp[0]).announce(&leecher(1));
-    let root = wait_for("a trace", || receiver.spans().into_iter().find(|seen| seen.span.name == "announce"));
+    let root = receiver.wait_for_span("announce");
     assert_eq!(root.attribute("tidings.owner").unwrap(), "eu-1");
 }
 
@@ -75,9 +73,7 @@ fn full_sampling_traces_every_announce() {
         (roots.len() == 100).then_some(roots)
     });
     for root in roots {
-        let spans = wait_for("the whole trace", || {
-            Some(receiver.trace(&root.span.trace_id)).filter(|spans| tree::names(spans).len() >= NAMES.len())
-        });
+        let spans = receiver.wait_for_trace(&root.span.trace_id, NAMES.len());
         tree::check(&spans, &[]);
         assert_eq!(tree::names(&spans), NAMES);
     }
@@ -95,9 +91,7 @@ fn shed_announces_are_tail_sampled() {
         client.socket.send(&leecher(port).bytes(client.id, 1)).unwrap();
     }
     tracker.signal(Signal::CONT);
-    let seen = wait_for("the trace of a failed announce", || {
-        receiver.spans().into_iter().find(|seen| seen.span.name == "announce")
-    });
+    let seen = receiver.wait_for_span("announce");
     assert_eq!(seen.attribute("tidings.sampling.reason").unwrap(), "failed");
     assert_eq!(seen.attribute("error.type").unwrap(), "overloaded");
     assert!(tracker.is_alive());
@@ -117,14 +111,12 @@ fn proxied_announces_are_traced() {
     let client = Client::from_address(forwarder(addr), [127, 3, 0, 1]);
 
     client.announce(&leecher(1));
-    let sampled = wait_for("a root span", || receiver.spans().into_iter().find(|seen| seen.span.name == "announce"));
+    let sampled = receiver.wait_for_span("announce");
     let caller = Caller::new();
     probe::udp(&client, &leecher(2), &caller);
 
     for (trace, parent) in [(&sampled.span.trace_id[..], &[][..]), (&caller.trace[..], &caller.span[..])] {
-        let spans = wait_for("the whole trace", || {
-            Some(receiver.trace(trace)).filter(|spans| tree::names(spans).len() >= NAMES.len())
-        });
+        let spans = receiver.wait_for_trace(trace, NAMES.len());
         tree::check(&spans, parent);
         assert_eq!(tree::names(&spans), NAMES);
         assert_eq!(tree::find(&spans, "announce", Server).attribute("network.transport").unwrap(), "udp");

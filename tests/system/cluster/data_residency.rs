@@ -7,12 +7,12 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tidings_common::faults;
 use tidings_config as config;
-use tidings_testkit::node::Node;
 use tidings_testkit::canary::Canary;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::node::Node;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
@@ -108,7 +108,7 @@ fn violations_are_rejected_and_counted() {
     faults::VIOLATE_RESIDENCY.set(true);
     let settings = config::load(Some(&cluster.config("us-1")), [], &["cluster.replicate=counts".to_owned()]).unwrap();
     let node = Node::start(settings);
-wait_until("the nodes see each other", || cluster.members_up("eu-1") == 2);
+    wait_until("the nodes see each other", || cluster.members_up("eu-1") == 2);
     announce(&cluster, "us-1", Ipv4Addr::new(127, 0, 0, 1), 7002);
     wait_until("the record is rejected", || {
         cluster.metric("eu-1", "tidings_data_residency_violations_total", &[]) > 0.0

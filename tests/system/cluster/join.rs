@@ -12,7 +12,7 @@ use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{wait_for, wait_until};
 
-use crate::hosts::{Host, wait_for_cluster};
+use crate::hosts::{Host, form, wait_for_cluster};
 
 #[test]
 fn hosts_join_and_restart_without_issuer() {
@@ -117,9 +117,7 @@ fn unusable_token_leaves_nothing_behind() {
 #[ignore = "slow"]
 fn certificates_renew_keys_rotate_and_revocation_excludes() {
     let network = Network::loopback();
-    let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
-    us.join(&eu.init("--set cluster.certificate_validity=30s"));
-    wait_for_cluster(&[&eu, &us]);
+    let [eu, mut us] = form(&network, ["eu-1", "us-1"], "--set cluster.certificate_validity=30s");
     let key = us.read("data/keys/node.key");
 
     let authority = eu.path("data/authority");

@@ -1,14 +1,12 @@
 //! Readiness of in-process nodes that are excluded or isolated from their cluster.
 
-use std::net::{SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
-use tidings_testkit::node::{Node, local_settings};
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
 use tidings_common::clock::{Clock, SystemClock};
@@ -17,8 +15,10 @@ use tidings_config::Settings;
 use tidings_node::server::Secret;
 use tidings_swarm::PartitionCount;
 use tidings_testkit::clock::TestClock;
-use tidings_testkit::{http, traffic};
+use tidings_testkit::node::{Node, local_settings};
+use tidings_testkit::route::{free_tcp_addr, free_udp_addr};
 use tidings_testkit::wait::wait_until;
+use tidings_testkit::{http, traffic};
 
 pub(super) fn settings(dir: &Path, id: &str, seeds: &[SocketAddr]) -> Settings {
     let mut settings = local_settings(1);
@@ -63,7 +63,7 @@ fn clock_skew_fails_readiness_until_corrected() {
     let c = settings(dir.path(), "c", &seeds);
     let clocks = [0, 0, -86_400].map(TestClock::skewed);
     let nodes = traffic::concurrently([(a, 0), (b, 1), (c, 2)], |(it, at)| Node::with_clock(it, clocks[at].clone()));
-let [a, b, c] = &nodes[..] else { unreachable!() };
+    let [a, b, c] = &nodes[..] else { unreachable!() };
 
     wait_until("c is not ready", || {
         let (ready, error) = readiness(c);
@@ -130,8 +130,8 @@ fn gossip_without_rpc_fails_readiness() {
     };
     let transport = SealedTransport::new(&config.cluster, "b".into(), None, clock.clone());
     let runtime = tokio::runtime::Runtime::new().unwrap();
-let other = runtime.block_on(Membership::start(config, Arc::new(transport), clock.clone())).unwrap();
-let node = Node::with_clock(settings, clock);
+    let other = runtime.block_on(Membership::start(config, Arc::new(transport), clock.clone())).unwrap();
+    let node = Node::with_clock(settings, clock);
     other.set_held(PartitionSet::all(PartitionCount::new(8)));
     wait_until("a is not ready", || {
         let (ready, error) = readiness(&node);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, Now, SystemClock};
-use tidings_testkit::node::Node;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
+use tidings_testkit::node::Node;
 use tidings_testkit::wait::wait_until;
 use tidings_tracker::partition::{OwnerIndex, SharedStatus};
 
@@ -69,7 +69,7 @@ fn restarted_owner_pulls_nothing_that_is_on_disk() {
     let pulls = status(&b).pulls.load(Relaxed);
     let before = received();
     let visit = b.router().visit_owner(OwnerIndex(0), |_, _| std::panic::resume_unwind(Box::new("on purpose")));
-let _ = b.runtime.block_on(visit);
+    let _ = b.runtime.block_on(visit);
     wait_until("the owner's partitions are pulled", || status(&b).pulls.load(Relaxed) >= pulls + 4);
     assert_eq!((before, received()), (SWARMS.into(), SWARMS.into()));
 }

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidings_testkit::route::free_tcp_addr;
 use tidings_edge::EXAMPLE;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::http;
 use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 

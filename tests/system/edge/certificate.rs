@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
-use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::http::{self, Connection};
 use tidings_testkit::network::Network;
 use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tls;
 use tidings_testkit::wait::{wait_for, wait_until};
 use x509_parser::prelude::{FromDer, X509Certificate};

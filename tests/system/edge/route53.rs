@@ -1,13 +1,13 @@
 //! The Route 53 provider against the moto emulator.
 
 use std::fs;
-use std::net::{TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
 
 use tempfile::TempDir;
-use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::binary::edge_command;
 use tidings_testkit::process::{Process, Run};
+use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::wait::wait_until;
 
 use super::dns::{set_weights, two_regions};
@@ -49,9 +49,7 @@ fn route53_applies_weighted_records() {
     let url = format!("http://127.0.0.1:{port}");
     let python = |script: &str, arguments: &[&str]| {
         let script = format!("{PRELUDE}{script}");
-        let output = Command::new("moto_python").args(["-c", &script, &url]).args(arguments).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+        Command::new("moto_python").args(["-c", &script, &url]).args(arguments).succeed().trim().to_owned()
     };
     let zone = python(CREATE_ZONE, &[]);
 

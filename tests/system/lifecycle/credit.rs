@@ -9,8 +9,8 @@ use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, TORRENTS, USERS, assert_totals, cluster, form};
-use crate::hosts::{Host, wait_for_cluster};
+use super::{MB, TORRENTS, USERS, assert_totals, cluster};
+use crate::hosts::{Host, form, wait_for_cluster};
 use crate::private::{passkey, target, text_field};
 
 const MIB: u64 = 1 << 20;
@@ -68,8 +68,7 @@ fn client_that_paused_after_the_backup_earns_after_a_restore() {
     announce_both(&eu, &mut client, "&event=started");
 
     eu.lose_disk();
-    eu.succeed(&format!("cluster restore {}", backup.display()));
-    eu.start();
+    eu.restore_and_start(backup.display());
     eu.wait_until_ready();
     for step in 1..=10 {
         announce_both(&eu, &mut client, &format!("&uploaded={}", step * 50 * MB));

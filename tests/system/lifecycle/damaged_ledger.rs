@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
-use super::{MB, TORRENTS, USERS, assert_totals, cluster, form};
-use crate::hosts::{Host, wait_for_cluster};
+use super::{MB, TORRENTS, USERS, assert_totals, cluster};
+use crate::hosts::{Host, form, wait_for_cluster};
 
 const TOTAL: u64 = USERS as u64 * MB;
 const CHECKPOINTS: &str = "--set private.checkpoint_interval=1s";
@@ -97,9 +97,7 @@ fn nodes_that_are_damaged_in_different_places_lose_nothing() {
     eu.assert_ledger_damaged(&files[0]);
     us.assert_ledger_damaged(&files[1]);
 
-    eu.kill();
-    eu.succeed("cluster restore --accept-loss");
-    eu.start();
+    eu.restore_and_start("--accept-loss");
     wait_for_cluster(&[&eu, &us]);
     assert_totals(&[&eu, &us], TOTAL);
 }
@@ -110,16 +108,13 @@ fn damaged_journal_of_a_single_node_needs_a_backup() {
     let network = Network::loopback();
     let [mut eu] = cluster(&network, ["eu-1"]);
     eu.upload(1..=USERS, MB);
-    let backup = eu.path("tidings.backup");
-    eu.succeed(&format!("cluster backup {}", backup.display()));
+    let backup = eu.back_up("tidings.backup");
     eu.kill();
     let file = eu.flip_bit("journal", 500);
     eu.start();
     eu.assert_ledger_damaged(&file);
 
-    eu.kill();
-    eu.succeed(&format!("cluster restore {}", backup.display()));
-    eu.start();
+    eu.restore_and_start(backup.display());
     wait_for_cluster(&[&eu]);
     assert_totals(&[&eu], TOTAL);
 }

@@ -8,7 +8,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::{USERS, cluster};
-use crate::hosts::{Host, token_in, wait_for_cluster};
+use crate::hosts::{Host, form, token_in, wait_for_cluster};
 
 impl Host<'_> {
     /// Flips a bit in the last occurrence of `text` in a directory of the data, and returns the name of the file.
@@ -122,17 +122,14 @@ fn standalone_node_waits_for_a_backup_or_the_operator() {
     eu.succeed("private user add marguerite");
     eu.flip_text("tables", b"marguerite");
     eu.wait_for_damage_count("tables");
-    let backup = eu.path("tidings.backup");
-    eu.succeed(&format!("cluster backup {}", backup.display()));
+    let backup = eu.back_up("tidings.backup");
     eu.succeed("private user add ferdinand");
 
     eu.kill();
     let file = eu.flip_text("tables", b"marguerite");
     eu.start();
     eu.assert_damaged(&file);
-    eu.kill();
-    eu.succeed(&format!("cluster restore {}", backup.display()));
-    eu.start();
+    eu.restore_and_start(backup.display());
     eu.wait_until_ready();
     assert!(eu.has_user("marguerite") && eu.has_user("ferdinand"));
     wait_until("the file is replaced", || !eu.path("data").join(&file).exists());
@@ -141,9 +138,7 @@ fn standalone_node_waits_for_a_backup_or_the_operator() {
     let file = eu.flip_text("tables", b"ferdinand");
     eu.start();
     eu.assert_damaged(&file);
-    eu.kill();
-    eu.succeed("cluster restore --accept-loss");
-    eu.start();
+    eu.restore_and_start("--accept-loss");
     eu.wait_until_ready();
     assert!(eu.has_user("marguerite") && !eu.has_user("ferdinand"));
 }
@@ -152,9 +147,7 @@ fn standalone_node_waits_for_a_backup_or_the_operator() {
 #[ignore = "slow"]
 fn accepted_loss_of_a_blocked_network_deletes_it_nowhere() {
     let network = Network::loopback();
-    let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
-    us.join(&eu.init(""));
-    wait_for_cluster(&[&eu, &us]);
+    let [mut eu, mut us] = form(&network, ["eu-1", "us-1"], "");
     let is_blocked = |host: &Host<'_>| host.run("acl export blocked-networks").1.contains("198.51.100.0/24");
     eu.succeed("acl add blocked-networks 198.51.100.0/24 --reason flooding");
     wait_until("the entry has arrived", || is_blocked(&us));
@@ -163,9 +156,7 @@ fn accepted_loss_of_a_blocked_network_deletes_it_nowhere() {
     let file = eu.flip_text("tables", b"flooding");
     eu.start();
     eu.assert_damaged(&file);
-    eu.kill();
-    eu.succeed("cluster restore --accept-loss");
-    eu.start();
+    eu.restore_and_start("--accept-loss");
     eu.wait_until_ready();
     assert!(!is_blocked(&eu));
 

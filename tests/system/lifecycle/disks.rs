@@ -238,9 +238,7 @@ fn lost_file_is_not_an_empty_ledger() {
     eu.start();
     eu.wait_for_condition("only part of the users and totals");
     assert!(eu.run("cluster restore --accept-loss").1.contains("in use"));
-    eu.kill();
-    eu.succeed("cluster restore --accept-loss");
-    eu.start();
+    eu.restore_and_start("--accept-loss");
     eu.wait_until_ready();
 }
 

@@ -13,9 +13,11 @@ mod revocation;
 mod sites;
 mod withdrawals;
 
+use std::fmt::Display;
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -25,23 +27,12 @@ use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
-use crate::hosts::{Host, wait_for_cluster};
+use crate::hosts::{Host, form};
 use crate::private::{info_hash, passkey, target, text_field};
 
 const MB: u64 = 1_000_000;
 const USERS: u32 = 20;
 const TORRENTS: u32 = 3;
-
-/// Runs `tidings cluster init FLAGS` on the first host, joins the others, and waits until all are up.
-fn form<'a, const N: usize>(network: &'a Network, ids: [&'static str; N], flags: &str) -> [Host<'a>; N] {
-    let mut hosts = ids.map(|id| Host::new(network, id));
-    let token = hosts[0].init(flags);
-    for host in &mut hosts[1..] {
-        host.join(&token);
-    }
-    wait_for_cluster(&hosts.each_ref());
-    hosts
-}
 
 /// Creates a private cluster with `tidings cluster init` and `join`, and imports users and torrents.
 fn cluster<'a, const N: usize>(network: &'a Network, ids: [&'static str; N]) -> [Host<'a>; N] {
@@ -135,6 +126,21 @@ impl Host<'_> {
         self.kill();
         fs::remove_dir_all(self.path("data")).unwrap();
         fs::create_dir(self.path("data")).unwrap();
+    }
+
+    /// Writes a backup to a file of this host, and returns its path.
+    #[track_caller]
+    fn back_up(&self, name: &str) -> PathBuf {
+        self.succeed(&format!("cluster backup {}", self.path(name).display()));
+        self.path(name)
+    }
+
+    /// Kills the node if it is running, runs `tidings cluster restore ARGUMENTS`, and starts it again.
+    #[track_caller]
+    fn restore_and_start(&mut self, arguments: impl Display) {
+        self.kill();
+        self.succeed(&format!("cluster restore {arguments}"));
+        self.start();
     }
 
     fn reboot_with_clock(&mut self, clock: Option<&'static str>) {

@@ -87,15 +87,13 @@ fn revocation_outlives_the_issuer_and_a_restart() {
 fn restored_issuer_recovers_later_revocations() {
     let network = Network::loopback();
     let [mut eu, mut us, mut ap] = cluster(&network, ["eu-1", "us-1", "ap-1"]);
-    let backup = eu.path("tidings.backup");
-    eu.succeed(&format!("cluster backup {}", backup.display()));
+    let backup = eu.back_up("tidings.backup");
     ap.kill();
     eu.succeed("cluster revoke ap-1");
     wait_until("us-1 has the list", || us.read("log").contains("certificates_revoked"));
 
     eu.lose_disk();
-    eu.succeed(&format!("cluster restore {}", backup.display()));
-    eu.start();
+    eu.restore_and_start(backup.display());
     wait_until("the issuer knows", || !eu.succeed("cluster certificates").contains("ap-1"));
     // The issuer's own lists must carry the revocation from now on.
     us.kill();

@@ -9,7 +9,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster;
-use crate::hosts::{Host, wait_for_cluster};
+use crate::hosts::{Host, form, wait_for_cluster};
 use crate::private::{info_hash, passkey, target, text_field};
 
 impl Host<'_> {
@@ -165,9 +165,7 @@ fn import_undoes_a_withdrawal_only_if_asked_to() {
 #[ignore = "needs libfaketime"]
 fn certificates_that_were_issued_under_a_wrong_clock_lock_no_node_out() {
     let network = Network::loopback();
-    let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
-    us.join(&eu.init(""));
-    wait_for_cluster(&[&eu, &us]);
+    let [mut eu, mut us] = form(&network, ["eu-1", "us-1"], "");
     let certificates =
         |eu: &Host<'_>, us: &Host<'_>| [eu.read("data/authority/eu-1/node.pem"), us.read("data/keys/node.pem")];
     let first = certificates(&eu, &us);

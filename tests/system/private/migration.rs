@@ -1,6 +1,6 @@
 //! A UNIT3D site with three nodes: moving between trackers, and the rules that span nodes.
 
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -203,11 +203,8 @@ fn rules_of_the_site_hold_across_nodes() {
         !reply.contains(b"download slots")
     };
     let download_all = || -> Vec<u32> {
-        scope(|threads| {
-            let announce = |torrent| threads.spawn(move || has_slot(torrent, "&left=9").then_some(torrent));
-            let announces: Vec<_> = (1..=TORRENTS).map(announce).collect();
-            announces.into_iter().filter_map(|announce| announce.join().unwrap()).collect()
-        })
+        let download = |torrent| has_slot(torrent, "&left=9").then_some(torrent);
+        traffic::concurrently(1..=TORRENTS, download).into_iter().flatten().collect()
     };
     let at_first = download_all().len();
     assert!((2..=2 * NODES.len()).contains(&at_first), "{at_first}");
