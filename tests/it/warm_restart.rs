@@ -144,6 +144,7 @@ fn expired_addresses_leave_the_disk() {
             clock.skip(if compaction_fails { 100 } else { 0 });
             !is_on_disk(dir.path(), 2)
         });
+        node.stop();
     }
 }
 

@@ -44,7 +44,7 @@ fn stopping_node_serves_for_the_shutdown_delay() {
 
 #[test]
 fn readiness_checks_every_listener_and_owner() {
-    let (node, admin) = node(settings());
+    let (mut node, admin) = node(settings());
     assert_eq!(get(admin, "/healthz"), (200, "ok\n".into()));
     let report = ready(admin);
     assert_eq!(report["ready"], true, "{report:#}");
@@ -60,7 +60,9 @@ fn readiness_checks_every_listener_and_owner() {
         "owner 1".into(),
     ];
     assert_eq!(targets, expected);
-    node.stop();
+    // The runtime stays, because its end would hide a task that the node has left running.
+    let stopping = node.begin_stop();
+    node.runtime.block_on(stopping).unwrap();
     assert!(TcpStream::connect(admin).is_err(), "the admin listener is still open");
 }
 

@@ -11,7 +11,7 @@ use super::{get, get_json, node, scrape, settings};
 
 #[test]
 fn workers_start_and_stop_without_failures() {
-    let (node, admin) = node(settings());
+    let (mut node, admin) = node(settings());
     let WorkersReport { workers } = serde_json::from_value(get_json(admin, "/api/v1/workers").1).unwrap();
     let names: HashSet<_> = workers.iter().map(|worker| &*worker.name).collect();
     assert_eq!(names.len(), workers.len(), "duplicate names: {workers:?}");
@@ -21,7 +21,9 @@ fn workers_start_and_stop_without_failures() {
     assert!(workers.iter().all(|worker| worker.state == WorkerState::Running), "{workers:?}");
 
     let registry = node.context().workers.clone();
-    node.stop();
+    // The runtime stays, because its end would hide a task that the node has left running.
+    let stopping = node.begin_stop();
+    node.runtime.block_on(stopping).unwrap();
     assert!(registry.status().iter().all(|worker| worker.failures == 0), "{:?}", registry.status());
 }
 
