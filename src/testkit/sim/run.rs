@@ -59,7 +59,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let mut chaos = Chaos::new(&world);
     let mut steps = 0;
     let mut dumps = None;
-    let mut history = invariants::History::default();
+    let mut observed = invariants::Observations::default();
     let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
     loop {
         let now = sim.elapsed();
@@ -75,7 +75,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
         *world.time.lock() = sim.elapsed();
         steps += 1;
         if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
-            invariants::check_periodic(&world, &mut history);
+            invariants::check_periodic(&world, &mut observed);
         }
         if dumps.is_none() && now >= plan.end {
             dumps = Some(request_dumps(&world));
@@ -103,7 +103,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
             Some((node, taken?))
         })
         .collect();
-    invariants::check_final(&world, &dumps, &history);
+    invariants::check_final(&world, &dumps, &observed);
     drop(sim);
     RunReport { violations: world.violations(), checks: world.checks(), trace: world.take_trace() }
 }

@@ -54,21 +54,21 @@ pub const OCCURRENCES: [&str; 3] = [super::node::HEDGES, stable_ownership::DEMOT
 
 /// What the periodic checks have seen.
 #[derive(Default)]
-pub struct History {
-    links: stable_links::History,
-    ownership: stable_ownership::History,
+pub struct Observations {
+    links: stable_links::LinkCounters,
+    ownership: stable_ownership::OwnershipViews,
 }
 
 /// Runs the periodic checks, ten times per simulated second.
-pub fn check_periodic(world: &World, history: &mut History) {
-    stable_links::check(world, &mut history.links);
-    stable_ownership::check(world, &mut history.ownership);
+pub fn check_periodic(world: &World, observed: &mut Observations) {
+    stable_links::check(world, &mut observed.links);
+    stable_ownership::check(world, &mut observed.ownership);
     bounded_queues::check(world);
     no_spurious_repair::check(world);
 }
 
 /// Checks the final state, long after the last fault.
-pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, history: &History) {
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, observed: &Observations) {
     survival::check_final(world, dumps);
     convergence::check_final(world, dumps);
     no_resurrection::check_final(world, dumps);
@@ -78,7 +78,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, history: &Histo
     exact_digests::check_final(world);
     exact_counts::check_final(world, dumps);
     one_event::check_final(world);
-    stable_ownership::check_final(world, &history.ownership);
+    stable_ownership::check_final(world, &observed.ownership);
     if world.plan.accounting {
         super::accounting::check_final(world, dumps.keys().copied());
     }

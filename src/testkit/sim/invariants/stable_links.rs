@@ -27,7 +27,7 @@ const CONVALESCENCE: Duration = Duration::from_secs(5);
 
 /// The counters of each undisturbed link at the previous check.
 #[derive(Default)]
-pub struct History(BTreeMap<(usize, usize), Counters>);
+pub struct LinkCounters(BTreeMap<(usize, usize), Counters>);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Counters {
@@ -35,8 +35,8 @@ struct Counters {
     disconnects: u64,
 }
 
-pub fn check(world: &World, history: &mut History) {
-    let before = std::mem::take(&mut history.0);
+pub fn check(world: &World, observed: &mut LinkCounters) {
+    let before = std::mem::take(&mut observed.0);
     let nodes = world.nodes.lock();
     // Nodes that have restarted while their seeds were down do not know each other. The first node is the seed of all.
     if world.plan.profile == Profile::Restarts && !is_undisturbed(world, &nodes[&0]) {
@@ -57,7 +57,7 @@ pub fn check(world: &World, history: &mut History) {
             world.checked(NAME);
             let problem = match observe(node, to, other) {
                 Ok(now) => {
-                    history.0.insert((from, to), now);
+                    observed.0.insert((from, to), now);
                     let changed = before.get(&(from, to)).filter(|before| **before != now);
                     changed.map(|before| format!("went from {before:?} to {now:?}"))
                 }

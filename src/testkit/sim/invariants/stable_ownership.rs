@@ -27,7 +27,7 @@ pub const DUE_DEMOTIONS: &str = "due demotions";
 
 /// The views of all nodes so far.
 #[derive(Default)]
-pub struct History(BTreeMap<usize, View>);
+pub struct OwnershipViews(BTreeMap<usize, View>);
 
 /// What one node has thought of the others.
 #[derive(Default)]
@@ -55,13 +55,13 @@ struct DataPlacement {
     pulls: u64,
 }
 
-pub fn check(world: &World, history: &mut History) {
+pub fn check(world: &World, observed: &mut OwnershipViews) {
     let plan = &world.plan;
     let has_faults = plan.events.first().is_some_and(|(at, _)| *at <= world.now());
     for (node, state) in world.nodes.lock().iter() {
         let Some(running) = &state.running else { continue };
         let routes = running.routes.load();
-        let view = history.0.entry(*node).or_default();
+        let view = observed.0.entry(*node).or_default();
         view.check_suspicions(world, *node, &routes, has_faults);
         view.check_demotions(world, *node, &routes.table);
         if has_faults && plan.profile == Profile::Sick {
@@ -193,12 +193,12 @@ fn is_clear(spell: &Spell) -> bool {
     is_severe && spell.until >= spell.from + spell.sickness.symptom.demotion_period()
 }
 
-pub fn check_final(world: &World, history: &History) {
+pub fn check_final(world: &World, observed: &OwnershipViews) {
     let plan = &world.plan;
     if plan.profile != Profile::Sick {
         return;
     }
-    for (node, view) in &history.0 {
+    for (node, view) in &observed.0 {
         if !view.demoted.is_empty() || !view.suspected.is_empty() {
             world.violated(
                 NAME,
@@ -215,7 +215,7 @@ pub fn check_final(world: &World, history: &History) {
         && plan.region_size(plan.nodes[patient].region) >= 3
         && world.faults.lock().spells.iter().any(is_clear)
     {
-        for (node, view) in history.0.iter().filter(|(node, _)| **node != patient) {
+        for (node, view) in observed.0.iter().filter(|(node, _)| **node != patient) {
             world.checked(DUE_DEMOTIONS);
             if view.ever_demoted.iter().all(|id| id.as_str() != name(patient)) {
                 world.violated(NAME, format!("n{node} has never seen the sick n{patient} demoted"));
