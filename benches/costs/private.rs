@@ -23,7 +23,7 @@ const ROUNDS: u64 = 2;
 const ANNOUNCES_PER_ROUND: u64 = 260_000;
 
 struct Subject {
-    site: Cluster,
+    cluster: Cluster,
     spec: Spec,
     population: Population,
     nodes: Vec<&'static str>,
@@ -32,7 +32,7 @@ struct Subject {
 }
 
 /// Returns a closed-loop HTTP load. It is private if it has `users`.
-fn spec(site: &Cluster, users: Option<u32>, peers: u32) -> Spec {
+fn spec(cluster: &Cluster, users: Option<u32>, peers: u32) -> Spec {
     let swarms = peers / PEERS_PER_TORRENT;
     let members = |users: u32| tidings_load::Site {
         passkeys: (1..=users).map(passkey).collect(),
@@ -41,7 +41,7 @@ fn spec(site: &Cluster, users: Option<u32>, peers: u32) -> Spec {
     let path = if users.is_some() { "/announce/PASSKEY" } else { "/announce" };
     Spec {
         transport: Transport::Http,
-        targets: vec![Target { addr: site.announce("eu-1"), host: "t".into(), path: path.into() }],
+        targets: vec![Target { addr: cluster.announce("eu-1"), host: "t".into(), path: path.into() }],
         failover: false,
         attempts: 1,
         verify_at: Vec::new(),
@@ -73,33 +73,33 @@ impl Subject {
             "rate_limit.exempt_networks=[]",
             "rate_limit.requests_per_second=10000",
         ];
-        let site = Cluster::private(Network::loopback(), &[], &settings);
-        let spec = spec(&site, is_private.then_some(USERS), PEERS);
+        let cluster = Cluster::private(Network::loopback(), &[], &settings);
+        let spec = spec(&cluster, is_private.then_some(USERS), PEERS);
         let population = Population::new(&spec);
-        let mut it = Self { site, spec, population, nodes: Vec::new(), shed: Cell::new(0) };
+        let mut it = Self { cluster, spec, population, nodes: Vec::new(), shed: Cell::new(0) };
         it.add_node("eu-1");
         if is_private {
-            it.site.populate("eu-1", USERS, it.spec.swarms);
+            it.cluster.populate("eu-1", USERS, it.spec.swarms);
         }
         it
     }
 
     fn add_node(&mut self, node: &'static str) {
-        self.site.launch(node, &[]);
-        self.site.wait_ready();
+        self.cluster.launch(node, &[]);
+        self.cluster.wait_ready();
         wait_until("the accounts are copied", || {
             self.nodes.is_empty()
                 || self.spec.site.is_none()
-                || self.site.try_run(node, "private user show 1", "").is_ok()
+                || self.cluster.try_run(node, "private user show 1", "").is_ok()
         });
         self.nodes.push(node);
-        pin(self.site.pid(node), SERVER_CORE);
+        pin(self.cluster.pid(node), SERVER_CORE);
     }
 
     fn fill(&self) {
         let progress = Progress::default();
         LoadTest::new(&self.spec, &self.population).unwrap().fill(&progress).unwrap();
-        wait_until("all peers are stored", || self.site.metrics("eu-1").records() as u32 == PEERS);
+        wait_until("all peers are stored", || self.cluster.metrics("eu-1").records() as u32 == PEERS);
     }
 
     /// Sends at least this many announces, and returns the number of successful ones.
@@ -122,7 +122,7 @@ impl Subject {
     /// Checks that a private node has done the work of recording the announces.
     fn assert_credited(&self) {
         let Some(&acknowledged) = self.population.uploaded().first() else { return };
-        let credited = self.site.json("eu-1", "private user show 1")["totals"]["uploaded"].as_u64().unwrap();
+        let credited = self.cluster.json("eu-1", "private user show 1")["totals"]["uploaded"].as_u64().unwrap();
         assert!(credited >= acknowledged, "{credited} of {acknowledged}");
     }
 
@@ -131,7 +131,7 @@ impl Subject {
         let total = || {
             self.nodes
                 .iter()
-                .map(|node| self.site.process(node).stat().unwrap())
+                .map(|node| self.cluster.process(node).stat().unwrap())
                 .map(|it| it.utime + it.stime)
                 .sum::<u64>()
         };
@@ -169,14 +169,14 @@ fn measure(name: &str, subjects: &[Subject; 2]) {
         println!("{name}, {kind}: CPU per announce: {private:.1} µs private, {public:.1} µs public, {ratio:.2} ×");
     }
     for subject in subjects {
-        assert_eq!(subject.site.metrics("eu-1").records() as u32, PEERS);
+        assert_eq!(subject.cluster.metrics("eu-1").records() as u32, PEERS);
     }
     let [public, private] = subjects;
     println!("{name}: requests shed: {} private, {} public", private.shed.take(), public.shed.take());
-    let peak = private.nodes.iter().map(|node| private.site.peak_memory(node)).max().unwrap();
+    let peak = private.nodes.iter().map(|node| private.cluster.peak_memory(node)).max().unwrap();
     println!("{name}: peak memory per peer and node: {} B", peak / u64::from(PEERS));
     for dir in ["accounts", "journal"] {
-        let files = fs::read_dir(private.site.dir.path().join("eu-1").join(dir)).unwrap();
+        let files = fs::read_dir(private.cluster.dir.path().join("eu-1").join(dir)).unwrap();
         let size: u64 = files.filter_map(|file| file.unwrap().metadata().ok()).map(|metadata| metadata.len()).sum();
         println!("{name}: {dir} per peer: {} B", size / u64::from(PEERS));
     }

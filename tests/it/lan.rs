@@ -161,12 +161,12 @@ fn stale_replies_have_reachable_addresses() {
 
 #[test]
 fn members_get_reachable_addresses() {
-    let site = Cluster::private(Network::loopback(), &["eu-1"], &[TRUST_LOOPBACK, WITH_CAMPUS, WITH_EXTERNAL]);
-    site.populate("eu-1", 4, 1);
-    site.wait_for_access("eu-1", &passkey(4), 1);
+    let cluster = Cluster::private(Network::loopback(), &["eu-1"], &[TRUST_LOOPBACK, WITH_CAMPUS, WITH_EXTERNAL]);
+    cluster.populate("eu-1", 4, 1);
+    cluster.wait_for_access("eu-1", &passkey(4), 1);
     let announce = |user, client, left| {
         let target = format!("/announce/{}?{}", passkey(user), query(1, left));
-        sorted(compact_peers(&site.request_from(client, "eu-1", &target)))
+        sorted(compact_peers(&cluster.request_from(client, "eu-1", &target)))
     };
     announce(1, SEEDER, 0);
     assert_eq!(announce(2, NEIGHBOUR, 1), [peer(SEEDER)]);

@@ -120,17 +120,17 @@ fn replica_answers_for_a_paused_owner_which_then_catches_up() {
 
 #[test]
 fn private_credit_survives_a_kill() {
-    let mut site = Cluster::private(Network::loopback(), &NODES[..2], &[LONG_TIMEOUT]);
-    site.populate("eu-1", 1, 1);
-    site.wait_for_access("eu-2", &passkey(1), 1);
-    assert!(site.failure("eu-1", &target(&passkey(2), 1, "")).is_some(), "an unknown passkey is served");
+    let mut cluster = Cluster::private(Network::loopback(), &NODES[..2], &[LONG_TIMEOUT]);
+    cluster.populate("eu-1", 1, 1);
+    cluster.wait_for_access("eu-2", &passkey(1), 1);
+    assert!(cluster.failure("eu-1", &target(&passkey(2), 1, "")).is_some(), "an unknown passkey is served");
     for rest in ["&event=started", "&uploaded=1000"] {
-        assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, rest)), None);
+        assert_eq!(cluster.failure("eu-1", &target(&passkey(1), 1, rest)), None);
     }
 
-    site.signal("eu-1", Signal::KILL);
-    let uploaded = || site.json("eu-2", "private user list")[0]["totals"]["uploaded"].clone();
+    cluster.signal("eu-1", Signal::KILL);
+    let uploaded = || cluster.json("eu-2", "private user list")[0]["totals"]["uploaded"].clone();
     assert_eq!(uploaded(), 1000);
-    assert_eq!(site.failure("eu-2", &target(&passkey(1), 1, "&uploaded=1500")), None);
+    assert_eq!(cluster.failure("eu-2", &target(&passkey(1), 1, "&uploaded=1500")), None);
     assert_eq!(uploaded(), 1500);
 }

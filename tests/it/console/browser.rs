@@ -83,7 +83,7 @@ fn renders_all_views_without_external_requests() {
 
 struct Browser<'a> {
     cluster: &'a Cluster,
-    site: String,
+    origin: String,
     /// Holds the browser profile and logs.
     dir: TempDir,
 }
@@ -92,11 +92,11 @@ impl<'a> Browser<'a> {
     /// Creates a browser in region `us` for the console of us-1.
     fn new(cluster: &'a Cluster) -> Self {
         let admin = cluster.admin("us-1");
-        Self { cluster, site: format!("http://{admin}"), dir: TempDir::new().unwrap() }
+        Self { cluster, origin: format!("http://{admin}"), dir: TempDir::new().unwrap() }
     }
 
     fn url(&self, view: &str) -> String {
-        format!("{}/console/{view}", self.site)
+        format!("{}/console/{view}", self.origin)
     }
 
     /// Returns the DOM of a loaded view, or `None` after a one-minute timeout.
@@ -155,7 +155,7 @@ impl<'a> Browser<'a> {
         let messages: Vec<&str> = errors.lines().filter(|line| line.contains("CONSOLE")).collect();
         assert!(messages.is_empty(), "{view}: {messages:?}");
         let log: Value = serde_json::from_slice(&fs::read(self.dir.path().join("net.json")).unwrap()).unwrap();
-        let from_page = |event: &&Value| event["params"]["initiator"] == self.site.as_str();
+        let from_page = |event: &&Value| event["params"]["initiator"] == self.origin.as_str();
         let events = log["events"].as_array().unwrap().iter().filter(from_page);
         let requested: Vec<&str> = events.filter_map(|event| event["params"]["url"].as_str()).collect();
         assert!(requested.iter().any(|url| url.ends_with("/console.js")), "{view}: {requested:?}");

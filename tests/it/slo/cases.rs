@@ -48,7 +48,7 @@ fn counter(phases: &[(u64, u64)]) -> String {
 pub fn cases() -> Vec<Case> {
     let mut cases = objectives();
     cases.extend(
-        [probes(), sites(), members(), node_setup(), replication(), load(), resources(), private(), events()]
+        [probes(), pops(), members(), node_setup(), replication(), load(), resources(), private(), events()]
             .into_iter()
             .flatten(),
     );
@@ -433,22 +433,22 @@ fn probes() -> Vec<Case> {
     ]
 }
 
-fn sites() -> Vec<Case> {
-    let of = |metric: &str, site: &str| format!("{metric}{{instance=\"{site}\",job=\"tidings-edge\"}}");
+fn pops() -> Vec<Case> {
+    let of = |metric: &str, pop: &str| format!("{metric}{{instance=\"{pop}\",job=\"tidings-edge\"}}");
     let [preferred, drained] = ["preferred", "drained"].map(|name| format!("tidings_edge_{name}"));
-    let alert = |name: &str, site: &str| format!("ticket {name}{{instance=\"{site}\",job=\"tidings-edge\"}}");
+    let alert = |name: &str, pop: &str| format!("ticket {name}{{instance=\"{pop}\",job=\"tidings-edge\"}}");
     vec![
-        Case::new("a site fails for ten minutes")
+        Case::new("a PoP fails for ten minutes")
             .with(&of(&preferred, "a"), "1x20 0x20 1x20")
             .with(&of(&preferred, "b"), "1x60")
             .with(&of(&drained, "a"), "0x60")
             .fires(14, 17, 22, &alert("TidingsSiteDepreferenced", "a")),
-        Case::new("a site is drained")
+        Case::new("a PoP is drained")
             .with(&of(&preferred, "a"), "1x20 0x20 1x20")
             .with(&of(&preferred, "b"), "1x60")
             .with(&of(&drained, "a"), "0x20 1x20 0x20")
             .at(18, &[]),
-        Case::new("all sites fail for three minutes")
+        Case::new("all PoPs fail for three minutes")
             .with(&of(&preferred, "a"), "1x20 0x6 1x20")
             .with(&of(&preferred, "b"), "1x20 0x6 1x20")
             .fires(10, 12, 15, "page TidingsAllSitesDepreferenced"),

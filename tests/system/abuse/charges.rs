@@ -60,11 +60,11 @@ impl Case {
     /// Attacks with every charge in place until the node has refused something, and expects all checks to pass.
     fn control(&self, check: fn(&Observed, &mut Figures)) {
         with_public_addresses(|| {
-            let (site, targets) = nodes::start(self.settings, &[]);
+            let (cluster, targets) = nodes::start(self.settings, &[]);
             let is_counted =
-                |reason| site.metric(NODES[0], "tidings_requests_total", &[&format!("reason=\"{reason}\"")]) > 0.0;
+                |reason| cluster.metric(NODES[0], "tidings_requests_total", &[&format!("reason=\"{reason}\"")]) > 0.0;
             let is_over = |observed: &Observed| observed.elapsed >= CONTROL_TIME && self.refusal.is_none_or(is_counted);
-            let observed = self.attack.run(&site, &targets[0], is_over);
+            let observed = self.attack.run(&cluster, &targets[0], is_over);
             let mut figures = Figures::default();
             observed.check(&mut figures);
             check(&observed, &mut figures);
@@ -75,8 +75,8 @@ impl Case {
     /// Attacks without a charge until `holds` is false.
     fn fails_without(&self, charge: &'static str, holds: fn(&Observed) -> bool) {
         with_public_addresses(|| {
-            let (site, targets) = nodes::start(self.settings, &[(FREE_VAR, charge)]);
-            println!("{:?}", self.attack.run(&site, &targets[0], |observed| !holds(observed)));
+            let (cluster, targets) = nodes::start(self.settings, &[(FREE_VAR, charge)]);
+            println!("{:?}", self.attack.run(&cluster, &targets[0], |observed| !holds(observed)));
         });
     }
 }

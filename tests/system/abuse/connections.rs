@@ -59,7 +59,7 @@ fn assert_served(client: &mut Client, peer: &str) {
 fn check_crowding(path: Path) {
     const LIMIT: usize = 100;
     let limit = format!("limits.max_http_connections={LIMIT}");
-    let (site, [target, _]) = nodes::start(&[&[limit.as_str()], path.settings()].concat(), &[]);
+    let (cluster, [target, _]) = nodes::start(&[&[limit.as_str()], path.settings()].concat(), &[]);
     let join = |host: usize, peer: &str| {
         let mut client = path.open(&target, honest_host(host)).unwrap();
         assert_served(&mut client, peer);
@@ -74,7 +74,7 @@ fn check_crowding(path: Path) {
     for (number, client) in live.iter_mut().enumerate() {
         assert_served(client, &number.to_string());
     }
-    let lookup = |host: usize| site.json(NODES[0], &format!("lookup {}", in_slash_48(host))).to_string();
+    let lookup = |host: usize| cluster.json(NODES[0], &format!("lookup {}", in_slash_48(host))).to_string();
     // With so low a limit, the limit is named rather than the prefix.
     assert!((0..17).any(|host| lookup(host).contains("\"connection_limit\"")), "{}", lookup(0));
 }
@@ -116,13 +116,13 @@ fn wait_until_closed(stream: &TcpStream) {
 #[ignore = "needs root, ip"]
 fn block_closes_the_connections_of_a_host_on_all_nodes() {
     with_public_addresses(|| {
-        let (site, targets) = nodes::start(&[], &[]);
+        let (cluster, targets) = nodes::start(&[], &[]);
         let open_everywhere = |source: IpAddr| targets.each_ref().map(|target| open_both(source, target));
         let blocked = [in_slash_24(0), in_slash_48(0)].map(open_everywhere);
         let neighbours = [in_slash_24(1), in_slash_48(1)].map(open_everywhere);
 
         for network in ["203.0.113.1/32", "2001:db8:bad::/64"] {
-            site.try_run(NODES[0], &format!("acl add blocked-networks {network} --reason abuse"), "").unwrap();
+            cluster.try_run(NODES[0], &format!("acl add blocked-networks {network} --reason abuse"), "").unwrap();
         }
         let start = Instant::now();
         for (websocket, kept_alive) in blocked.iter().flatten() {

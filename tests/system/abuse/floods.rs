@@ -52,10 +52,11 @@ fn rate(quick: u64, full: u64) -> u64 {
 
 /// Attacks a cluster with default limits beside the honest clients.
 fn run(attack: &Attack<'_>, figures: &mut Figures) -> Observed {
-    let (site, targets) = nodes::start(&[], &[]);
+    let (cluster, targets) = nodes::start(&[], &[]);
     let duration = Duration::from_secs(choose(6, 30));
-    let observed =
-        honest::beside(&targets, figures, || attack.run(&site, &targets[0], |observed| observed.elapsed >= duration));
+    let observed = honest::beside(&targets, figures, || {
+        attack.run(&cluster, &targets[0], |observed| observed.elapsed >= duration)
+    });
     observed.check(figures);
     observed
 }

@@ -25,7 +25,7 @@ const BURST_SECONDS: u64 = 3600;
 const CONNECTIONS_PER_ADDRESS: u32 = 12;
 
 struct Tracker {
-    site: Cluster,
+    cluster: Cluster,
     frontends: [SocketAddr; 2],
 }
 
@@ -38,10 +38,10 @@ impl Tracker {
     fn start(torrents: u32, settings: &[&str]) -> Self {
         let network = Network::loopback();
         let frontends = frontends(&network, NODE);
-        let site = Cluster::private(network, &[NODE], &[settings, &[&listen("http", frontends)]].concat());
-        site.populate(NODE, OTHER_MEMBER, torrents);
-        site.wait_for_access(NODE, &passkey(OTHER_MEMBER), torrents);
-        Self { site, frontends }
+        let cluster = Cluster::private(network, &[NODE], &[settings, &[&listen("http", frontends)]].concat());
+        cluster.populate(NODE, OTHER_MEMBER, torrents);
+        cluster.wait_for_access(NODE, &passkey(OTHER_MEMBER), torrents);
+        Self { cluster, frontends }
     }
 
     /// Requests the targets numbered `1..=count` from each address, and returns the failure reasons.
@@ -64,7 +64,7 @@ impl Tracker {
     }
 
     fn ledger_entries(&self) -> u64 {
-        self.site.metric(NODE, "tidings_accounting_announces_total", &[]) as u64
+        self.cluster.metric(NODE, "tidings_accounting_announces_total", &[]) as u64
     }
 }
 
@@ -84,8 +84,8 @@ fn banned_member_cannot_fill_the_ledger_with_stops() {
     with_public_addresses(|| {
         let burst_seconds = choose(64, BURST_SECONDS);
         let tracker = Tracker::with_burst(100, burst_seconds);
-        tracker.site.try_run(NODE, &format!("private user set {MEMBER} --access disabled"), "").unwrap();
-        wait_until("the ban applies", || tracker.site.failure(NODE, &target(&passkey(MEMBER), 1, "")).is_some());
+        tracker.cluster.try_run(NODE, &format!("private user set {MEMBER} --access disabled"), "").unwrap();
+        wait_until("the ban applies", || tracker.cluster.failure(NODE, &target(&passkey(MEMBER), 1, "")).is_some());
         let sources = [0, 1, 2, 3, 4].map(in_slash_48);
 
         let before = tracker.ledger_entries();

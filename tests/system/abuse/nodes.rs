@@ -18,14 +18,14 @@ pub const NODES: [&str; 2] = ["eu-1", "eu-2"];
 ///
 /// At full scale, the attacked node gets one core. The other node and the calling thread share another.
 pub fn start(settings: &[&str], environment: &[(&'static str, &'static str)]) -> (Cluster, [Target; 2]) {
-    let mut site = Cluster::new(Network::loopback(), settings);
-    site.environment = environment.to_vec();
-    tls::self_signed(site.dir.path(), "localhost");
-    let mut tls = tls::trusting(&site.dir.path().join("cert.pem"));
+    let mut cluster = Cluster::new(Network::loopback(), settings);
+    cluster.environment = environment.to_vec();
+    tls::self_signed(cluster.dir.path(), "localhost");
+    let mut tls = tls::trusting(&cluster.dir.path().join("cert.pem"));
     tls.resumption = Resumption::disabled();
     let tls = Arc::new(tls);
 
-    let targets = NODES.map(|node| Target { frontends: frontends(&site.network, node), tls: tls.clone() });
+    let targets = NODES.map(|node| Target { frontends: frontends(&cluster.network, node), tls: tls.clone() });
     for ((node, target), core) in NODES.iter().zip(&targets).zip(cores()) {
         if let Some(core) = core {
             // Child processes and new threads inherit the affinity.
@@ -35,10 +35,10 @@ pub fn start(settings: &[&str], environment: &[(&'static str, &'static str)]) ->
         }
         let own =
             [listen("udp", target.frontends), listen("http", target.frontends), "announce.webtorrent=true".to_owned()];
-        site.launch(node, &[&own[..], &tls::settings(site.dir.path())].concat());
+        cluster.launch(node, &[&own[..], &tls::settings(cluster.dir.path())].concat());
     }
-    site.wait_ready();
-    (site, targets)
+    cluster.wait_ready();
+    (cluster, targets)
 }
 
 /// Returns an IPv4 and an IPv6 address for a node.

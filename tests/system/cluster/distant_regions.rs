@@ -106,7 +106,7 @@ fn check_replies_and_views(wan: Wan) {
     wait_until("the plan arrives", || call(cluster, HOLDER, "GET /api/v1/plans", "")["plans"][0]["text"] == "drain");
     let digest = "ab".repeat(32);
     call(cluster, HOLDER, "POST /api/v1/site", &json!({ "state_digest": digest }).to_string());
-    wait_until("the site confirms", || get("/api/v1/nodes")["nodes"][1]["report"]["site"]["state_digest"] == digest);
+    wait_until("the PoP confirms", || get("/api/v1/nodes")["nodes"][1]["report"]["site"]["state_digest"] == digest);
 }
 
 #[test]

@@ -160,16 +160,16 @@ fn last_node_answers_from_handed_over_peers() {
 }
 
 fn node_stays_away() {
-    let mut site = Cluster::new(Network::loopback(), &[]);
-    site.launch_nodes(&ONE_REGION);
-    wait_until_healthy(&site, "eu-1");
-    stop(&mut site, "eu-3");
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
+    cluster.launch_nodes(&ONE_REGION);
+    wait_until_healthy(&cluster, "eu-1");
+    stop(&mut cluster, "eu-3");
     let is_missed = || {
-        let conditions = site.status("eu-1")["conditions"].as_array().unwrap().clone();
+        let conditions = cluster.status("eu-1")["conditions"].as_array().unwrap().clone();
         conditions.iter().any(|it| it["name"] == "node_down" && it["subject"] == "eu-3" && it["severity"] == "warning")
     };
     assert_soon("eu-3 is missed", true, is_missed);
-    site.try_run("eu-1", "cluster remove eu-3", "").unwrap();
+    cluster.try_run("eu-1", "cluster remove eu-3", "").unwrap();
     assert_soon("eu-3 is missed after its removal", false, is_missed);
 }
 

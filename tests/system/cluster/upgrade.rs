@@ -26,9 +26,9 @@ use crate::private::passkey;
 
 /// A cluster that alternates between two binaries.
 struct Rollout {
-    site: Cluster,
+    cluster: Cluster,
     nodes: &'static [&'static str],
-    /// The binary that the next [`Self::roll`] installs. The nodes run `site.binary`.
+    /// The binary that the next [`Self::roll`] installs. The nodes run `cluster.binary`.
     next: PathBuf,
     /// The info hashes that were added to `denied-torrents`.
     denied: Vec<String>,
@@ -36,47 +36,47 @@ struct Rollout {
 
 impl Rollout {
     /// Starts the nodes with the release, which also creates their keys.
-    fn start(mut site: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
+    fn start(mut cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
         let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
         figures.note("release", previous.display());
-        let release = site.dir.path().join("release");
+        let release = cluster.dir.path().join("release");
         // A file that this process has written cannot be executed while a fork of another test still has it open.
         Command::new("cp").arg(previous).arg(&release).succeed();
-        site.binary = release.canonicalize().unwrap();
+        cluster.binary = release.canonicalize().unwrap();
 
-        let keys = site.dir.path().join("keys");
+        let keys = cluster.dir.path().join("keys");
         fs::remove_dir_all(&keys).unwrap();
-        site.init_keys(&keys);
-        site.launch_nodes(nodes);
-        wait_until_healthy(&site, nodes[0]);
-        Self { site, nodes, next: binary().canonicalize().unwrap(), denied: Vec::new() }
+        cluster.init_keys(&keys);
+        cluster.launch_nodes(nodes);
+        wait_until_healthy(&cluster, nodes[0]);
+        Self { cluster, nodes, next: binary().canonicalize().unwrap(), denied: Vec::new() }
     }
 
     /// Restarts one node after another with the other binary. After each, calls `write` for a node of each binary.
     fn roll(&mut self, mut write: impl FnMut(&Cluster, &str)) {
-        std::mem::swap(&mut self.site.binary, &mut self.next);
+        std::mem::swap(&mut self.cluster.binary, &mut self.next);
         let nodes = self.nodes;
         self.wait_until_serving();
         for (index, node) in nodes.iter().enumerate() {
-            self.site.relaunch(node, &[]);
+            self.cluster.relaunch(node, &[]);
             self.wait_until_serving();
 
             let (restarted, others) = nodes.split_at(index + 1);
-            for (group, expected) in [(restarted, &self.site.binary), (others, &self.next)] {
+            for (group, expected) in [(restarted, &self.cluster.binary), (others, &self.next)] {
                 for member in group {
-                    assert_eq!(&self.site.process(member).exe().unwrap(), expected, "{member}");
+                    assert_eq!(&self.cluster.process(member).exe().unwrap(), expected, "{member}");
                 }
             }
             for writer in [node].into_iter().chain(others.first()) {
                 self.deny_torrent(writer);
-                write(&self.site, writer);
+                write(&self.cluster, writer);
             }
         }
     }
 
     /// Waits until the guide's check passes with both binaries at all nodes, and the cluster has served some load.
     fn wait_until_serving(&self) {
-        for program in [&self.site.binary, &self.next] {
+        for program in [&self.cluster.binary, &self.next] {
             for member in self.nodes {
                 wait_for_ok(&format!("{} status at {member}", program.display()), || {
                     self.check_status(program, member)
@@ -84,7 +84,7 @@ impl Rollout {
             }
         }
         // Over all nodes, because clients that have failed over do not return.
-        let served_by = |node: &&str| self.site.metric(node, "tidings_requests_total", &["outcome=\"ok\""]);
+        let served_by = |node: &&str| self.cluster.metric(node, "tidings_requests_total", &["outcome=\"ok\""]);
         let served = || self.nodes.iter().map(served_by).sum::<f64>();
         let goal = served() + choose(300.0, 15_000.0);
         wait_until("the cluster serves clients", || served() >= goal);
@@ -93,8 +93,8 @@ impl Rollout {
     fn check_status(&self, program: &Path, node: &str) -> Result<(), String> {
         // Each call asks all nodes, so polling at full speed would starve them.
         sleep(Duration::from_millis(100));
-        let mut command = self.site.network.command("eu", program);
-        let output = command.args(["status", "--json", "--config"]).arg(self.site.config(node)).output().unwrap();
+        let mut command = self.cluster.network.command("eu", program);
+        let output = command.args(["status", "--json", "--config"]).arg(self.cluster.config(node)).output().unwrap();
         if !output.status.success() {
             return Err(format!("{output:?}"));
         }
@@ -109,11 +109,11 @@ impl Rollout {
     /// Adds a list entry at one node, and waits until all nodes have it and every earlier one.
     fn deny_torrent(&mut self, writer: &str) {
         let hash = format!("{:040x}", self.denied.len() + 1);
-        self.site.try_run(writer, &format!("acl add denied-torrents {hash} --reason upgrade"), "").unwrap();
+        self.cluster.try_run(writer, &format!("acl add denied-torrents {hash} --reason upgrade"), "").unwrap();
         self.denied.push(hash);
         for node in self.nodes {
             wait_for_ok(&format!("{node} has the whole list"), || {
-                let list = self.site.try_run(node, "acl export denied-torrents", "")?;
+                let list = self.cluster.try_run(node, "acl export denied-torrents", "")?;
                 if self.denied.iter().all(|hash| list.contains(hash)) { Ok(()) } else { Err(list) }
             });
         }
@@ -126,24 +126,24 @@ fn public_cluster_loses_no_peers() {
     /// Gets a seeder through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
-    let site = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
-    let mut rollout = Rollout::start(site, &SIX_NODES, &figures);
+    let cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    let mut rollout = Rollout::start(cluster, &SIX_NODES, &figures);
     let mut seeders: u16 = 0;
     // Each direction has its own swarms, so that no announce of the rollback hides a loss in the upgrade.
     for (direction, seed) in [("upgrade", 1), ("rollback", 2)] {
         figures.note("direction", direction);
         let args = format!("{} --failover --seed {seed}", population(MAX_LOAD_SECS));
-        let load = Load::start(&rollout.site, "eu", &SIX_NODES, &SIX_NODES, &args);
-        rollout.roll(|site, writer| {
+        let load = Load::start(&rollout.cluster, "eu", &SIX_NODES, &SIX_NODES, &args);
+        rollout.roll(|cluster, writer| {
             seeders += 1;
-            http::announce(site.announce(writer), &SWARM, 5000 + seeders, "&left=0");
+            http::announce(cluster.announce(writer), &SWARM, 5000 + seeders, "&left=0");
         });
         load.interrupt().check(&mut figures, 0);
         for node in SIX_NODES {
-            let counted = || http::scrape(rollout.site.announce(node), &[SWARM])[0][0];
+            let counted = || http::scrape(rollout.cluster.announce(node), &[SWARM])[0][0];
             assert_converges(&format!("the seeders at {node} after the {direction}"), u32::from(seeders), counted);
         }
-        wait_until_healthy(&rollout.site, "eu-1");
+        wait_until_healthy(&rollout.cluster, "eu-1");
     }
     figures.assert_passed();
 }
@@ -156,26 +156,26 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
     let settings = ["private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
     let mut rollout = Rollout::start(Cluster::private(Network::loopback(), &[], &settings), &NODES, &figures);
     let active_users = choose(8, 1000);
-    rollout.site.populate("eu-1", active_users, 100);
+    rollout.cluster.populate("eu-1", active_users, 100);
 
     let mut last_user = active_users;
     let mut accounts = Accounts::new();
     for (direction, torrents) in [("upgrade", 1..=50), ("rollback", 51..=100)] {
         figures.note("direction", direction);
-        let load = PrivateLoad::start(&rollout.site, &NODES, active_users, torrents);
-        rollout.roll(|site, writer| {
+        let load = PrivateLoad::start(&rollout.cluster, &NODES, active_users, torrents);
+        rollout.roll(|cluster, writer| {
             last_user += 1;
             let user =
                 serde_json::json!({"id": last_user, "name": format!("user{last_user}"), "passkey": passkey(last_user)});
-            site.try_run(writer, "private user import -", &format!("{user}\n")).unwrap();
+            cluster.try_run(writer, "private user import -", &format!("{user}\n")).unwrap();
             accounts.insert((last_user, 1), [0, 0]);
-            site.wait_for_user(last_user, 1);
+            cluster.wait_for_user(last_user, 1);
         });
         accounts.extend(load.finish(&figures));
-        wait_until_healthy(&rollout.site, "eu-1");
+        wait_until_healthy(&rollout.cluster, "eu-1");
         for node in NODES {
             let what = format!("the users and totals of {node} after the {direction}");
-            assert_converges(&what, totals_of(&accounts), || totals_on(&rollout.site, node));
+            assert_converges(&what, totals_of(&accounts), || totals_on(&rollout.cluster, node));
         }
     }
 }

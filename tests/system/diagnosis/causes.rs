@@ -14,28 +14,28 @@ const SKEWED: &str = "eu-3";
 
 /// Four nodes, of which [`SKEWED`] reads the error of its wall clock from a file.
 struct Fixture {
-    site: Cluster,
+    cluster: Cluster,
     offset: PathBuf,
 }
 
 impl Fixture {
     fn start() -> Self {
-        let mut site = Cluster::new(Network::loopback(), &[]);
+        let mut cluster = Cluster::new(Network::loopback(), &[]);
         for node in ["eu-1", "eu-2", "us-1"] {
-            site.launch(node, &[]);
+            cluster.launch(node, &[]);
         }
-        let offset = site.dir.path().join("clock-offset");
-        site.environment = vec![
+        let offset = cluster.dir.path().join("clock-offset");
+        cluster.environment = vec![
             // The dynamic linker expands `$LIB`.
             ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
             ("FAKETIME_TIMESTAMP_FILE", String::leak(offset.display().to_string())),
             ("FAKETIME_CACHE_DURATION", "1"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ];
-        let mut fixture = Self { site, offset };
+        let mut fixture = Self { cluster, offset };
         fixture.set_clock("+0");
-        fixture.site.launch(SKEWED, &[]);
-        wait_until_healthy(&fixture.site, "eu-1");
+        fixture.cluster.launch(SKEWED, &[]);
+        wait_until_healthy(&fixture.cluster, "eu-1");
         fixture
     }
 
@@ -47,13 +47,13 @@ impl Fixture {
 
     /// Asserts that both sides name the clock as the only error, and that correcting it is enough.
     fn assert_clock_is_the_cause(&self) {
-        let site = &self.site;
+        let cluster = &self.cluster;
         let cause = format!("error: clock_skew ({SKEWED})");
         let mut fault = Fault::planted("clock 7 minutes behind");
         for node in ["eu-1", SKEWED] {
-            fault.is_named(site, node, "status", &[&cause, "behind"]);
+            fault.is_named(cluster, node, "status", &[&cause, "behind"]);
             wait_for_ok(&format!("{node} shows one error with its effects"), || {
-                let (_, status) = run(site, node, "status");
+                let (_, status) = run(cluster, node, "status");
                 assert!(!status.contains("remove"), "{status}");
                 let causes: Vec<_> =
                     status.lines().filter(|line| line.starts_with("error: ") && line.contains("): ")).collect();
@@ -61,14 +61,14 @@ impl Fixture {
                 if is_one && status.contains("    error: node_unreachable") { Ok(()) } else { Err(status) }
             });
         }
-        wait_for_line(site, "eu-1", "status", &["    error: node_unreachable", "eu-3"]);
-        let (code, refusal) = run(site, "eu-1", "cluster remove eu-3");
+        wait_for_line(cluster, "eu-1", "status", &["    error: node_unreachable", "eu-3"]);
+        let (code, refusal) = run(cluster, "eu-1", "cluster remove eu-3");
         assert!(code != 0 && refusal.contains("was running"), "{refusal}");
         fault.figures.assert_passed();
 
         self.set_clock("+0");
-        wait_until_healthy(site, "eu-1");
-        assert!(!logs(site).contains("cluster remove"));
+        wait_until_healthy(cluster, "eu-1");
+        assert!(!logs(cluster).contains("cluster remove"));
     }
 }
 
@@ -84,8 +84,8 @@ fn clock_that_steps_back_is_one_fault() {
 #[ignore = "needs libfaketime"]
 fn start_with_a_slow_clock_is_one_fault() {
     let mut fixture = Fixture::start();
-    fixture.site.signal(SKEWED, Signal::KILL);
+    fixture.cluster.signal(SKEWED, Signal::KILL);
     fixture.set_clock("-7m");
-    fixture.site.launch(SKEWED, &[]);
+    fixture.cluster.launch(SKEWED, &[]);
     fixture.assert_clock_is_the_cause();
 }

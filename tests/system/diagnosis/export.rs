@@ -66,13 +66,13 @@ impl Receiver {
 fn one_trace_crosses_two_nodes_without_secrets() {
     for (protocol, name) in [("grpc", "grpc"), ("http/protobuf", "http")] {
         let receiver = Receiver::start();
-        let mut site = Cluster::private(Network::loopback(), &[], &["telemetry.sample_ratio=1"]);
-        site.environment = receiver.environment(protocol, "cert.pem");
-        site.launch("eu-1", &[]);
-        site.launch("eu-2", &[]);
-        site.wait_ready();
-        site.populate("eu-1", 1, 1);
-        site.wait_for_access("eu-2", &passkey(1), 1);
+        let mut cluster = Cluster::private(Network::loopback(), &[], &["telemetry.sample_ratio=1"]);
+        cluster.environment = receiver.environment(protocol, "cert.pem");
+        cluster.launch("eu-1", &[]);
+        cluster.launch("eu-2", &[]);
+        cluster.wait_ready();
+        cluster.populate("eu-1", 1, 1);
+        cluster.wait_for_access("eu-2", &passkey(1), 1);
 
         let canary = Canary { address: Ipv4Addr::new(127, 91, 173, 219).into(), peer_id: *b"-qB5000-0123456789ab" };
         let passkeys = [passkey(1), "c4n4ry".repeat(6)[..32].to_owned()];
@@ -82,13 +82,13 @@ fn one_trace_crosses_two_nodes_without_secrets() {
                 for target in
                     [target(passkey, 1, ""), format!("/{passkey}/announce"), in_query, format!("/scrape/{passkey}")]
                 {
-                    http::get_from(canary.address, site.announce(node), &target);
+                    http::get_from(canary.address, cluster.announce(node), &target);
                 }
             }
         }
         // A node exports its last spans when it stops.
         for node in ["eu-1", "eu-2"] {
-            site.stop(node);
+            cluster.stop(node);
         }
         let spans = receiver.spans();
         let traces = |node: &str, span: &str| -> BTreeSet<&str> {
@@ -123,16 +123,16 @@ fn failing_export_is_only_a_warning() {
     ];
     drop(dead);
     for (name, environment, cause) in cases {
-        let mut site = Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]);
-        site.environment = environment;
-        site.launch("eu-1", &[]);
-        site.wait_ready();
+        let mut cluster = Cluster::new(Network::loopback(), &["telemetry.sample_ratio=1", "cluster.seeds=[]"]);
+        cluster.environment = environment;
+        cluster.launch("eu-1", &[]);
+        cluster.wait_ready();
         let mut fault = Fault::planted(name);
-        assert_eq!(observer::over_udp(&mut fault, &site, "eu-1", 20), [Seen::Served; 20]);
-        fault.is_named(&site, "eu-1", "status", &["warning: trace_export (eu-1)", cause]);
-        assert_eq!(run(&site, "eu-1", "status").0, 0);
-        assert!(!site.log("eu-1").contains("s3cret"));
-        fault.blames_only(&site, "eu-1", &["eu-1"]);
+        assert_eq!(observer::over_udp(&mut fault, &cluster, "eu-1", 20), [Seen::Served; 20]);
+        fault.is_named(&cluster, "eu-1", "status", &["warning: trace_export (eu-1)", cause]);
+        assert_eq!(run(&cluster, "eu-1", "status").0, 0);
+        assert!(!cluster.log("eu-1").contains("s3cret"));
+        fault.blames_only(&cluster, "eu-1", &["eu-1"]);
     }
     assert_eq!(receiver.spans(), "");
 }

@@ -32,41 +32,41 @@ const DIAGNOSIS_TIME: Duration = Duration::from_secs(30);
 
 /// Starts a public cluster whose nodes have data directories, and with them admin tokens.
 fn public(network: Network, nodes: &[&str], settings: &[&str]) -> Cluster {
-    let mut site = Cluster::new(network, settings);
-    site.launch_nodes(nodes);
-    wait_until_healthy(&site, nodes[0]);
-    site
+    let mut cluster = Cluster::new(network, settings);
+    cluster.launch_nodes(nodes);
+    wait_until_healthy(&cluster, nodes[0]);
+    cluster
 }
 
 /// Imports `users` users and one torrent into a private tracker, and waits until all nodes have them.
-fn populate(site: &Cluster, node: &str, users: u32) {
-    wait_until_healthy(site, node);
-    site.populate(node, users, 1);
-    wait_for_line(site, node, &format!("lookup user{users}"), &["no list or rule"]);
-    wait_for_line(site, node, &format!("lookup {}", hex::encode(info_hash(1))), &["no list or rule"]);
+fn populate(cluster: &Cluster, node: &str, users: u32) {
+    wait_until_healthy(cluster, node);
+    cluster.populate(node, users, 1);
+    wait_for_line(cluster, node, &format!("lookup user{users}"), &["no list or rule"]);
+    wait_for_line(cluster, node, &format!("lookup {}", hex::encode(info_hash(1))), &["no list or rule"]);
 }
 
 /// Runs a command against a node. Returns its exit code and everything that it has printed.
-fn run(site: &Cluster, node: &str, arguments: &str) -> (i32, String) {
-    site.command(node, arguments).outcome()
+fn run(cluster: &Cluster, node: &str, arguments: &str) -> (i32, String) {
+    cluster.command(node, arguments).outcome()
 }
 
 /// Repeats a command until one line of its output has all `parts`, and returns that output.
 #[track_caller]
-fn wait_for_line(site: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
+fn wait_for_line(cluster: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
     wait_for_ok(&format!("`tidings {arguments}` at {node} prints {parts:?}"), || {
         std::thread::sleep(Duration::from_millis(200));
-        let (_, text) = run(site, node, arguments);
+        let (_, text) = run(cluster, node, arguments);
         if text.lines().any(|line| parts.iter().all(|part| line.contains(part))) { Ok(text) } else { Err(text) }
     })
 }
 
 #[track_caller]
-pub fn wait_until_healthy(site: &Cluster, node: &str) {
-    site.wait_ready();
+pub fn wait_until_healthy(cluster: &Cluster, node: &str) {
+    cluster.wait_ready();
     wait_for_ok(&format!("{node} shows no condition"), || {
         std::thread::sleep(Duration::from_millis(200));
-        let output = site.command(node, "status --json").output().unwrap();
+        let output = cluster.command(node, "status --json").output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let is_healthy = status["conditions"].as_array().is_some_and(|all| all.iter().all(is_due_to_other_tests));
         if is_healthy { Ok(()) } else { Err(format!("{status:#}")) }
@@ -75,12 +75,12 @@ pub fn wait_until_healthy(site: &Cluster, node: &str) {
 
 /// Returns the waterfall of the first trace whose line in a list has all `parts`.
 #[track_caller]
-fn waterfall(site: &Cluster, node: &str, list: &str, parts: &[&str]) -> String {
-    let text = wait_for_line(site, node, list, parts);
+fn waterfall(cluster: &Cluster, node: &str, list: &str, parts: &[&str]) -> String {
+    let text = wait_for_line(cluster, node, list, parts);
     let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let mut lines = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
     let id = lines.find_map(|line| line.split(' ').find(is_id)).unwrap_or_else(|| panic!("no trace in\n{text}"));
-    let (_, waterfall) = run(site, node, &format!("trace {id}"));
+    let (_, waterfall) = run(cluster, node, &format!("trace {id}"));
     println!("$ tidings trace {id}\n{waterfall}");
     waterfall
 }
@@ -105,8 +105,8 @@ impl Fault {
 
     /// Waits until a command prints a line with all `parts`, which must happen in time. Returns the output.
     #[track_caller]
-    fn is_named(&mut self, site: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
-        let text = wait_for_line(site, node, arguments, parts);
+    fn is_named(&mut self, cluster: &Cluster, node: &str, arguments: &str, parts: &[&str]) -> String {
+        let text = wait_for_line(cluster, node, arguments, parts);
         let tool = arguments.split(' ').next().unwrap();
         self.figures.within(
             &format!("{}: named by {tool} at {node}", self.name),
@@ -119,8 +119,8 @@ impl Fault {
 
     /// Asserts that every condition is about one of `subjects`, a region or the cluster, and then the figures.
     #[track_caller]
-    fn blames_only(self, site: &Cluster, node: &str, subjects: &[&str]) {
-        let output = site.command(node, "status --json").output().unwrap();
+    fn blames_only(self, cluster: &Cluster, node: &str, subjects: &[&str]) {
+        let output = cluster.command(node, "status --json").output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         let conditions = status["conditions"].as_array().unwrap().iter();
         let blamed: BTreeSet<&str> =
@@ -139,8 +139,8 @@ fn is_due_to_other_tests(condition: &Value) -> bool {
 }
 
 /// Returns the logs of all nodes that have ever run.
-fn logs(site: &Cluster) -> String {
-    let paths = fs::read_dir(site.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+fn logs(cluster: &Cluster) -> String {
+    let paths = fs::read_dir(cluster.dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let logs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     logs.map(|path| fs::read_to_string(path).unwrap()).collect()
 }

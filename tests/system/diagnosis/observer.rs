@@ -24,9 +24,11 @@ pub enum Seen {
 }
 
 /// Announces `count` different torrents over UDP, one at a time.
-pub fn over_udp(fault: &mut Fault, site: &Cluster, node: &str, count: u32) -> Vec<Seen> {
-    let client = site.client(node);
-    observe(fault, site, node, count, |number| udp(&client, &Announce { info_hash: info_hash(number), ..leecher(1) }))
+pub fn over_udp(fault: &mut Fault, cluster: &Cluster, node: &str, count: u32) -> Vec<Seen> {
+    let client = cluster.client(node);
+    observe(fault, cluster, node, count, |number| {
+        udp(&client, &Announce { info_hash: info_hash(number), ..leecher(1) })
+    })
 }
 
 pub fn udp(client: &Client, announce: &Announce) -> Seen {
@@ -38,8 +40,8 @@ pub fn udp(client: &Client, announce: &Announce) -> Seen {
 }
 
 /// Announces torrent 1 of a private tracker `count` times over HTTP.
-pub fn with_passkey(fault: &mut Fault, site: &Cluster, node: &str, passkey: &str, count: u32) -> Vec<Seen> {
-    observe(fault, site, node, count, |number| match failure(site, node, passkey, number) {
+pub fn with_passkey(fault: &mut Fault, cluster: &Cluster, node: &str, passkey: &str, count: u32) -> Vec<Seen> {
+    observe(fault, cluster, node, count, |number| match failure(cluster, node, passkey, number) {
         None => Seen::Served,
         // It asks for another try only because the passkey may be new.
         Some(reason) if reason.contains("does not know your passkey") => Seen::Refused,
@@ -49,20 +51,20 @@ pub fn with_passkey(fault: &mut Fault, site: &Cluster, node: &str, passkey: &str
 }
 
 /// Announces torrent 1 of a private tracker, and returns the failure reason if there is one.
-pub fn failure(site: &Cluster, node: &str, passkey: &str, uploaded: u32) -> Option<String> {
+pub fn failure(cluster: &Cluster, node: &str, passkey: &str, uploaded: u32) -> Option<String> {
     let target = target(passkey, 1, &format!("&uploaded={uploaded}"));
-    text_field(&site.network.enter(&node[..2], || http::get(site.announce(node), &target)).body, "failure reason")
+    text_field(&cluster.network.enter(&node[..2], || http::get(cluster.announce(node), &target)).body, "failure reason")
 }
 
 /// Calls `announce` `count` times, and compares the outcomes and the median latency with the node's metrics.
 pub fn observe(
     fault: &mut Fault,
-    site: &Cluster,
+    cluster: &Cluster,
     node: &str,
     count: u32,
     mut announce: impl FnMut(u32) -> Seen,
 ) -> Vec<Seen> {
-    let before = site.metrics(node);
+    let before = cluster.metrics(node);
     let mut seen = Vec::new();
     let mut latencies = Vec::new();
     for number in 0..count {
@@ -76,7 +78,7 @@ pub fn observe(
     let expected =
         [Seen::Served, Seen::Refused, Seen::Failed].map(|kind| seen.iter().filter(|it| **it == kind).count());
     let after = wait_for_ok(&format!("{node} counts {expected:?} served, refused and failed"), || {
-        let after = site.metrics(node);
+        let after = cluster.metrics(node);
         let counted = ["outcome=\"ok", "outcome=\"refused", "outcome=\"failed"]
             .map(|outcome| increase(&after, "tidings_requests_total", &["action=\"announce", outcome]));
         if counted == expected { Ok(after) } else { Err(format!("{counted:?}")) }

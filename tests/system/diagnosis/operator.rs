@@ -41,7 +41,7 @@ impl HttpsFiles {
     }
 
     /// Creates a cluster, without nodes, whose [`FOUR_NODES`] offer all transports.
-    pub(super) fn site(&self, network: Network) -> Cluster {
+    pub(super) fn cluster(&self, network: Network) -> Cluster {
         let seeds = FOUR_NODES.map(|node| format!("{}:7071", network.ip(node)));
         let settings = [
             format!("cluster.seeds={seeds:?}"),

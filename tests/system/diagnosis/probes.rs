@@ -13,17 +13,17 @@ const ALL_PASSED: &str = "all 8 targets passed";
 
 /// Starts four nodes, and waits until a probe of them passes.
 fn start(network: Network, https: &HttpsFiles) -> Cluster {
-    let mut site = https.site(network);
-    site.launch_nodes(&FOUR_NODES);
-    wait_for_line(&site, "eu-1", "probe", &[ALL_PASSED]);
-    site
+    let mut cluster = https.cluster(network);
+    cluster.launch_nodes(&FOUR_NODES);
+    wait_for_line(&cluster, "eu-1", "probe", &[ALL_PASSED]);
+    cluster
 }
 
 /// Repeats a probe until exactly these targets fail.
 #[track_caller]
-fn wait_for_failures(site: &Cluster, expected: &[String]) {
+fn wait_for_failures(cluster: &Cluster, expected: &[String]) {
     wait_for_ok(&format!("only {expected:?} fail"), || {
-        let output = site.command("eu-1", "probe --json").output().unwrap();
+        let output = cluster.command("eu-1", "probe --json").output().unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let failed = report["targets"].as_array().unwrap().iter().filter(|it| it["ok"] == false);
         if !failed.map(|it| &it["target"]).eq(expected) {
@@ -38,37 +38,37 @@ fn wait_for_failures(site: &Cluster, expected: &[String]) {
 #[ignore = "slow"]
 fn node_that_is_down_fails() {
     let https = HttpsFiles::new();
-    let mut site = start(Network::loopback(), &https);
-    let targets = ["udp", "http"].map(|scheme| format!("{scheme}://{}", site.announce("us-2")));
-    site.signal("us-2", Signal::KILL);
-    wait_for_failures(&site, &targets);
+    let mut cluster = start(Network::loopback(), &https);
+    let targets = ["udp", "http"].map(|scheme| format!("{scheme}://{}", cluster.announce("us-2")));
+    cluster.signal("us-2", Signal::KILL);
+    wait_for_failures(&cluster, &targets);
 }
 
 #[test]
 #[ignore = "needs root, ip, iptables"]
 fn names_the_node_whose_replies_are_lost() {
     let https = HttpsFiles::new();
-    let site = start(Network::Namespaces(Namespaces::new(&["eu", "us"])), &https);
+    let cluster = start(Network::Namespaces(Namespaces::new(&["eu", "us"])), &https);
     let iptables = |verb: &str| {
         let rule = format!(
             "{verb} INPUT -p udp -s 10.77.2.2 --sport 6969 -m statistic --mode nth --every 4 --packet 0 -j DROP"
         );
-        site.network.namespaces().iptables("eu", &Vec::from_iter(rule.split(' ')));
+        cluster.network.namespaces().iptables("eu", &Vec::from_iter(rule.split(' ')));
     };
     iptables("-A");
     let mut fault = Fault::planted("a quarter of the replies is lost");
-    fault.is_named(&site, "eu-1", "probe", &["loss at udp://10.77.2.2:6969", "16 of 64 requests got no reply"]);
+    fault.is_named(&cluster, "eu-1", "probe", &["loss at udp://10.77.2.2:6969", "16 of 64 requests got no reply"]);
     fault.figures.assert_passed();
-    wait_for_failures(&site, &["udp://10.77.2.2:6969".into()]);
+    wait_for_failures(&cluster, &["udp://10.77.2.2:6969".into()]);
 
     iptables("-D");
-    wait_for_line(&site, "eu-1", "probe", &[ALL_PASSED]);
+    wait_for_line(&cluster, "eu-1", "probe", &[ALL_PASSED]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn says_what_it_leaves_out_on_a_private_tracker() {
-    let site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
-    let text = wait_for_line(&site, "eu-1", "probe", &["all 4 targets passed"]);
+    let cluster = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let text = wait_for_line(&cluster, "eu-1", "probe", &["all 4 targets passed"]);
     assert_line(&text, &["The tracker is private", "peer lists are not checked"]);
 }

@@ -19,54 +19,54 @@ use crate::private::{info_hash, passkey};
 #[test]
 #[ignore = "slow"]
 fn denied_torrent() {
-    let site = public(Network::loopback(), &["eu-1", "us-1"], &[]);
+    let cluster = public(Network::loopback(), &["eu-1", "us-1"], &[]);
     let hash = hex::encode(HASH);
-    assert_eq!(run(&site, "eu-1", &format!("acl add denied-torrents {hash} --reason test")).0, 0);
+    assert_eq!(run(&cluster, "eu-1", &format!("acl add denied-torrents {hash} --reason test")).0, 0);
     let mut fault = Fault::planted("denied torrent");
     let lookup = format!("lookup {hash}");
-    fault.is_named(&site, "eu-1", &lookup, &["eu-1, us-1", "denied_torrent", "denied-torrents"]);
+    fault.is_named(&cluster, "eu-1", &lookup, &["eu-1, us-1", "denied_torrent", "denied-torrents"]);
 
-    let client = Client::new(site.announce("us-1"));
+    let client = Client::new(cluster.announce("us-1"));
     let announce = |number| match number % 2 {
         0 => observer::udp(&client, &leecher(1)),
-        _ if http::announce(site.announce("us-1"), &HASH, 1, "").contains(b"failure reason") => Seen::Refused,
+        _ if http::announce(cluster.announce("us-1"), &HASH, 1, "").contains(b"failure reason") => Seen::Refused,
         _ => Seen::Served,
     };
-    assert_eq!(observer::observe(&mut fault, &site, "us-1", 10, announce), [Seen::Refused; 10]);
-    fault.is_named(&site, "eu-1", &lookup, &["us-1  10 ", "refused", "denied_torrent"]);
-    fault.is_named(&site, "eu-1", "status", &["10 denied_torrent"]);
+    assert_eq!(observer::observe(&mut fault, &cluster, "us-1", 10, announce), [Seen::Refused; 10]);
+    fault.is_named(&cluster, "eu-1", &lookup, &["us-1  10 ", "refused", "denied_torrent"]);
+    fault.is_named(&cluster, "eu-1", "status", &["10 denied_torrent"]);
     assert_line(
-        &waterfall(&site, "eu-1", &lookup, &["announce", "us-1", "denied_torrent"]),
+        &waterfall(&cluster, "eu-1", &lookup, &["announce", "us-1", "denied_torrent"]),
         &["the torrent is denied"],
     );
-    let page = site.get("eu-1", &format!("/console/lookup?subject={hash}")).unwrap();
+    let page = cluster.get("eu-1", &format!("/console/lookup?subject={hash}")).unwrap();
     assert!(page.contains("it is in denied-torrents") && page.contains("/console/traces/"), "{page}");
-    fault.blames_only(&site, "eu-1", &[]);
+    fault.blames_only(&cluster, "eu-1", &[]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn wrong_passkey_and_disabled_user() {
-    let site = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
-    populate(&site, "eu-1", 2);
+    let cluster = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    populate(&cluster, "eu-1", 2);
     let mut fault = Fault::planted("wrong passkey");
-    assert_eq!(observer::with_passkey(&mut fault, &site, "eu-2", &passkey(9), 5), [Seen::Refused; 5]);
+    assert_eq!(observer::with_passkey(&mut fault, &cluster, "eu-2", &passkey(9), 5), [Seen::Refused; 5]);
     for subject in [hex::encode(info_hash(1)), "127.0.0.1".into()] {
-        fault.is_named(&site, "eu-1", &format!("lookup {subject}"), &["eu-2  5 ", "wrong_credential"]);
+        fault.is_named(&cluster, "eu-1", &format!("lookup {subject}"), &["eu-2  5 ", "wrong_credential"]);
     }
-    let trace = waterfall(&site, "eu-1", "trace --refused", &["eu-2", "wrong_credential"]);
+    let trace = waterfall(&cluster, "eu-1", "trace --refused", &["eu-2", "wrong_credential"]);
     assert_line(&trace, &["wrong_credential: the passkey or token is unknown"]);
     assert_line(&trace, &["authorize", "eu-2"]);
 
-    assert_eq!(run(&site, "eu-2", "private user set user2 --access disabled").0, 0);
-    assert_eq!(observer::with_passkey(&mut fault, &site, "eu-2", &passkey(2), 2), [Seen::Refused; 2]);
-    let lookup = wait_for_line(&site, "eu-1", "lookup user2", &["Verdict on eu-1, eu-2", "disabled_user"]);
+    assert_eq!(run(&cluster, "eu-2", "private user set user2 --access disabled").0, 0);
+    assert_eq!(observer::with_passkey(&mut fault, &cluster, "eu-2", &passkey(2), 2), [Seen::Refused; 2]);
+    let lookup = wait_for_line(&cluster, "eu-1", "lookup user2", &["Verdict on eu-1, eu-2", "disabled_user"]);
     assert_line(&lookup, &["eu-2  2 ", "disabled_user"]);
     for subject in ["user2", "nobody", "127.0.0.1"] {
-        let body = site.get("eu-1", &format!("/api/v1/lookup?subject={subject}")).unwrap();
+        let body = cluster.get("eu-1", &format!("/api/v1/lookup?subject={subject}")).unwrap();
         assert!(body.contains("\"status\": 401"), "{subject} needs the token: {body}");
     }
-    fault.blames_only(&site, "eu-1", &[]);
+    fault.blames_only(&cluster, "eu-1", &[]);
 }
 
 #[test]
@@ -75,10 +75,10 @@ fn rate_limited_client() {
     let address = Ipv4Addr::new(198, 51, 100, 7);
     // This client's connection ID would expire before it had used up the default burst of 720,000 requests.
     let settings = &["rate_limit.burst=5s"];
-    let site = public(Network::Namespaces(Namespaces::new(&["eu"])), &["eu-1", "eu-2"], settings);
-    site.network.namespaces().add_address("eu", address);
-    let client = site.network.enter("eu", || Client::from_address(site.announce("eu-2"), address));
-    let counted = |outcome| site.metric("eu-2", "tidings_requests_total", &["action=\"announce", outcome]) as u32;
+    let cluster = public(Network::Namespaces(Namespaces::new(&["eu"])), &["eu-1", "eu-2"], settings);
+    cluster.network.namespaces().add_address("eu", address);
+    let client = cluster.network.enter("eu", || Client::from_address(cluster.announce("eu-2"), address));
+    let counted = |outcome| cluster.metric("eu-2", "tidings_requests_total", &["action=\"announce", outcome]) as u32;
     // Bursts, because a client that waits for each reply might stay below the limit. A limited request gets no reply.
     let mut answered = 0;
     let mut sent = 0;
@@ -96,33 +96,33 @@ fn rate_limited_client() {
     }
     let mut fault = Fault::planted("rate-limited client");
     let lookup = format!("lookup {address}");
-    fault.is_named(&site, "eu-1", &lookup, &[&format!("eu-2  {} ", sent - answered), "client_rate_limit"]);
+    fault.is_named(&cluster, "eu-1", &lookup, &[&format!("eu-2  {} ", sent - answered), "client_rate_limit"]);
     assert_eq!(["outcome=\"ok", "outcome=\"refused"].map(counted), [answered, sent - answered]);
     client.socket.set_nonblocking(true).unwrap();
     assert!(client.socket.recv(&mut [0; 1500]).is_err(), "a limited request got a reply");
-    waterfall(&site, "eu-1", &lookup, &["announce", "client_rate_limit"]);
-    fault.blames_only(&site, "eu-1", &[]);
+    waterfall(&cluster, "eu-1", &lookup, &["announce", "client_rate_limit"]);
+    fault.blames_only(&cluster, "eu-1", &[]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn full_store() {
-    let mut site = Cluster::new(Network::loopback(), &[]);
-    site.launch("eu-1", &[]);
-    site.launch("us-1", &["limits.max_swarms=20".into()]);
-    wait_until_healthy(&site, "eu-1");
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
+    cluster.launch("eu-1", &[]);
+    cluster.launch("us-1", &["limits.max_swarms=20".into()]);
+    wait_until_healthy(&cluster, "eu-1");
     let mut fault = Fault::planted("full store");
     // One host alone cannot fill it.
     for host in 1..=20 {
-        let client = Client::from_address(site.announce("us-1"), [127, 77, 0, host]);
+        let client = Client::from_address(cluster.announce("us-1"), [127, 77, 0, host]);
         client.announce(&Announce { info_hash: info_hash(100 + u32::from(host)), ..leecher(1) });
     }
-    assert_eq!(observer::over_udp(&mut fault, &site, "us-1", 30), [Seen::Served; 30]);
-    fault.is_named(&site, "eu-1", "status", &["store_full (us-1)", "limits.max_swarms"]);
+    assert_eq!(observer::over_udp(&mut fault, &cluster, "us-1", 30), [Seen::Served; 30]);
+    fault.is_named(&cluster, "eu-1", "status", &["store_full (us-1)", "limits.max_swarms"]);
     let lookup = format!("lookup {}", hex::encode(info_hash(29)));
-    fault.is_named(&site, "eu-1", &lookup, &["us-1", "warning", "store_full"]);
-    assert_line(&waterfall(&site, "eu-1", "trace --refused", &["us-1", "store_full"]), &["the peer was not stored"]);
-    fault.blames_only(&site, "eu-1", &["us-1"]);
+    fault.is_named(&cluster, "eu-1", &lookup, &["us-1", "warning", "store_full"]);
+    assert_line(&waterfall(&cluster, "eu-1", "trace --refused", &["us-1", "store_full"]), &["the peer was not stored"]);
+    fault.blames_only(&cluster, "eu-1", &["us-1"]);
 }
 
 #[test]
@@ -131,28 +131,29 @@ fn forgotten_proxies() {
     let namespaces = Namespaces::new(&["eu", "us"]);
     // Like docker-proxy, the clients in `us` have the address of the gateway.
     namespaces.region("eu").ip(&["route", "add", "default", "via", "10.77.2.1"]);
-    let site = public(Network::Namespaces(namespaces), &["eu-1", "eu-2"], &[]);
+    let cluster = public(Network::Namespaces(namespaces), &["eu-1", "eu-2"], &[]);
     let mut fault = Fault::planted("forgotten proxy");
     let through_cdn = |number| {
-        let reply = site.at("eu-1", |addr| http::announce_for(&format!("198.51.100.{number}"), addr, &leecher(1)));
+        let reply = cluster.at("eu-1", |addr| http::announce_for(&format!("198.51.100.{number}"), addr, &leecher(1)));
         if reply.contains(b"5:peers") { Seen::Served } else { Seen::Refused }
     };
-    assert_eq!(observer::observe(&mut fault, &site, "eu-1", 30, through_cdn), [Seen::Served; 30]);
-    fault.is_named(&site, "eu-2", "status", &["warning: clients_affected (eu-1)", "announce.trusted_proxies"]);
-    waterfall(&site, "eu-2", "trace --refused", &["eu-1", "untrusted_proxy"]);
-    fault.is_named(&site, "eu-2", &format!("lookup {}", hex::encode(HASH)), &["1 withheld: private_address"]);
+    assert_eq!(observer::observe(&mut fault, &cluster, "eu-1", 30, through_cdn), [Seen::Served; 30]);
+    fault.is_named(&cluster, "eu-2", "status", &["warning: clients_affected (eu-1)", "announce.trusted_proxies"]);
+    waterfall(&cluster, "eu-2", "trace --refused", &["eu-1", "untrusted_proxy"]);
+    fault.is_named(&cluster, "eu-2", &format!("lookup {}", hex::encode(HASH)), &["1 withheld: private_address"]);
 
-    let client = site.network.enter("us", || Client::from_address(site.announce("eu-2"), site.network.ip("us-1")));
-    observer::observe(&mut fault, &site, "eu-2", 40, |_| observer::udp(&client, &leecher(1)));
-    fault.is_named(&site, "eu-1", "status", &["clients_affected (eu-2)", "docker-proxy"]);
-    fault.blames_only(&site, "eu-1", &["eu-1", "eu-2"]);
+    let client =
+        cluster.network.enter("us", || Client::from_address(cluster.announce("eu-2"), cluster.network.ip("us-1")));
+    observer::observe(&mut fault, &cluster, "eu-2", 40, |_| observer::udp(&client, &leecher(1)));
+    fault.is_named(&cluster, "eu-1", "status", &["clients_affected (eu-2)", "docker-proxy"]);
+    fault.blames_only(&cluster, "eu-1", &["eu-1", "eu-2"]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn private_addresses_stay_on_the_lan() {
-    let site = public(Network::loopback(), &["eu-1", "eu-2"], &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
-    let peers = |node, client| http::peer_addresses(&http::announce_for(client, site.announce(node), &leecher(1)));
+    let cluster = public(Network::loopback(), &["eu-1", "eu-2"], &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
+    let peers = |node, client| http::peer_addresses(&http::announce_for(client, cluster.announce(node), &leecher(1)));
     for client in ["192.168.1.2", "100.64.0.9", "198.51.100.1"] {
         peers("eu-1", client);
     }
@@ -166,17 +167,17 @@ fn private_addresses_stay_on_the_lan() {
 #[test]
 #[ignore = "slow"]
 fn watch_streams_the_next_announces_and_expires() {
-    let site = public(Network::loopback(), &["eu-1", "eu-2", "us-1"], &["telemetry.sample_ratio=0"]);
-    let mut watch = site.command("us-1", &format!("lookup {} --trace --for 3s", hex::encode(HASH)));
+    let cluster = public(Network::loopback(), &["eu-1", "eu-2", "us-1"], &["telemetry.sample_ratio=0"]);
+    let mut watch = cluster.command("us-1", &format!("lookup {} --trace --for 3s", hex::encode(HASH)));
     let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.starts_with("Tracing its announces on eu-1, eu-2, us-1")));
-    let clients = ["eu-1", "eu-2"].map(|node| Client::new(site.announce(node)));
+    let clients = ["eu-1", "eu-2"].map(|node| Client::new(cluster.announce(node)));
     for client in &clients {
         client.announce(&leecher(1));
         client.announce(&Announce { info_hash: info_hash(1), ..leecher(1) });
     }
-    http::announce(site.announce("us-1"), &HASH, 2, "");
+    http::announce(cluster.announce("us-1"), &HASH, 2, "");
     let output = lines.collect::<Vec<_>>().join("\n");
     assert!(child.wait().unwrap().success());
     assert_line(&output, &["Traced 3 requests"]);
@@ -189,7 +190,7 @@ fn watch_streams_the_next_announces_and_expires() {
         clients[0].announce(&leecher(1));
         std::thread::sleep(Duration::from_secs(1));
     }
-    let traces = site.json("us-1", "trace")["traces"].as_array().unwrap().clone();
+    let traces = cluster.json("us-1", "trace")["traces"].as_array().unwrap().clone();
     assert_eq!(traces.iter().filter(|trace| trace["reason"] == "watched").count(), 3, "{traces:#?}");
-    assert_eq!(http::send(site.admin("eu-1"), "POST /api/v1/watches", "").unwrap().status, 401);
+    assert_eq!(http::send(cluster.admin("eu-1"), "POST /api/v1/watches", "").unwrap().status, 401);
 }

@@ -116,20 +116,21 @@ fn every_setting_is_compared_unless_it_is_exempt() {
 #[test]
 #[ignore = "slow"]
 fn changed_setting_is_refused_or_named_by_running_nodes() {
-    let mut site = public(Network::loopback(), &["eu-1", "eu-2"], &[]);
-    let data_dir = site.dir.path().join("eu-3");
-    let base = tidings_config::load(Some(&site.config("eu-3")), [], &[format!("node.data_dir={data_dir:?}")]).unwrap();
+    let mut cluster = public(Network::loopback(), &["eu-1", "eu-2"], &[]);
+    let data_dir = cluster.dir.path().join("eu-3");
+    let base =
+        tidings_config::load(Some(&cluster.config("eu-3")), [], &[format!("node.data_dir={data_dir:?}")]).unwrap();
     // The other test shows that only exempt settings and those of the UNIT3D adapter are left out.
     let changes = keys().filter_map(|(key, docs)| Some((named_change(&base, &key, &docs)?, key)));
     for (Change { value, .. }, key) in changes.step_by(choose(12, 1)) {
-        site.launch("eu-3", &[format!("{key}={value}")]);
+        cluster.launch("eu-3", &[format!("{key}={value}")]);
         let verdict = wait_for_ok(&format!("{key} = {value} is refused or named"), || {
-            if !site.is_alive("eu-3") {
+            if !cluster.is_alive("eu-3") {
                 return Ok("refused");
             }
             std::thread::sleep(std::time::Duration::from_millis(200));
-            let own = site.try_status("eu-3").unwrap_or_default()["conditions"].to_string();
-            let (_, status) = run(&site, "eu-1", "status");
+            let own = cluster.try_status("eu-3").unwrap_or_default()["conditions"].to_string();
+            let (_, status) = run(&cluster, "eu-1", "status");
             if status.lines().any(|line| line.contains("config_drift (eu-3)") && line.contains(&format!("{key} "))) {
                 Ok("named")
             } else if own.contains("\"conflict\"") || key == "cluster.name" && own.contains("\"network_fault\"") {
@@ -139,10 +140,10 @@ fn changed_setting_is_refused_or_named_by_running_nodes() {
             }
         });
         println!("{key} = {value}: {verdict}");
-        if site.is_alive("eu-3") {
-            site.signal("eu-3", Signal::KILL);
+        if cluster.is_alive("eu-3") {
+            cluster.signal("eu-3", Signal::KILL);
         } else {
-            assert!(!site.wait_for_exit("eu-3").success(), "{key}");
+            assert!(!cluster.wait_for_exit("eu-3").success(), "{key}");
         }
         // A node that is refused may not have created it.
         let _ = fs::remove_dir_all(&data_dir);

@@ -1,4 +1,4 @@
-//! The site agent's commands on a quiet site, with the shipped settings but without BIRD.
+//! The PoP agent's commands on a quiet PoP, with the shipped settings but without BIRD.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,14 +13,14 @@ use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
-struct Site {
+struct Pop {
     tracker: TrackerProcess,
     settings: PathBuf,
     _agent: Process,
     _dir: TempDir,
 }
 
-impl Site {
+impl Pop {
     fn start() -> Self {
         let dir = TempDir::new().unwrap();
         let tracker = TrackerProcess::start(&["node.id=eu-1".into()]);
@@ -65,36 +65,36 @@ impl Site {
 
 #[test]
 #[ignore = "slow"]
-fn quiet_site_drains() {
-    let site = Site::start();
+fn quiet_pop_drains() {
+    let pop = Pop::start();
     wait_until("the agent's checks have exceeded five announces per second", || {
-        let nodes = http::get(site.tracker.admin, "/api/v1/nodes").json();
+        let nodes = http::get(pop.tracker.admin, "/api/v1/nodes").json();
         let uptime = nodes["nodes"][0]["report"]["uptime_seconds"].as_f64().unwrap_or_default();
-        let checks = site.tracker.metrics().sum("tidings_requests_total", &["action=\"other\"", "reason=\"served\""]);
+        let checks = pop.tracker.metrics().sum("tidings_requests_total", &["action=\"other\"", "reason=\"served\""]);
         uptime > 6.0 && checks > 5.0 * uptime
     });
-    let (code, text) = site.edge(&["drain", "--wait", "20s"]);
+    let (code, text) = pop.edge(&["drain", "--wait", "20s"]);
     assert!(code == 0 && text.contains("PoP drained"), "{text}");
-    let (code, text) = site.edge(&["status"]);
+    let (code, text) = pop.edge(&["status"]);
     assert!(code == 1 && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn only_unplanned_failures_are_damped() {
-    let site = Site::start();
-    site.wait_for_status("Routes:  preferred");
-    assert_eq!(site.edge(&["drain"]).0, 0);
+    let pop = Pop::start();
+    pop.wait_for_status("Routes:  preferred");
+    assert_eq!(pop.edge(&["drain"]).0, 0);
     for _ in 0..2 {
-        site.interrupt_tracker();
-        site.wait_for_status("Tracker: healthy");
+        pop.interrupt_tracker();
+        pop.wait_for_status("Tracker: healthy");
     }
-    assert_eq!(site.edge(&["resume"]), (0, "Drain removed. Traffic is returning.\n".into()));
-    site.wait_for_status("Routes:  preferred");
+    assert_eq!(pop.edge(&["resume"]), (0, "Drain removed. Traffic is returning.\n".into()));
+    pop.wait_for_status("Routes:  preferred");
 
-    site.interrupt_tracker();
-    site.wait_for_status("Routes:  preferred");
-    site.interrupt_tracker();
-    let (_, text) = site.edge(&["resume"]);
+    pop.interrupt_tracker();
+    pop.wait_for_status("Routes:  preferred");
+    pop.interrupt_tracker();
+    let (_, text) = pop.edge(&["resume"]);
     assert!(text.contains("does not return yet") && text.contains("held down for"), "{text}");
 }

@@ -255,7 +255,7 @@ fn rotation_replaces_key_and_optionally_revokes() {
     assert!(authorities[0].has_revoked(&first) && !authorities[0].has_revoked(&second));
     assert!(!authorities[0].has_revoked(&initial), "revoked without --revoke");
 
-    // The second site uses a different CA, so it can rotate this certificate but not revoke it.
+    // The second PoP uses a different CA, so it can rotate this certificate but not revoke it.
     assert_eq!(run(1, &["rotate", "--revoke"]), 3);
     assert_eq!(run(1, &["rotate", "--revoke"]), 3, "the failed revocation must stay queued");
     served(Some(&second));

@@ -7,8 +7,8 @@ mod dns;
 mod name_servers;
 mod outage;
 mod plans;
+mod pops;
 #[cfg(feature = "route53")]
 mod route53;
 mod schedule;
-mod sites;
 mod zones;

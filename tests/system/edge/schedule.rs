@@ -1,4 +1,4 @@
-//! Random fault schedules, on a model and on real sites: the anycast address must always have a route.
+//! Random fault schedules, on a model and on real PoPs: the anycast address must always have a route.
 
 use std::fs;
 use std::thread::sleep;
@@ -14,7 +14,7 @@ use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 
-use super::sites::{SITES, Site, Sites, exclusive};
+use super::pops::{POPS, Pop, Pops, exclusive};
 
 const SERVICE: &str = "198.51.100.1";
 
@@ -31,7 +31,7 @@ enum Event {
     KillAllTrackers,
 }
 
-/// Generates events, each with a site index and the delay until the next event.
+/// Generates events, each with a PoP index and the delay until the next event.
 fn fault_schedule(seed: u64, events: usize) -> Vec<(usize, Event, Duration)> {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut step = || {
@@ -46,13 +46,13 @@ fn fault_schedule(seed: u64, events: usize) -> Vec<(usize, Event, Duration)> {
             10 => Event::Resume,
             _ => Event::KillAllTrackers,
         };
-        (random.random_range(0..SITES), event, Duration::from_millis(random.random_range(0..2000)))
+        (random.random_range(0..POPS), event, Duration::from_millis(random.random_range(0..2000)))
     };
     (0..events).map(|_| step()).collect()
 }
 
-/// Model of a site's tracker, agent and BIRD state.
-struct ModelSite {
+/// Model of a PoP's tracker, agent and BIRD state.
+struct ModelPop {
     works: bool,
     drained: bool,
     /// Health state and next check time, while the agent is running.
@@ -63,7 +63,7 @@ struct ModelSite {
     changed: Duration,
 }
 
-impl ModelSite {
+impl ModelPop {
     fn new() -> Self {
         let agent = Some(agent(Duration::ZERO));
         Self { works: true, drained: false, agent, preferred: false, fallback: true, changed: Duration::ZERO }
@@ -104,56 +104,56 @@ fn agent(now: Duration) -> (Health, Duration) {
 #[ignore = "slow"]
 fn model_always_keeps_fallback_route() {
     for seed in 0..choose(2_000, 100_000) {
-        let mut sites = [(); SITES].map(|()| ModelSite::new());
+        let mut pops = [(); POPS].map(|()| ModelPop::new());
         let mut now = Duration::ZERO;
         for (at, event, pause) in fault_schedule(seed, 100) {
             match event {
                 Event::KillAllTrackers => {
-                    for site in sites.iter_mut() {
-                        site.inject(event, now);
+                    for pop in pops.iter_mut() {
+                        pop.inject(event, now);
                     }
                 }
-                _ => sites[at].inject(event, now),
+                _ => pops[at].inject(event, now),
             }
             now += pause;
-            for site in &mut sites {
-                site.advance(now);
-                assert!(site.fallback, "seed {seed}: fallback route withdrawn at {now:?}");
-                let is_good = site.works && !site.drained;
-                let had_time = site.agent.is_some() && now - site.changed > Duration::from_secs(3);
-                assert!(is_good || !had_time || !site.preferred, "seed {seed}: unhealthy site preferred at {now:?}");
+            for pop in &mut pops {
+                pop.advance(now);
+                assert!(pop.fallback, "seed {seed}: fallback route withdrawn at {now:?}");
+                let is_good = pop.works && !pop.drained;
+                let had_time = pop.agent.is_some() && now - pop.changed > Duration::from_secs(3);
+                assert!(is_good || !had_time || !pop.preferred, "seed {seed}: unhealthy PoP preferred at {now:?}");
             }
         }
-        // Once the faults stop, every site must become preferred again.
-        for site in sites.iter_mut() {
-            (site.works, site.drained) = (true, false);
-            site.agent.get_or_insert_with(|| agent(now));
-            site.advance(now + Duration::from_secs(700));
+        // Once the faults stop, every PoP must become preferred again.
+        for pop in pops.iter_mut() {
+            (pop.works, pop.drained) = (true, false);
+            pop.agent.get_or_insert_with(|| agent(now));
+            pop.advance(now + Duration::from_secs(700));
         }
-        assert!(sites.iter().all(|site| site.preferred), "seed {seed}");
+        assert!(pops.iter().all(|pop| pop.preferred), "seed {seed}");
     }
 }
 
-fn inject(event: Event, sites: &mut [Site], at: usize) {
-    let site = &mut sites[at];
+fn inject(event: Event, pops: &mut [Pop], at: usize) {
+    let pop = &mut pops[at];
     match event {
-        Event::KillTracker => site.tracker.signal(Signal::KILL),
-        Event::HangTracker => site.tracker.signal(Signal::STOP),
+        Event::KillTracker => pop.tracker.signal(Signal::KILL),
+        Event::HangTracker => pop.tracker.signal(Signal::STOP),
         Event::RestartTracker => {
-            site.tracker.signal(Signal::KILL);
-            site.restart_tracker();
+            pop.tracker.signal(Signal::KILL);
+            pop.restart_tracker();
         }
-        Event::KillAgent => site.agent.signal(Signal::KILL),
+        Event::KillAgent => pop.agent.signal(Signal::KILL),
         Event::RestartAgent => {
-            site.agent.signal(Signal::KILL);
-            site.restart_agent();
+            pop.agent.signal(Signal::KILL);
+            pop.restart_agent();
         }
-        Event::Reconfigure => site.reconfigure_bird(),
-        Event::Drain => site.set_drained(true),
-        Event::Resume => site.set_drained(false),
+        Event::Reconfigure => pop.reconfigure_bird(),
+        Event::Drain => pop.set_drained(true),
+        Event::Resume => pop.set_drained(false),
         Event::KillAllTrackers => {
-            for site in sites.iter_mut() {
-                site.tracker.signal(Signal::KILL);
+            for pop in pops.iter_mut() {
+                pop.tracker.signal(Signal::KILL);
             }
         }
     }
@@ -165,22 +165,22 @@ fn random_faults_never_remove_last_route() {
     let seed = env_number("SEED", rand::random_range(0..1_000_000));
     println!("SEED={seed}");
     let _guard = exclusive();
-    let mut sites = Sites::start();
+    let mut pops = Pops::start();
     for service in ["198.51.100.1", "2001:db8:5::1"] {
-        sites.wait_chosen(service, 1);
+        pops.wait_chosen(service, 1);
     }
     // The router logs each route that it adds to its kernel or removes from it.
-    let log = || fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
+    let log = || fs::read_to_string(pops.dir().join("router.bird.log")).unwrap();
     let removed = |log: &str| log.lines().filter(|line| line.contains("kernel") && line.contains("removed")).count();
     assert!(log().matches("added").count() >= 2, "{}", log());
     let before = removed(&log());
     for (at, event, pause) in fault_schedule(seed, choose(15, 300)) {
-        println!("site {}: {event:?}", at + 1);
-        inject(event, &mut sites.sites, at);
+        println!("PoP {}: {event:?}", at + 1);
+        inject(event, &mut pops.pops, at);
         sleep(pause);
     }
     let mut figures = Figures::default();
-    let log = fs::read_to_string(sites.dir().join("router.bird.log")).unwrap();
+    let log = fs::read_to_string(pops.dir().join("router.bird.log")).unwrap();
     println!("{} route changes", log.matches("replaced").count());
     figures.zero("removals of the last route", (removed(&log) - before) as u64);
     figures.assert_passed();
@@ -190,25 +190,25 @@ fn random_faults_never_remove_last_route() {
 #[ignore = "acceptance"]
 fn flapping_tracker_is_damped() {
     let _guard = exclusive();
-    let mut sites = Sites::start();
-    // A site chosen through its fallback route has no preferred route to flap yet.
-    sites.wait_preferred();
-    sites.wait_chosen(SERVICE, 1);
-    let changes = |site: &Site| {
-        let metrics = site.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());
+    let mut pops = Pops::start();
+    // A PoP chosen through its fallback route has no preferred route to flap yet.
+    pops.wait_preferred();
+    pops.wait_chosen(SERVICE, 1);
+    let changes = |pop: &Pop| {
+        let metrics = pop.enter(|| http::get("127.0.0.1:7081".parse().unwrap(), "/metrics").text());
         Metrics::parse(&metrics).sum("tidings_edge_route_changes_total", &[])
     };
     let started = Instant::now();
-    let site = &mut sites.sites[0];
+    let pop = &mut pops.pops[0];
     // Long enough for three checks to fail, and for three to pass.
     while started.elapsed() < Duration::from_secs(choose(12, 600)) {
-        site.tracker.signal(Signal::STOP);
+        pop.tracker.signal(Signal::STOP);
         sleep(Duration::from_secs(2));
-        site.tracker.signal(Signal::CONT);
+        pop.tracker.signal(Signal::CONT);
         sleep(Duration::from_secs(1));
     }
     let mut figures = Figures::default();
-    let changes = changes(site);
+    let changes = changes(pop);
     assert!(changes > 0.0);
     figures.check("route changes with a flapping tracker", changes, "≤ 6", changes <= 6.0);
     figures.assert_passed();

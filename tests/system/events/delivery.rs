@@ -109,20 +109,20 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
 fn forwarded_private_announces_match_the_schema() {
     let broker = Broker::mock();
     let settings = [ENABLED, RECOVERY, "telemetry.sample_ratio=1", &broker.setting()];
-    let mut site = Cluster::private(Network::loopback(), &["eu-1"], &settings);
-    site.populate("eu-1", 1, 1);
-    site.launch("eu-2", &["cluster.weight=0".into()]);
-    site.wait_for_readyz("eu-2");
-    site.wait_for_access("eu-2", &passkey(1), 1);
+    let mut cluster = Cluster::private(Network::loopback(), &["eu-1"], &settings);
+    cluster.populate("eu-1", 1, 1);
+    cluster.launch("eu-2", &["cluster.weight=0".into()]);
+    cluster.wait_for_readyz("eu-2");
+    cluster.wait_for_access("eu-2", &passkey(1), 1);
     let announces =
         ["&event=started&left=9", "&event=paused&left=5&downloaded=4", "&event=completed", "&event=stopped"];
     for (uploaded, rest) in announces.iter().enumerate() {
-        assert_eq!(site.failure("eu-2", &target(&passkey(1), 1, &format!("{rest}&uploaded={uploaded}"))), None);
+        assert_eq!(cluster.failure("eu-2", &target(&passkey(1), 1, &format!("{rest}&uploaded={uploaded}"))), None);
     }
-    wait_for_export(&site, &NODES, 4);
+    wait_for_export(&cluster, &NODES, 4);
 
-    let events = broker.events(&site.network);
-    let dump = broker.dump(&site.network, "%k %T %h\\n");
+    let events = broker.events(&cluster.network);
+    let dump = broker.dump(&cluster.network, "%k %T %h\\n");
     let fields = |event: &Value| {
         ["node", "type", "role", "user", "uploaded", "downloaded", "left"].map(|it| event[it].to_string()).join(" ")
     };

@@ -8,9 +8,9 @@ mod credit;
 mod damaged_ledger;
 mod damaged_tables;
 mod disks;
+mod identity;
 mod reuse;
 mod revocation;
-mod sites;
 mod withdrawals;
 
 use std::fmt::Display;

@@ -57,7 +57,7 @@ struct Origin {
 const LOCAL: Origin = Origin { region: "eu", ip: Ipv4Addr::UNSPECIFIED };
 
 /// A cluster whose first node gets all announces.
-struct Site<'a> {
+struct Deployment<'a> {
     mode: Mode,
     hosts: Vec<Host<'a>>,
     tls: Arc<ClientConfig>,
@@ -84,7 +84,7 @@ impl Mode {
     }
 }
 
-impl<'a> Site<'a> {
+impl<'a> Deployment<'a> {
     fn start(network: &'a Network, ids: &[&'static str], mode: Mode) -> Self {
         let certificate = TempDir::new().unwrap();
         tls::self_signed(certificate.path(), "localhost");
@@ -225,7 +225,7 @@ fn seeders(host: &Host<'_>) -> u32 {
 }
 
 fn replay_on_loopback(ids: &[&'static str], mode: Mode) {
-    Site::start(&Network::loopback(), ids, mode).replay(LOCAL, LOCAL);
+    Deployment::start(&Network::loopback(), ids, mode).replay(LOCAL, LOCAL);
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn default_budgets_and_distant_commits_lose_no_stop() {
         let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(80))]);
         network.namespaces().add_address("eu", PUBLIC_IP);
         let origin = Origin { ip: PUBLIC_IP, ..LOCAL };
-        Site::start(&network, &["eu-1", "us-1"], mode).replay(origin, origin);
+        Deployment::start(&network, &["eu-1", "us-1"], mode).replay(origin, origin);
     }
 }
 
@@ -268,5 +268,5 @@ fn default_budgets_and_distant_commits_lose_no_stop() {
 #[ignore = "needs root, ip"]
 fn distant_member_is_credited_every_final_upload() {
     let network = Network::wan(&[("eu", "us", Wan::round_trip_millis(100))]);
-    Site::start(&network, &["eu-1"], Mode::Private).replay(LOCAL, Origin { region: "us", ..LOCAL });
+    Deployment::start(&network, &["eu-1"], Mode::Private).replay(LOCAL, Origin { region: "us", ..LOCAL });
 }

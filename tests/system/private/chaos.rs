@@ -70,18 +70,18 @@ impl CommitTrap {
     }
 }
 
-fn restart(site: &mut Cluster, node: &str, down: Duration) {
+fn restart(cluster: &mut Cluster, node: &str, down: Duration) {
     sleep(down);
-    site.launch(node, &[]);
-    site.wait_ready();
+    cluster.launch(node, &[]);
+    cluster.wait_ready();
 }
 
 /// Returns the time until all nodes have the accounts that changed during a network partition.
-fn wait_for_repair(site: &Cluster) -> Duration {
+fn wait_for_repair(cluster: &Cluster) -> Duration {
     let start = Instant::now();
-    site.wait_ready_at(&NODES);
+    cluster.wait_ready_at(&NODES);
     // `status` panics if a node is unreachable, which must not pass for having caught up.
-    let is_loading = |node: &&str| elements(&site.status(node)["conditions"]).any(|it| it["name"] == "loading");
+    let is_loading = |node: &&str| elements(&cluster.status(node)["conditions"]).any(|it| it["name"] == "loading");
     while let Some(node) = NODES.into_iter().find(is_loading) {
         assert!(start.elapsed() < REPAIR_TIMEOUT, "{node} has not caught up after {REPAIR_TIMEOUT:?}");
         sleep(Duration::from_millis(250));
@@ -89,38 +89,39 @@ fn wait_for_repair(site: &Cluster) -> Duration {
     start.elapsed()
 }
 
-fn inject_faults(site: &mut Cluster, db: &mut Database, trap: &CommitTrap, figures: &Figures) {
+fn inject_faults(cluster: &mut Cluster, db: &mut Database, trap: &CommitTrap, figures: &Figures) {
     let seconds = |quick, full| Duration::from_secs(choose(quick, full));
     for reaches_database in [false, true] {
         *trap.armed.lock() = Some(reaches_database);
         wait_until("a commit is trapped", || trap.sprung.swap(false, Relaxed));
-        let writer =
-            wait_for("a writer", || NODES.into_iter().find(|it| site.metric(it, "tidings_unit3d_writer", &[]) == 1.0));
-        site.signal(writer, Signal::KILL);
-        restart(site, writer, seconds(1, 15));
+        let writer = wait_for("a writer", || {
+            NODES.into_iter().find(|it| cluster.metric(it, "tidings_unit3d_writer", &[]) == 1.0)
+        });
+        cluster.signal(writer, Signal::KILL);
+        restart(cluster, writer, seconds(1, 15));
     }
     db.kill();
     let outage = Instant::now();
     for node in choose(&NODES[1..2], &NODES[..]) {
-        site.signal(node, Signal::STOP);
+        cluster.signal(node, Signal::STOP);
         sleep(seconds(3, 10));
-        site.resume(node);
-        site.signal(node, Signal::KILL);
+        cluster.resume(node);
+        cluster.signal(node, Signal::KILL);
         // Its answered announces must survive on the other nodes.
-        std::fs::remove_dir_all(site.dir.path().join(node)).unwrap();
-        restart(site, node, seconds(1, 5));
-        wait_until("the node has caught up", || site.try_run(node, "private user show 1", "").is_ok());
+        std::fs::remove_dir_all(cluster.dir.path().join(node)).unwrap();
+        restart(cluster, node, seconds(1, 5));
+        wait_until("the node has caught up", || cluster.try_run(node, "private user show 1", "").is_ok());
     }
-    site.network.namespaces().isolate("us");
+    cluster.network.namespaces().isolate("us");
     sleep(seconds(6, 60));
-    site.network.namespaces().heal();
-    figures.note("repair after the network partition", format!("{:.0?}", wait_for_repair(site)));
-    site.wait_ready();
+    cluster.network.namespaces().heal();
+    figures.note("repair after the network partition", format!("{:.0?}", wait_for_repair(cluster)));
+    cluster.wait_ready();
     sleep(seconds(0, 300).saturating_sub(outage.elapsed()));
-    db.start(&site.network);
+    db.start(&cluster.network);
     for node in NODES {
-        site.stop(node);
-        restart(site, node, Duration::ZERO);
+        cluster.stop(node);
+        restart(cluster, node, Duration::ZERO);
     }
 }
 
@@ -139,26 +140,26 @@ fn run(users: u32, is_planted: bool, figures: &Figures) -> [u64; 2] {
     });
     let [url, key] = db.settings(relay_addr);
     let settings = [&url, &key, "private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
-    let mut site = Cluster::private(network, &[], &settings);
-    site.environment.extend(is_planted.then_some((DOUBLE_COUNT_VAR, "1")));
-    site.launch_nodes(&NODES);
-    site.wait_for_user(users, TORRENTS);
+    let mut cluster = Cluster::private(network, &[], &settings);
+    cluster.environment.extend(is_planted.then_some((DOUBLE_COUNT_VAR, "1")));
+    cluster.launch_nodes(&NODES);
+    cluster.wait_for_user(users, TORRENTS);
 
-    let load = Load::start(&site, &NODES, users, 1..=TORRENTS);
+    let load = Load::start(&cluster, &NODES, users, 1..=TORRENTS);
     if is_planted {
         // The bug doubles bytes only in one of 64 announces that follow an update.
         wait_until("about a thousand announces can trigger the bug", || load.answered() >= 2500);
     } else {
-        inject_faults(&mut site, &mut db, &trap, figures);
+        inject_faults(&mut cluster, &mut db, &trap, figures);
     }
-    count_wrong_totals(&site, &db, &load.finish(figures))
+    count_wrong_totals(&cluster, &db, &load.finish(figures))
 }
 
-fn count_wrong_totals(site: &Cluster, db: &Database, accounts: &Accounts) -> [u64; 2] {
-    let totals_on = |node: &str| totals_on(site, node).join("\n");
+fn count_wrong_totals(cluster: &Cluster, db: &Database, accounts: &Accounts) -> [u64; 2] {
+    let totals_on = |node: &str| totals_on(cluster, node).join("\n");
     let totals_in_database = || db.sql("SELECT id, uploaded, downloaded FROM users ORDER BY id");
     wait_until("all announces are on all nodes, and written", || {
-        let is_written = |node| site.metric(node, "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0;
+        let is_written = |node| cluster.metric(node, "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0;
         NODES.iter().all(|node| is_written(node) && totals_on(node) == totals_in_database())
     });
     let differing = |found: String, expected: Vec<String>| {

@@ -46,13 +46,13 @@ pub struct Load {
 
 impl Load {
     /// Starts a peer for each of the users `1..=users` in each torrent. `nodes` must be grouped by region.
-    pub fn start(site: &Cluster, nodes: &[&str], users: u32, torrents: RangeInclusive<u32>) -> Arc<Self> {
+    pub fn start(cluster: &Cluster, nodes: &[&str], users: u32, torrents: RangeInclusive<u32>) -> Arc<Self> {
         let peer = |user, torrent| Peer { user, torrent, transfers: Transfers::default(), tracker_id: String::new() };
         let idle: VecDeque<_> = torrents.flat_map(|torrent| (1..=users).map(move |user| peer(user, torrent))).collect();
         let load = Arc::new(Self { peers: idle.len(), idle: Mutex::new(idle), ..Self::default() });
         for region in nodes.chunk_by(|a, b| a[..2] == b[..2]) {
-            let addrs: Vec<_> = region.iter().map(|node| site.announce(node)).collect();
-            site.network.enter(&region[0][..2], || {
+            let addrs: Vec<_> = region.iter().map(|node| cluster.announce(node)).collect();
+            cluster.network.enter(&region[0][..2], || {
                 for _ in 0..choose(8, 100) {
                     let load = load.clone();
                     let addrs = addrs.clone();
@@ -123,8 +123,8 @@ pub fn totals_of(accounts: &Accounts) -> Vec<String> {
 }
 
 /// Returns the same lines as [`totals_of`] for each user that a node knows.
-pub fn totals_on(site: &Cluster, node: &str) -> Vec<String> {
+pub fn totals_on(cluster: &Cluster, node: &str) -> Vec<String> {
     let line =
         |it: &serde_json::Value| format!("{} {} {}", it["id"], it["totals"]["uploaded"], it["totals"]["downloaded"]);
-    site.json(node, "private user list").as_array().unwrap().iter().map(line).collect()
+    cluster.json(node, "private user list").as_array().unwrap().iter().map(line).collect()
 }

@@ -22,17 +22,18 @@ const SWITCH_DELAY: Duration = Duration::from_millis(1100);
 
 /// Starts the nodes, of which only the first can reach the database.
 fn start(network: Network, db: &Database) -> Cluster {
-    let mut site =
+    let mut cluster =
         Cluster::private(network, &[], &["announce.trusted_proxies=['127.0.0.0/8']", "unit3d.flush_interval=300ms"]);
-    site.launch(NODES[0], &db.settings(db.addr));
-    site.wait_ready();
-    site.launch_nodes(&NODES[1..]);
-    site.wait_for_user(1, 1);
-    site
+    cluster.launch(NODES[0], &db.settings(db.addr));
+    cluster.wait_ready();
+    cluster.launch_nodes(&NODES[1..]);
+    cluster.wait_for_user(1, 1);
+    cluster
 }
 
-fn post(site: &Cluster, path: &str) -> http::Reply {
-    http::send(site.announce(NODES[0]), &format!("POST /announce/{API_KEY}/{path}"), "content-length: 0\r\n").unwrap()
+fn post(cluster: &Cluster, path: &str) -> http::Reply {
+    http::send(cluster.announce(NODES[0]), &format!("POST /announce/{API_KEY}/{path}"), "content-length: 0\r\n")
+        .unwrap()
 }
 
 /// A client that downloads and uploads for ever, and is restarted from time to time.
@@ -66,7 +67,7 @@ impl Client {
         self.event = if self.random.random_bool(0.2) { "stopped" } else { "" };
     }
 
-    fn announce_to(&mut self, site: &Cluster) {
+    fn announce_to(&mut self, cluster: &Cluster) {
         let Self { user, peer_id, tracker_id, event, uploaded, .. } = &self;
         let rest = format!(
             "&peer_id={peer_id}&port={}&uploaded={uploaded}&downloaded={}&left=1&event={event}&trackerid={tracker_id}",
@@ -74,7 +75,7 @@ impl Client {
             uploaded / 2
         );
         let reply =
-            site.request(NODES.choose(&mut self.random).unwrap(), &target(&passkey(self.user), self.torrent, &rest));
+            cluster.request(NODES.choose(&mut self.random).unwrap(), &target(&passkey(self.user), self.torrent, &rest));
         self.tracker_id = text_field(&reply.body, "tracker id").unwrap_or_else(|| panic!("{}", reply.text()));
     }
 
@@ -124,7 +125,7 @@ fn move_back_and_forth(time_zone: &str) {
     let network = Network::loopback();
     let db = Database::create(&network, users + 1, torrents);
     db.sql(&format!("SET GLOBAL time_zone = '{time_zone}'"));
-    let site = start(network, &db);
+    let cluster = start(network, &db);
     let mut clients = Vec::new();
     for (user, torrent) in (1..=users).flat_map(|user| (1..=torrents).map(move |torrent| (user, torrent))) {
         let random = StdRng::seed_from_u64(clients.len() as u64);
@@ -154,9 +155,9 @@ fn move_back_and_forth(time_zone: &str) {
         }
         sleep(SWITCH_DELAY);
 
-        assert_eq!(post(&site, "reread").status, 200);
+        assert_eq!(post(&cluster, "reread").status, 200);
         let newcomer =
-            |event| site.request("us-1", &target(&passkey(users + 1), 1, &format!("&numwant=200&event={event}")));
+            |event| cluster.request("us-1", &target(&passkey(users + 1), 1, &format!("&numwant=200&event={event}")));
         for client in clients.iter().filter(|client| client.torrent == 1 && client.event != "stopped") {
             let is_listed =
                 || compact_peers(&newcomer("")).iter().any(|peer| u32::from(peer.port()) == 50_000 + client.user);
@@ -168,7 +169,7 @@ fn move_back_and_forth(time_zone: &str) {
             for _ in 0..ROUNDS {
                 for client in &mut *clients {
                     client.advance();
-                    client.announce_to(&site);
+                    client.announce_to(&cluster);
                 }
             }
         });
@@ -196,9 +197,9 @@ fn rules_of_the_site_hold_across_nodes() {
     let network = Network::loopback();
     let db = Database::create(&network, 2, TORRENTS);
     db.sql("UPDATE `groups` SET download_slots = 2");
-    let site = start(network, &db);
+    let cluster = start(network, &db);
     let has_slot = |torrent: u32, rest: &str| {
-        let reply = site.request(NODES[torrent as usize % 3], &target(&passkey(1), torrent, rest));
+        let reply = cluster.request(NODES[torrent as usize % 3], &target(&passkey(1), torrent, rest));
         assert!(reply.contains(b"tracker id"), "{}", reply.text());
         !reply.contains(b"download slots")
     };
@@ -214,7 +215,7 @@ fn rules_of_the_site_hold_across_nodes() {
     db.wait_for("SELECT SUM(leechers) FROM torrents", "2");
     let leechers = |torrent| {
         let scrape = format!("/scrape/{}?info_hash={}", passkey(2), escaped(&info_hash(torrent)));
-        http::scraped(&site.request("eu-1", &scrape), &info_hash(torrent))[2]
+        http::scraped(&cluster.request("eu-1", &scrape), &info_hash(torrent))[2]
     };
     assert_converges("the swarms have two leechers", 2, || (1..=TORRENTS).map(leechers).sum::<u32>());
     let next = (1..=TORRENTS).find(|it| it % 3 == downloads[0] % 3 && !downloads.contains(it)).unwrap();
@@ -222,11 +223,11 @@ fn rules_of_the_site_hold_across_nodes() {
     assert!(has_slot(next, "&left=9"), "a download begins just after another has finished");
     Figures::default().note("downloads with a slot, at first and settled", format!("{at_first}, {}", downloads.len()));
 
-    assert!(site.failure("us-1", &target(&passkey(2), 99, "")).is_some());
+    assert!(cluster.failure("us-1", &target(&passkey(2), 99, "")).is_some());
     db.wait_for("SELECT user_id FROM unregistered_info_hashes WHERE info_hash = UNHEX(SHA1(99))", "2");
 
     for number in 0..choose(60, 1500) {
-        site.request("eu-2", &target(&passkey(2), 1, &format!("&peer_id=-qB5000-{number:012}&uploaded={number}")));
+        cluster.request("eu-2", &target(&passkey(2), 1, &format!("&peer_id=-qB5000-{number:012}&uploaded={number}")));
     }
     let last = choose(59, 1499);
     db.wait_for(
@@ -234,7 +235,7 @@ fn rules_of_the_site_hold_across_nodes() {
         &format!("{last} 3 1"),
     );
 
-    let reload = post(&site, "config/reload");
+    let reload = post(&cluster, "config/reload");
     assert!(reload.status == 501 && reload.contains(b"tidings private factors"), "{}", reload.text());
-    site.try_run("eu-2", "private factors --download-factor 0", "").unwrap();
+    cluster.try_run("eu-2", "private factors --download-factor 0", "").unwrap();
 }

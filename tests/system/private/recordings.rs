@@ -51,13 +51,14 @@ fn totals_equal_what_the_clients_reported() {
     let users = recordings.len() as u32;
     assert!(users > 0);
 
-    let site = Cluster::private(Network::loopback(), &NODES, &["private.checkpoint_interval=1s"]);
+    let cluster = Cluster::private(Network::loopback(), &NODES, &["private.checkpoint_interval=1s"]);
     let [v1, v2] = [1, 2].map(|number| hex::encode(info_hash(number)));
-    site.try_run("eu-1", "private torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#))
+    cluster
+        .try_run("eu-1", "private torrent import -", &format!(r#"{{"info_hash":"{v1}","hybrid_info_hash":"{v2}"}}"#))
         .unwrap();
-    site.populate("eu-1", users, 0);
-    site.wait_for_user(users, 2);
-    let nodes = NODES.map(|node| site.announce(node));
+    cluster.populate("eu-1", users, 0);
+    cluster.wait_for_user(users, 2);
+    let nodes = NODES.map(|node| cluster.announce(node));
     traffic::concurrently((1..).zip(&recordings), |(user, lines)| replay(&nodes, user, lines));
 
     let mut figures = Figures::default();
@@ -65,9 +66,9 @@ fn totals_equal_what_the_clients_reported() {
     figures.note("recordings, and those that can be exact", format!("{users}, {}", exact().count()));
     for stage in ["before", "after"] {
         for node in NODES {
-            let is_settled = || site.metric(node, "tidings_accounting_unsettled_announces", &[]) == 0.0;
+            let is_settled = || cluster.metric(node, "tidings_accounting_unsettled_announces", &[]) == 0.0;
             wait_until("the announces are settled", || stage == "before" || is_settled());
-            let found = site.json(node, "private user list");
+            let found = cluster.json(node, "private user list");
             let is_wrong = |(at, head): &(usize, &Value)| {
                 let totals = &found[at]["totals"];
                 let reported = &head["reported"];

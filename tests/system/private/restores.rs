@@ -32,7 +32,7 @@ fn flush_interval() -> Duration {
 
 /// Each user runs each torrent, and downloads half as much as they upload.
 struct Fixture {
-    site: Cluster,
+    cluster: Cluster,
     db: Database,
     before_migration: Dump,
     /// What each client has uploaded, and its `tracker id`.
@@ -46,27 +46,27 @@ fn accounts() -> impl Iterator<Item = (u32, u32)> {
 fn start_cluster(network: Network, db: &Database, nodes: &[&str]) -> Cluster {
     let [url, key] = db.settings(db.addr);
     let flush_interval = format!("unit3d.flush_interval={}ms", flush_interval().as_millis());
-    let site = Cluster::private(network, nodes, &[&url, &key, &flush_interval]);
-    site.wait_for_user(USERS, TORRENTS);
-    site
+    let cluster = Cluster::private(network, nodes, &[&url, &key, &flush_interval]);
+    cluster.wait_for_user(USERS, TORRENTS);
+    cluster
 }
 
 /// Runs the guide's command, and returns what it prints.
-fn try_reconcile(site: &Cluster, node: &str) -> Result<String, String> {
+fn try_reconcile(cluster: &Cluster, node: &str) -> Result<String, String> {
     let line = GUIDE.lines().find(|line| line.starts_with("$ curl") && line.ends_with("/reconcile")).unwrap();
     let command =
-        line[2..].replace("TRACKER_HOST:6969", &site.announce(node).to_string()).replace("TRACKER_KEY", API_KEY);
+        line[2..].replace("TRACKER_HOST:6969", &cluster.announce(node).to_string()).replace("TRACKER_KEY", API_KEY);
     let reply = String::from_utf8(Command::new("sh").args(["-c", &command]).output().unwrap().stdout).unwrap();
     if reply.contains("corrected_users") { Ok(reply) } else { Err(reply) }
 }
 
 /// Waits until `tidings status` fails with this condition, and returns its cause.
 #[track_caller]
-fn wait_for_error(site: &Cluster, name: &str, part: &str) -> String {
+fn wait_for_error(cluster: &Cluster, name: &str, part: &str) -> String {
     let cause = wait_for_ok(name, || {
         // Only the node that has tried to write knows why it cannot.
         let mut conditions = Vec::new();
-        for status in NODES.iter().filter_map(|node| site.get(node, "/api/v1/cluster")) {
+        for status in NODES.iter().filter_map(|node| cluster.get(node, "/api/v1/cluster")) {
             let status: Value = serde_json::from_str(&status).unwrap();
             conditions.extend(status["conditions"].as_array().unwrap().clone());
         }
@@ -74,14 +74,14 @@ fn wait_for_error(site: &Cluster, name: &str, part: &str) -> String {
         let mut causes = errors.map(|it| it["cause"].as_str().unwrap().to_owned());
         causes.find(|cause| cause.contains(part)).ok_or_else(|| format!("{conditions:?}"))
     });
-    assert!(site.try_run(NODES[0], "status", "").is_err());
+    assert!(cluster.try_run(NODES[0], "status", "").is_err());
     cause
 }
 
 #[track_caller]
-fn wait_until_credit_flows(site: &Cluster) {
+fn wait_until_credit_flows(cluster: &Cluster) {
     wait_for_ok("no condition is about credit", || {
-        let status = site.get(NODES[0], "/api/v1/cluster").unwrap();
+        let status = cluster.get(NODES[0], "/api/v1/cluster").unwrap();
         if status.contains("credit_held") || status.contains("credit_delayed") { Err(status) } else { Ok(()) }
     });
 }
@@ -105,27 +105,27 @@ impl Fixture {
              UPDATE torrents SET balance = {half} * {USERS}; {sql}"
         ));
         let before_migration = db.dump(&[]);
-        let site = start_cluster(network, &db, &NODES);
+        let cluster = start_cluster(network, &db, &NODES);
         let clients = Mutex::new(accounts().map(|_| (MIGRATED, String::new())).collect());
-        Self { site, db, before_migration, clients }
+        Self { cluster, db, before_migration, clients }
     }
 
     /// Lets each client transfer some bytes, and announce them.
-    fn transfer_at(&self, site: &Cluster, nodes: &[&str]) {
+    fn transfer_at(&self, cluster: &Cluster, nodes: &[&str]) {
         let mut clients = self.clients.lock();
         for ((user, torrent), (uploaded, tracker_id)) in accounts().zip(clients.iter_mut()) {
             *uploaded += u64::from(2 * (100 * user + torrent));
             let rest = format!("&uploaded={uploaded}&downloaded={}&left=1&trackerid={tracker_id}", *uploaded / 2);
             let node = nodes[*uploaded as usize / 2 % nodes.len()];
             *tracker_id = wait_for_ok("an announce is recorded", || {
-                let reply = site.request(node, &target(&passkey(user), torrent, &rest));
+                let reply = cluster.request(node, &target(&passkey(user), torrent, &rest));
                 text_field(&reply.body, "tracker id").ok_or_else(|| reply.text())
             });
         }
     }
 
     fn transfer(&self) {
-        self.transfer_at(&self.site, &NODES);
+        self.transfer_at(&self.cluster, &NODES);
     }
 
     fn under_load<T>(&self, action: impl FnOnce() -> T) -> T {
@@ -155,9 +155,9 @@ impl Fixture {
 
     #[track_caller]
     fn reconcile(&self) {
-        wait_for_error(&self.site, "credit_held", "");
-        try_reconcile(&self.site, NODES[1]).unwrap();
-        wait_until_credit_flows(&self.site);
+        wait_for_error(&self.cluster, "credit_held", "");
+        try_reconcile(&self.cluster, NODES[1]).unwrap();
+        wait_until_credit_flows(&self.cluster);
     }
 
     #[track_caller]
@@ -191,7 +191,7 @@ impl Fixture {
     #[track_caller]
     fn put(&self, resource: &str, body: &Value) {
         let request = format!("PUT /announce/{API_KEY}/{resource}");
-        let reply = http::submit(self.site.announce(NODES[0]), &request, "", &body.to_string());
+        let reply = http::submit(self.cluster.announce(NODES[0]), &request, "", &body.to_string());
         assert_eq!(reply.status, 200, "{}", reply.text());
     }
 }
@@ -270,7 +270,7 @@ fn rows_are_overwritten_in_place() {
 fn reconciling_too_early_or_without_need_does_no_harm() {
     let it = Fixture::start();
     let dump = it.dump(&[]);
-    let reply = try_reconcile(&it.site, NODES[0]).unwrap();
+    let reply = try_reconcile(&it.cluster, NODES[0]).unwrap();
     assert_eq!(reply, r#"{"corrected_torrents":0,"corrected_users":0}"#);
     it.restore_and_reconcile(&dump, &["tidings_accounts", "torrents", "history"]);
     it.restore_and_reconcile(&dump, &["users", "tidings_cursor", "peers"]);
@@ -282,13 +282,13 @@ fn restore_while_the_nodes_are_stopped_is_noticed() {
     let mut it = Fixture::start();
     let dump = it.dump(&[]);
     wait_until("the progress is published", || {
-        it.site.metric(NODES[0], "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0
+        it.cluster.metric(NODES[0], "tidings_unit3d_unwritten_age_seconds", &[]) == 0.0
     });
     for node in NODES {
-        it.site.stop(node);
+        it.cluster.stop(node);
     }
     it.db.restore(&dump, &dump.tables(), || {});
-    it.site.launch_nodes(&NODES);
+    it.cluster.launch_nodes(&NODES);
     it.reconcile();
     it.wait_until_exact();
 }
@@ -315,7 +315,7 @@ fn reused_ids_inherit_nothing() {
         it.put("torrents", &torrent);
     };
     let announce = |user, torrent, rest: &str| {
-        assert_eq!(it.site.failure(NODES[0], &target(&passkey(user), torrent, rest)), None);
+        assert_eq!(it.cluster.failure(NODES[0], &target(&passkey(user), torrent, rest)), None);
     };
     let start = format!("&event=started&left={SIZE}");
     let old_member: u64 = it.db.sql("SELECT downloaded FROM users WHERE id = 1").parse().unwrap();
@@ -341,7 +341,7 @@ fn reused_ids_inherit_nothing() {
         it.db.wait_for(&history, "0 NULL\n0 NULL\n0");
         // The old member did download the torrent that the site has lost.
         assert_eq!(it.db.sql(&downloads), format!("{}\n0", old_member + SIZE));
-        assert_eq!(it.site.json(NODES[0], &format!("private user show {ID}"))["totals"]["downloaded"], 0);
+        assert_eq!(it.cluster.json(NODES[0], &format!("private user show {ID}"))["totals"]["downloaded"], 0);
     }
 }
 
@@ -353,19 +353,19 @@ fn info_hash_that_returns_to_its_id_counts_nothing_twice() {
     let before: u64 = it.db.sql("SELECT uploaded FROM users WHERE id = 1").parse().unwrap();
     let upload = |uploaded: u64, expected: u64| {
         let rest = format!("&peer_id=-qB5000-000000000000&uploaded={uploaded}");
-        assert_eq!(it.site.failure(NODES[0], &target(&passkey(1), 1, &rest)), None);
+        assert_eq!(it.cluster.failure(NODES[0], &target(&passkey(1), 1, &rest)), None);
         it.db.wait_for(&format!("SELECT COUNT(*) FROM peers WHERE uploaded = {uploaded}"), "1");
         assert_eq!(it.db.sql("SELECT uploaded FROM users WHERE id = 1"), (before + expected).to_string());
     };
     upload(1, 0);
     it.db.sql("UPDATE torrents SET deleted_at = NOW() WHERE id = 1");
     it.db.sql("INSERT INTO torrents (id, info_hash) VALUES (51, UNHEX(SHA1(1)))");
-    try_reconcile(&it.site, NODES[0]).unwrap();
+    try_reconcile(&it.cluster, NODES[0]).unwrap();
     upload(2, 0);
     upload(502, 500);
     it.db.restore(&dump, &dump.tables(), || {});
-    wait_for_error(&it.site, "credit_held", "");
-    try_reconcile(&it.site, NODES[0]).unwrap();
+    wait_for_error(&it.cluster, "credit_held", "");
+    try_reconcile(&it.cluster, NODES[0]).unwrap();
     upload(503, 500);
     upload(510, 507);
 }
@@ -378,8 +378,8 @@ fn dropped_column_is_not_taken_for_missing_credit() {
     it.wait_until_exact();
     it.db.sql("ALTER TABLE users DROP tidings_uploaded");
     it.transfer();
-    wait_for_error(&it.site, "credit_held", "tidings_uploaded");
-    assert!(try_reconcile(&it.site, NODES[0]).unwrap_err().contains("restore it from any dump"));
+    wait_for_error(&it.cluster, "credit_held", "tidings_uploaded");
+    assert!(try_reconcile(&it.cluster, NODES[0]).unwrap_err().contains("restore it from any dump"));
 
     it.db.restore(&it.before_migration, &["users"], || {});
     // As if the dump had been made without times in UTC.
@@ -400,8 +400,8 @@ fn second_cluster_writes_only_after_the_first_has_stopped() {
     assert!(refusal.contains("another cluster is writing"), "{refusal}");
     it.wait_until_exact();
 
-    hand_over(&it, [&it.site, &second], [&NODES, &NODES[..1]]);
-    hand_over(&it, [&second, &it.site], [&NODES[..1], &NODES]);
+    hand_over(&it, [&it.cluster, &second], [&NODES, &NODES[..1]]);
+    hand_over(&it, [&second, &it.cluster], [&NODES[..1], &NODES]);
 }
 
 /// The old cluster is only frozen, and comes back.
@@ -438,33 +438,33 @@ fn status_fails_while_credit_does_not_reach_the_site() {
         it.db.sql(fault);
         it.db.disconnect_nodes();
         it.transfer();
-        wait_for_error(&it.site, "credit_delayed", cause);
+        wait_for_error(&it.cluster, "credit_delayed", cause);
         it.db.sql(remedy);
         it.wait_until_exact();
-        wait_until_credit_flows(&it.site);
+        wait_until_credit_flows(&it.cluster);
     }
 
     scope(|threads| {
         threads.spawn(|| it.db.sql("BEGIN; SELECT id FROM users FOR UPDATE; DO SLEEP(25)"));
-        it.under_load(|| wait_for_error(&it.site, "credit_delayed", "locked"));
+        it.under_load(|| wait_for_error(&it.cluster, "credit_delayed", "locked"));
     });
     it.wait_until_exact();
-    wait_until_credit_flows(&it.site);
+    wait_until_credit_flows(&it.cluster);
 
     it.db.kill();
     it.transfer();
-    let cause = wait_for_error(&it.site, "credit_delayed", "the oldest unwritten credit is up to");
+    let cause = wait_for_error(&it.cluster, "credit_delayed", "the oldest unwritten credit is up to");
     assert!(!cause.contains("years"), "{cause}");
-    assert!(it.site.metric(NODES[1], "tidings_unit3d_unwritten_age_seconds", &[]) > 0.0);
-    it.db.start(&it.site.network);
+    assert!(it.cluster.metric(NODES[1], "tidings_unit3d_unwritten_age_seconds", &[]) > 0.0);
+    it.db.start(&it.cluster.network);
     it.wait_until_exact();
-    wait_until_credit_flows(&it.site);
+    wait_until_credit_flows(&it.cluster);
 
     for node in NODES {
-        it.site.relaunch(node, &["unit3d.database_url_file=".into(), "unit3d.api_key_file=".into()]);
-        it.site.wait_ready();
+        it.cluster.relaunch(node, &["unit3d.database_url_file=".into(), "unit3d.api_key_file=".into()]);
+        it.cluster.wait_ready();
     }
-    wait_for_error(&it.site, "credit_delayed", "no node is keeping");
+    wait_for_error(&it.cluster, "credit_delayed", "no node is keeping");
 }
 
 #[test]
@@ -492,7 +492,7 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     let huge = format!("&peer_id=-qB5000-000000000000&downloaded={}&left=1", 1_u64 << 62);
     for _ in 0..5 {
         for rest in ["&peer_id=-qB5000-000000000000&left=1&event=started", &huge, &format!("{huge}&event=stopped")] {
-            assert_eq!(it.site.failure(NODES[0], &target(&passkey(1), 1, rest)), None);
+            assert_eq!(it.cluster.failure(NODES[0], &target(&passkey(1), 1, rest)), None);
         }
     }
     it.db.wait_for(
@@ -505,7 +505,7 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     sleep(flush_interval() * 3);
     it.transfer();
     wait_for("credit still flows", || (it.db.sql("SELECT uploaded FROM users WHERE id = 2") != before).then_some(()));
-    wait_until_credit_flows(&it.site);
+    wait_until_credit_flows(&it.cluster);
 }
 
 /// A node that fails to write rereads the tables, so this test must not delete any torrent.
@@ -519,7 +519,7 @@ fn lost_connections_hold_nothing() {
     it.db.disconnect_nodes();
     it.transfer();
     it.wait_until_exact();
-    wait_until_credit_flows(&it.site);
+    wait_until_credit_flows(&it.cluster);
 }
 
 #[test]
@@ -528,8 +528,8 @@ fn times_in_the_future_hold_the_writer_until_the_zone_is_named() {
     // The rows are true instants, as UNIT3D-Announce writes them.
     let mut it = Fixture::start_after("SET GLOBAL time_zone = '+02:00'");
     it.transfer();
-    let cause = wait_for_error(&it.site, "credit_held", "times in the future");
-    assert!(try_reconcile(&it.site, NODES[0]).unwrap_err().contains("times in the future"));
+    let cause = wait_for_error(&it.cluster, "credit_held", "times in the future");
+    assert!(try_reconcile(&it.cluster, NODES[0]).unwrap_err().contains("times in the future"));
 
     let (_, advice) = cause.split_once("add ?").unwrap();
     let [url, _] = it.db.settings(it.db.addr);
@@ -537,8 +537,8 @@ fn times_in_the_future_hold_the_writer_until_the_zone_is_named() {
     let url = std::fs::read_to_string(path).unwrap();
     std::fs::write(path, format!("{}&{}", url.trim(), advice.split(' ').next().unwrap())).unwrap();
     for node in NODES {
-        it.site.relaunch(node, &[]);
-        it.site.wait_ready();
+        it.cluster.relaunch(node, &[]);
+        it.cluster.wait_ready();
     }
     it.reconcile();
     it.wait_until_exact();

@@ -11,28 +11,28 @@ use super::{passkey, target};
 #[test]
 #[ignore = "needs root, mount, umount"]
 fn full_disk_is_reported_and_drops_no_credit() {
-    let mut site = Cluster::private(Network::loopback(), &[], &[]);
-    let disk = Disk::tmpfs(site.data_dir("eu-1"), 32 << 20);
-    site.launch("eu-1", &[]);
-    site.wait_ready();
-    site.populate("eu-1", 1, 1);
+    let mut cluster = Cluster::private(Network::loopback(), &[], &[]);
+    let disk = Disk::tmpfs(cluster.data_dir("eu-1"), 32 << 20);
+    cluster.launch("eu-1", &[]);
+    cluster.wait_ready();
+    cluster.populate("eu-1", 1, 1);
     disk.fill();
 
     let mut uploaded = 0..;
     let reason = wait_for("the journal is full", || {
-        site.failure("eu-1", &target(&passkey(1), 1, &format!("&uploaded={}", uploaded.next().unwrap())))
+        cluster.failure("eu-1", &target(&passkey(1), 1, &format!("&uploaded={}", uploaded.next().unwrap())))
     });
     assert!(reason.contains("cannot record your announce"), "{reason}");
-    assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, "&uploaded=1000000&event=stopped")), None);
-    assert!(site.metric("eu-1", "tidings_accounting_storage_errors_total", &[]) > 0.0);
-    assert!(site.log("eu-1").contains("cannot write the accounting journal"));
+    assert_eq!(cluster.failure("eu-1", &target(&passkey(1), 1, "&uploaded=1000000&event=stopped")), None);
+    assert!(cluster.metric("eu-1", "tidings_accounting_storage_errors_total", &[]) > 0.0);
+    assert!(cluster.log("eu-1").contains("cannot write the accounting journal"));
 
     disk.free();
-    wait_until("the journal recovers", || site.log("eu-1").contains("writable again"));
-    assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, "&event=started")), None);
-    assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, "&uploaded=7")), None);
-    site.signal("eu-1", Signal::KILL);
-    site.launch("eu-1", &[]);
-    site.wait_ready();
-    assert_eq!(site.json("eu-1", "private user show 1")["totals"]["uploaded"], 1_000_007);
+    wait_until("the journal recovers", || cluster.log("eu-1").contains("writable again"));
+    assert_eq!(cluster.failure("eu-1", &target(&passkey(1), 1, "&event=started")), None);
+    assert_eq!(cluster.failure("eu-1", &target(&passkey(1), 1, "&uploaded=7")), None);
+    cluster.signal("eu-1", Signal::KILL);
+    cluster.launch("eu-1", &[]);
+    cluster.wait_ready();
+    assert_eq!(cluster.json("eu-1", "private user show 1")["totals"]["uploaded"], 1_000_007);
 }

@@ -13,7 +13,7 @@ use tidings_testkit::wait::wait_until;
 use super::{info_hash, passkey, target, text_field};
 
 struct Fixture {
-    site: Cluster,
+    cluster: Cluster,
     db: Database,
 }
 
@@ -24,22 +24,22 @@ impl Fixture {
         let db = Database::create(&network, 9, 9);
         db.sql(sql);
         let [url, key] = db.settings(db.addr);
-        let site =
+        let cluster =
             Cluster::private(network, &["eu-1"], &[&[&url, &key, "unit3d.flush_interval=200ms"], settings].concat());
-        site.wait_for_access("eu-1", &passkey(1), 1);
-        Self { site, db }
+        cluster.wait_for_access("eu-1", &passkey(1), 1);
+        Self { cluster, db }
     }
 
     fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let line = format!("{method} /announce/{API_KEY}/{path}");
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let reply = http::submit(self.site.announce("eu-1"), &line, "", &body);
+        let reply = http::submit(self.cluster.announce("eu-1"), &line, "", &body);
         (reply.status, reply.json())
     }
 
     /// Returns the failure reason or the warning, if any.
     fn announce(&self, user: u32, torrent: u32, rest: &str) -> String {
-        let body = self.site.request("eu-1", &target(&passkey(user), torrent, rest)).body;
+        let body = self.cluster.request("eu-1", &target(&passkey(user), torrent, rest)).body;
         text_field(&body, "failure reason").or_else(|| text_field(&body, "warning message")).unwrap_or_default()
     }
 
@@ -99,7 +99,7 @@ fn credit_follows_the_rules_of_the_site() {
     // A twin or a retry gets peers, and a second download waits for the only slot.
     for _ in 0..2 {
         assert!(
-            !http::compact_peers(&it.site.request("eu-1", &target(&passkey(4), 1, "&left=9&port=50000"))).is_empty()
+            !http::compact_peers(&it.cluster.request("eu-1", &target(&passkey(4), 1, "&left=9&port=50000"))).is_empty()
         );
     }
     it.db.wait_for("SELECT leechers FROM torrents WHERE id = 1", "1");
@@ -236,7 +236,7 @@ fn api_answers_only_the_networks_of_the_site() {
         assert_eq!(it.api("GET", "users/1", &Value::Null).0, 200);
         for (header, status) in cases {
             let headers = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
-            let reply = http::get_with(it.site.announce("eu-1"), &format!("/announce/{API_KEY}/users/1"), &headers);
+            let reply = http::get_with(it.cluster.announce("eu-1"), &format!("/announce/{API_KEY}/users/1"), &headers);
             assert_eq!(reply.status, status, "{proxies} {header}");
             assert_eq!(reply.contains(passkey(1).as_bytes()), status == 200);
         }
@@ -247,13 +247,13 @@ fn api_answers_only_the_networks_of_the_site() {
 #[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
 fn emptied_table_is_held_until_it_is_refilled_or_released() {
     let it = Fixture::start("SELECT 1", &["unit3d.sync_interval=1s"]);
-    let status = || it.site.get("eu-1", "/api/v1/cluster").unwrap();
+    let status = || it.cluster.get("eu-1", "/api/v1/cluster").unwrap();
     for table in ["torrents", "users", "groups"] {
         it.db.sql(&format!(
             "SET foreign_key_checks = 0; CREATE TABLE saved_{table} SELECT * FROM `{table}`; DELETE FROM `{table}`"
         ));
         wait_until("the reread is held", || status().contains(&format!("{table}, so eu-1 does not apply")));
-        assert!(it.site.try_run("eu-1", "status", "").is_err());
+        assert!(it.cluster.try_run("eu-1", "status", "").is_err());
         assert_eq!(it.announce(1, 1, ""), "", "{table}");
         it.db.sql(&format!("INSERT INTO `{table}` SELECT * FROM saved_{table}"));
     }
@@ -277,25 +277,25 @@ fn node_is_starting_until_it_has_read_the_database() {
     let mut db = Database::create(&network, 1, 1);
     db.kill();
     let [url, key] = db.settings(db.addr);
-    let mut site = Cluster::private(network, &[], &[&url, &key]);
-    site.launch("eu-1", &[]);
+    let mut cluster = Cluster::private(network, &[], &[&url, &key]);
+    cluster.launch("eu-1", &[]);
     wait_until("the node names the cause", || {
-        site.get("eu-1", "/api/v1/cluster").is_some_and(|it| it.contains("from the UNIT3D database"))
+        cluster.get("eu-1", "/api/v1/cluster").is_some_and(|it| it.contains("from the UNIT3D database"))
     });
-    let report = site.report("eu-1", "/readyz");
+    let report = cluster.report("eu-1", "/readyz");
     assert_eq!(report["ready"], false);
-    assert!(site.failure("eu-1", &target(&passkey(1), 1, "")).unwrap().contains("the tracker is starting"));
-    db.start(&site.network);
-    site.wait_ready();
-    assert_eq!(site.failure("eu-1", &target(&passkey(1), 1, "")), None);
+    assert!(cluster.failure("eu-1", &target(&passkey(1), 1, "")).unwrap().contains("the tracker is starting"));
+    db.start(&cluster.network);
+    cluster.wait_ready();
+    assert_eq!(cluster.failure("eu-1", &target(&passkey(1), 1, "")), None);
 }
 
 #[test]
 #[ignore = "needs mariadbd, mariadb, mariadb-install-db"]
 fn api_has_the_routes_and_types_that_the_site_expects() {
     let it = Fixture::start("SELECT 1", &[]);
-    assert_eq!(it.site.request("eu-1", "/announce/health/ping").text(), "PONG");
-    assert_eq!(http::get(it.site.announce("eu-1"), &format!("/announce/{}/stats", passkey(1))).status, 404);
+    assert_eq!(it.cluster.request("eu-1", "/announce/health/ping").text(), "PONG");
+    assert_eq!(http::get(it.cluster.announce("eu-1"), &format!("/announce/{}/stats", passkey(1))).status, 404);
     let call = |method, path, body: Value| assert_eq!(it.api(method, path, &body).0, 200, "{method} {path} {body}");
     let hash = hex::encode(info_hash(10));
     let torrent = json!({ "id": 10, "status": 1, "info_hash": hash, "is_deleted": false, "seeders": 0, "leechers": 0,
@@ -378,8 +378,10 @@ fn api_has_the_routes_and_types_that_the_site_expects() {
     ] {
         assert_eq!(it.api(method, path, &body).0, status, "{method} {path} {body}");
     }
-    assert!(it.site.try_run("eu-1", "private user add ann", "").unwrap_err().contains("make the change on the site"));
-    assert!([API_KEY, PASSWORD].iter().all(|secret| !it.site.log("eu-1").contains(secret)));
+    assert!(
+        it.cluster.try_run("eu-1", "private user add ann", "").unwrap_err().contains("make the change on the site")
+    );
+    assert!([API_KEY, PASSWORD].iter().all(|secret| !it.cluster.log("eu-1").contains(secret)));
 }
 
 #[test]
@@ -399,23 +401,23 @@ fn takeover_orphans_and_a_lost_ledger_leave_totals_intact() {
     for (user, rest) in [(1, "&uploaded=900"), (1, "&uploaded=950"), (5, "&uploaded=100")] {
         assert_eq!(it.announce(user, 1, rest), "");
     }
-    it.db.start(&it.site.network);
+    it.db.start(&it.cluster.network);
     let totals = "SELECT GROUP_CONCAT(uploaded ORDER BY id) FROM users WHERE id <= 5";
     it.db.wait_for(totals, "5250,5000,6000,5000");
     assert_eq!(it.db.sql("SELECT seedtime BETWEEN 600 AND 700 FROM history WHERE user_id = 1"), "1");
     for outcome in ["orphaned", "rejected"] {
-        wait_until(outcome, || it.site.metric("eu-1", "tidings_unit3d_accounts_total", &[outcome]) > 0.0);
+        wait_until(outcome, || it.cluster.metric("eu-1", "tidings_unit3d_accounts_total", &[outcome]) > 0.0);
     }
     it.db.sql("UPDATE users SET uploaded = uploaded - 5000 WHERE id = 1; UPDATE users SET passkey = LPAD(60, 32, 0) WHERE id = 6");
     it.announce(1, 1, "&uploaded=960");
     it.db.wait_for(totals, "260,5000,6000,5000");
-    it.site.wait_for_access("eu-1", &passkey(60), 1);
+    it.cluster.wait_for_access("eu-1", &passkey(60), 1);
 
-    it.site.signal("eu-1", Signal::KILL);
-    fs::remove_dir_all(it.site.dir.path().join("eu-1")).unwrap();
-    it.site.launch("eu-1", &[]);
-    wait_until("the node refuses to write", || it.site.log("eu-1").contains("this one has lost its data"));
-    it.site.wait_for_access("eu-1", &passkey(1), 1);
+    it.cluster.signal("eu-1", Signal::KILL);
+    fs::remove_dir_all(it.cluster.dir.path().join("eu-1")).unwrap();
+    it.cluster.launch("eu-1", &[]);
+    wait_until("the node refuses to write", || it.cluster.log("eu-1").contains("this one has lost its data"));
+    it.cluster.wait_for_access("eu-1", &passkey(1), 1);
     it.announce(1, 1, "&uploaded=1000");
     wait_until("the old lease has expired", || it.api("POST", "reconcile", &Value::Null).0 == 200);
     it.db.wait_for(totals, "300,5000,6000,5000");

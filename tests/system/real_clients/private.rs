@@ -57,14 +57,14 @@ fn transfer(pairs: &[[Client; 2]]) {
     let [url, key] = db.settings(db.addr);
     let settings =
         [&url, &key, "announce.trusted_proxies=['10.77.1.0/24']", "announce.interval=10s", "announce.min_interval=5s"];
-    let mut site = Cluster::private(network, &NODES, &settings);
-    site.wait_for_user(1, 1);
+    let mut cluster = Cluster::private(network, &NODES, &settings);
+    cluster.wait_for_user(1, 1);
 
     let proxy = SocketAddr::new(db.addr.ip(), 6969);
     let reported = Arc::<Reported>::default();
-    let eu = site.network.namespaces().region("eu").file();
-    let nodes = NODES.map(|node| site.announce(node));
-    let listener = site.network.enter("eu", || TcpListener::bind(proxy).unwrap());
+    let eu = cluster.network.namespaces().region("eu").file();
+    let nodes = NODES.map(|node| cluster.announce(node));
+    let listener = cluster.network.enter("eu", || TcpListener::bind(proxy).unwrap());
     let shared = reported.clone();
     thread::spawn(move || {
         namespace::enter(&eu, || {
@@ -76,12 +76,12 @@ fn transfer(pairs: &[[Client; 2]]) {
 
     let mut victims = NODES.into_iter().cycle();
     let mut figures = Figures::default();
-    let mut kill_next = |site: &mut Cluster| {
+    let mut kill_next = |cluster: &mut Cluster| {
         let victim = victims.next().unwrap();
-        site.signal(victim, Signal::KILL);
-        move |site: &mut Cluster| {
-            site.launch(victim, &[]);
-            site.wait_ready();
+        cluster.signal(victim, Signal::KILL);
+        move |cluster: &mut Cluster| {
+            cluster.launch(victim, &[]);
+            cluster.wait_ready();
         }
     };
     for ((clients, torrent), seeder) in pairs.iter().zip(&torrents).zip((1..).step_by(2)) {
@@ -89,25 +89,25 @@ fn transfer(pairs: &[[Client; 2]]) {
         let users = [seeder, seeder + 1];
         let ports = [50_000 + seeder as u16, 50_001 + seeder as u16];
         fs::write(dirs[0].path().join(torrent::NAME), &torrent.content).unwrap();
-        let start = |site: &Cluster, at: usize| {
+        let start = |cluster: &Cluster, at: usize| {
             let dir = dirs[at].path();
-            let ip = IpAddr::from(site.network.ip("us-1"));
+            let ip = IpAddr::from(cluster.network.ip("us-1"));
             torrent.write_for(&format!("http://{proxy}/announce/{}", passkey(users[at])), &dir.join("it.torrent"));
-            clients[at].start(site.network.namespaces().region("us"), dir, dir, (ip, ports[at]))
+            clients[at].start(cluster.network.namespaces().region("us"), dir, dir, (ip, ports[at]))
         };
-        let seeding = start(&site, 0);
+        let seeding = start(&cluster, 0);
         wait_until("the seeder has announced", || reported.lock().contains_key(&seeder));
-        let restart = kill_next(&mut site);
-        let leeching = start(&site, 1);
+        let restart = kill_next(&mut cluster);
+        let leeching = start(&cluster, 1);
         let is_complete = || has_content(&dirs[1].path().join(torrent::NAME), &torrent.content);
         wait_until("the download is complete", is_complete);
-        restart(&mut site);
-        let restart = kill_next(&mut site);
+        restart(&mut cluster);
+        let restart = kill_next(&mut cluster);
         for (at, process) in [(1, leeching), (0, seeding)] {
-            clients[at].stop(site.network.namespaces().region("us"), &process, ports[at]);
+            clients[at].stop(cluster.network.namespaces().region("us"), &process, ports[at]);
             wait_until("the client has stopped", || reported.lock()[&users[at]].1);
         }
-        restart(&mut site);
+        restart(&mut cluster);
         for (user, client) in users.into_iter().zip(clients) {
             let ([up, down], _) = reported.lock()[&user];
             let sql = format!("SELECT uploaded, downloaded FROM users WHERE id = {user}");

@@ -37,22 +37,22 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
         "unit3d.sync_interval=1s",
         "unit3d.api_networks=['10.0.0.0/8']",
     ];
-    let mut site = Cluster::private(network, &[], &settings);
-    site.launch("eu-1", &db.settings(db.addr));
-    site.wait_ready();
-    site.launch("us-1", &[]);
-    site.wait_ready();
-    site.wait_for_access("us-1", &passkey(1), 1);
+    let mut cluster = Cluster::private(network, &[], &settings);
+    cluster.launch("eu-1", &db.settings(db.addr));
+    cluster.wait_ready();
+    cluster.launch("us-1", &[]);
+    cluster.wait_ready();
+    cluster.wait_for_access("us-1", &passkey(1), 1);
 
-    let namespaces = site.network.namespaces();
+    let namespaces = cluster.network.namespaces();
     let seed = |user: u32, torrent: &Torrent| {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(torrent::NAME), &torrent.content).unwrap();
         torrent.write_for(
-            &format!("http://{}/announce/{}", site.announce("us-1"), passkey(user)),
+            &format!("http://{}/announce/{}", cluster.announce("us-1"), passkey(user)),
             &dir.path().join("it.torrent"),
         );
-        let address = (IpAddr::from(site.network.ip("us-1")), 50_000 + 2 * user as u16);
+        let address = (IpAddr::from(cluster.network.ip("us-1")), 50_000 + 2 * user as u16);
         let client = Transmission4.start(namespaces.region("us"), dir.path(), dir.path(), address);
         wait_until("the client is refused", || client.log().contains("does not know this torrent"));
         (client, dir)
@@ -63,7 +63,7 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
         let body =
             format!(r#"{{"id":{id},"status":1,"info_hash":"{info_hash}","download_factor":100,"upload_factor":100}}"#);
         let put = |addr| http::submit(addr, &format!("PUT /announce/{API_KEY}/torrents"), "", &body);
-        assert_eq!(site.at("eu-1", put).status, 200);
+        assert_eq!(cluster.at("eu-1", put).status, 200);
     };
     let figures = Figures::default();
 
@@ -73,7 +73,7 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
     figures.note("late registration", "seeding");
 
     let refusal = || {
-        site.failure("us-1", &target(&passkey(1), 1, &format!("&info_hash={}", http::escaped(&returning.info_hash))))
+        cluster.failure("us-1", &target(&passkey(1), 1, &format!("&info_hash={}", http::escaped(&returning.info_hash))))
     };
     wait_until("the torrent is known to be deleted", || refusal().as_deref() == Some("unregistered torrent"));
     namespaces.isolate("us");
@@ -85,9 +85,9 @@ fn transmission_4_keeps_seeding_while_a_verdict_is_in_doubt() {
     figures.note("a torrent returns while the node is cut off", "seeding");
 
     db.sql("SET foreign_key_checks = 0; CREATE TABLE saved SELECT * FROM torrents; DELETE FROM torrents");
-    wait_until("the reread is held", || site.get("eu-1", "/api/v1/cluster").unwrap().contains("reread_held"));
+    wait_until("the reread is held", || cluster.get("eu-1", "/api/v1/cluster").unwrap().contains("reread_held"));
     let seed_seconds =
-        |user| site.json("eu-1", &format!("private user show {user}"))["totals"]["seed_seconds"].as_u64().unwrap();
+        |user| cluster.json("eu-1", &format!("private user show {user}"))["totals"]["seed_seconds"].as_u64().unwrap();
     for user in [2, 3] {
         let before = seed_seconds(user);
         wait_until("the client keeps announcing", || seed_seconds(user) >= before + 15);

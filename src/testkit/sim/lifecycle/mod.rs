@@ -7,11 +7,11 @@
 mod administrators;
 mod clients;
 mod damage;
+mod identity;
 mod net;
 mod node;
 mod operations;
 mod oracle;
-mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

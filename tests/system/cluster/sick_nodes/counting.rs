@@ -145,18 +145,18 @@ fn private_totals_are_exact() {
     /// Not a multiple of the stall's period, so that reports meet all its phases.
     const REPORT_INTERVAL: Duration = Duration::from_millis(230);
 
-    let site = Cluster::private(Network::loopback(), &NODES, &[]);
-    site.populate(HEALTHY[0], USERS, USERS);
-    site.wait_for_user(USERS, USERS);
+    let cluster = Cluster::private(Network::loopback(), &NODES, &[]);
+    cluster.populate(HEALTHY[0], USERS, USERS);
+    cluster.wait_for_user(USERS, USERS);
     let seed = |user: u32| {
         for (report, node) in (0..=REPORTS).zip(HEALTHY.into_iter().cycle()) {
             let event = if report == 0 { "started" } else { "" };
             let rest = format!("&uploaded={}&event={event}", report * BYTES_PER_REPORT);
-            assert_eq!(site.failure(node, &target(&passkey(user), user, &rest)), None);
+            assert_eq!(cluster.failure(node, &target(&passkey(user), user, &rest)), None);
             sleep(REPORT_INTERVAL);
         }
     };
-    let stall = site.stall(SICK, CPU_QUOTA);
+    let stall = cluster.stall(SICK, CPU_QUOTA);
     traffic::concurrently(1..=USERS, seed);
     drop(stall);
 
@@ -165,7 +165,7 @@ fn private_totals_are_exact() {
             &format!("the totals at {node}"),
             vec![Some(REPORTS * BYTES_PER_REPORT); USERS as usize],
             || {
-                elements(&site.json(node, "private user list"))
+                elements(&cluster.json(node, "private user list"))
                     .map(|user| user["totals"]["uploaded"].as_u64())
                     .collect()
             },

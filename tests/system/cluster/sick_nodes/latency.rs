@@ -82,24 +82,24 @@ impl Trial {
     /// Runs a workload until the end of a fault. The cluster is new, so that no earlier fault has demoted the node.
     fn run(workload: Workload, fault: Fault, faulty: Range<Duration>) -> Self {
         let network = Network::wan(&[("eu", "us", SOUND_LINE)]);
-        let site = workload.start_cluster(network, &[HEALTHY[0], HEALTHY[1], SICK]);
-        let stale_before = stale_replies(&site);
-        let hedges_at_start = hedges(&site);
+        let cluster = workload.start_cluster(network, &[HEALTHY[0], HEALTHY[1], SICK]);
+        let stale_before = stale_replies(&cluster);
+        let hedges_at_start = hedges(&cluster);
         let mut hedges_before_fault = 0;
         let start = Instant::now();
         let samples = scope(|threads| {
-            let client = threads.spawn(|| workload.run(&site, start, faulty.end));
+            let client = threads.spawn(|| workload.run(&cluster, start, faulty.end));
             sleep(faulty.start);
-            hedges_before_fault = hedges(&site) - hedges_at_start;
-            fault.inflict(&site, faulty.end.saturating_sub(faulty.start));
+            hedges_before_fault = hedges(&cluster) - hedges_at_start;
+            fault.inflict(&cluster, faulty.end.saturating_sub(faulty.start));
             client.join().unwrap()
         });
         let failed = samples.iter().filter(|sample| sample.answered.is_none()).count() as u64;
-        let unserved = failed + stale_replies(&site) - stale_before;
+        let unserved = failed + stale_replies(&cluster) - stale_before;
 
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
-            let discrepancy = workload.discrepancy(&site, samples.len() as u32);
+            let discrepancy = workload.discrepancy(&cluster, samples.len() as u32);
             if discrepancy == 0 || Instant::now() >= deadline {
                 return Self { samples, hedges_before_fault, unserved, discrepancy };
             }

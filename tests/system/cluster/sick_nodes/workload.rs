@@ -36,10 +36,10 @@ impl Workload {
     pub fn start_cluster(self, network: Network, nodes: &[&str]) -> Cluster {
         let mut settings = vec!["node.region=eu"];
         if self == Self::Private {
-            let site = Cluster::private(network, nodes, &settings);
-            site.populate(HEALTHY[0], USERS, TORRENTS);
-            site.wait_for_user(USERS, TORRENTS);
-            return site;
+            let cluster = Cluster::private(network, nodes, &settings);
+            cluster.populate(HEALTHY[0], USERS, TORRENTS);
+            cluster.wait_for_user(USERS, TORRENTS);
+            return cluster;
         }
         if self == Self::ReplicaAck {
             settings.push("cluster.ack=replica");
@@ -88,13 +88,13 @@ impl Workload {
     }
 
     /// Returns how far the cluster's peers, or the credit in a private tracker, differ from what `requests` reported.
-    pub fn discrepancy(self, site: &Cluster, requests: u32) -> u64 {
+    pub fn discrepancy(self, cluster: &Cluster, requests: u32) -> u64 {
         if self == Self::Private {
-            let users = site.json(HEALTHY[0], "private user list");
+            let users = cluster.json(HEALTHY[0], "private user list");
             let credited: u64 = elements(&users).map(|user| user["totals"]["uploaded"].as_u64().unwrap()).sum();
             return credited.abs_diff(u64::from(requests.saturating_sub(USERS) * UPLOADED_BYTES_PER_ANNOUNCE));
         }
-        let client = site.network.enter("eu", || Client::new(site.announce(HEALTHY[0])));
+        let client = cluster.network.enter("eu", || Client::new(cluster.announce(HEALTHY[0])));
         let stored: u32 = (1..=TORRENTS).map(|torrent| client.scrape(&[info_hash(torrent)])[0][2]).sum();
         stored.abs_diff(if self == Self::Scrapes { TORRENTS } else { requests }).into()
     }

@@ -73,13 +73,13 @@ fn network() -> Network {
 }
 
 /// Follows "Changing settings" in docs/guide/upgrade.md.
-fn change_setting(site: &mut Cluster, watch: &Watch<'_>, run: &Run) {
+fn change_setting(cluster: &mut Cluster, watch: &Watch<'_>, run: &Run) {
     let changed = ["announce.max_numwant=150".to_owned()];
     for node in FOUR_NODES {
         wait_for_ok("all nodes are up", || watch.shows_all_up(node));
         run.log(&format!("{node} restarts"));
         watch.begin_restart(node);
-        site.relaunch(node, &changed);
+        cluster.relaunch(node, &changed);
         wait_for_ok(&format!("{node} is back"), || watch.shows_all_up(node));
         watch.end_restart();
         run.log(&format!("{node} is back"));
@@ -89,8 +89,8 @@ fn change_setting(site: &mut Cluster, watch: &Watch<'_>, run: &Run) {
 }
 
 /// Follows docs/guide/keys.md.
-fn rotate_keys(site: &mut Cluster, run: &Run) {
-    let authority = OfflineCa::of(site);
+fn rotate_keys(cluster: &mut Cluster, run: &Run) {
+    let authority = OfflineCa::of(cluster);
     for key in ["connection-ids", "gossip", "authority"] {
         for step in ["add", "use", "drop"] {
             if key == "connection-ids" && step == "drop" {
@@ -100,7 +100,7 @@ fn rotate_keys(site: &mut Cluster, run: &Run) {
             run.log(&format!("rotation of {key}: {step}"));
             authority.rotate(key);
             for node in FOUR_NODES {
-                authority.deliver(site, node);
+                authority.deliver(cluster, node);
                 sleep(Duration::from_millis(choose(250, 10_000)));
             }
         }
@@ -112,15 +112,15 @@ fn rotate_keys(site: &mut Cluster, run: &Run) {
 #[ignore = "needs root, ip"]
 fn routine_operations_and_scanners_raise_no_alarm() {
     let https = HttpsFiles::new();
-    let mut site = https.site(network());
-    site.launch_nodes(&FOUR_NODES);
-    let outside = site.network.namespaces().region(OUTSIDE).file();
+    let mut cluster = https.cluster(network());
+    cluster.launch_nodes(&FOUR_NODES);
+    let outside = cluster.network.namespaces().region(OUTSIDE).file();
     let tls = tls::trusting(&https.path("root.pem")).into();
-    let internet = Internet { nodes: FOUR_NODES.map(|node| site.announce(node)), tls };
+    let internet = Internet { nodes: FOUR_NODES.map(|node| cluster.announce(node)), tls };
     let clients = Clients::default();
     let scanners = Scanners::default();
     let run = Run { started: Instant::now(), is_over: AtomicBool::new(false) };
-    let watch = Watch::new(&site, &outside, &run);
+    let watch = Watch::new(&cluster, &outside, &run);
     wait_for_ok("the new cluster has no condition", || watch.shows_no_condition());
     let began = run.elapsed();
 
@@ -132,9 +132,9 @@ fn routine_operations_and_scanners_raise_no_alarm() {
         threads.spawn(|| watch.run());
 
         run.wait_until(began + seconds(15, 5 * 60));
-        change_setting(&mut site, &watch, &run);
+        change_setting(&mut cluster, &watch, &run);
         run.wait_until(began + seconds(45, 20 * 60));
-        rotate_keys(&mut site, &run);
+        rotate_keys(&mut cluster, &run);
         run.wait_until(began + seconds(120, 60 * 60));
 
         // With the traffic still on. The short form may end within the window of a rule that a restart has triggered.
@@ -151,7 +151,7 @@ fn routine_operations_and_scanners_raise_no_alarm() {
     scanners.check(&mut figures);
     for node in FOUR_NODES {
         for outcome in ["ok", "invalid"] {
-            let count = site.metric(node, "tidings_requests_total", &[&format!("outcome=\"{outcome}\"")]);
+            let count = cluster.metric(node, "tidings_requests_total", &[&format!("outcome=\"{outcome}\"")]);
             figures.check(&format!("{outcome} requests at {node} since its restart"), count, "≥ 10", count >= 10.0);
         }
     }

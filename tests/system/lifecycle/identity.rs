@@ -155,7 +155,7 @@ fn standalone_node_founds_a_cluster_that_an_unused_host_joins() {
 
 #[test]
 #[ignore = "slow"]
-fn shared_secret_admits_neither_another_site_nor_the_other_mode() {
+fn shared_secret_admits_neither_another_cluster_nor_the_other_mode() {
     let network = Network::loopback();
     let [mut eu, mut trial, mut pod] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
     eu.bootstrap("5a", &eu, PRIVATE);
@@ -190,7 +190,7 @@ fn shared_secret_admits_neither_another_site_nor_the_other_mode() {
 
 #[test]
 #[ignore = "slow"]
-fn empty_node_finds_its_site_after_a_change_of_keys() {
+fn empty_node_finds_its_cluster_after_a_change_of_keys() {
     let network = Network::loopback();
     for flags in [PRIVATE, ""] {
         let [mut eu, mut us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));

@@ -1,4 +1,4 @@
-//! Three anycast sites and their upstream router, each in a network namespace, with the shipped configuration.
+//! Three anycast PoPs and their upstream router, each in a network namespace, with the shipped configuration.
 
 use std::fs;
 use std::net::IpAddr;
@@ -17,16 +17,16 @@ use tidings_testkit::traffic::Announcer;
 use tidings_testkit::udp_client::leecher;
 use tidings_testkit::wait::wait_until;
 
-pub const SITES: usize = 3;
+pub const POPS: usize = 3;
 const BIRD_CONF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/bird.conf");
 
-/// Serializes the tests that run sites, because they measure sub-second failover times.
+/// Serializes the tests that run PoPs, because they measure sub-second failover times.
 pub fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock()
 }
 
-pub struct Site {
+pub struct Pop {
     number: usize,
     namespace: Namespace,
     dir: PathBuf,
@@ -35,27 +35,27 @@ pub struct Site {
     pub agent: Process,
 }
 
-pub struct Sites {
-    pub sites: Vec<Site>,
+pub struct Pops {
+    pub pops: Vec<Pop>,
     pub router: Namespace,
     _bird: Process,
     dir: TempDir,
 }
 
-impl Sites {
-    /// Starts sites with a single node each.
+impl Pops {
+    /// Starts PoPs with a single node each.
     pub fn start() -> Self {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("secret"), "5a".repeat(32)).unwrap();
         Self::start_in(dir)
     }
 
-    /// Starts sites whose nodes are one cluster.
+    /// Starts PoPs whose nodes are one cluster.
     pub fn start_cluster() -> Self {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new(binary());
         command.args(["cluster", "keys", "init"]).arg(dir.path().join("keys")).arg("--node");
-        command.args((1..=SITES).map(|number| format!("site-{number}"))).succeed();
+        command.args((1..=POPS).map(|number| format!("pop-{number}"))).succeed();
         Self::start_in(dir)
     }
 
@@ -67,19 +67,19 @@ impl Sites {
         let router = Namespace::with_loopback();
         router.ip(&["addr", "add", "10.98.250.1/32", "dev", "lo"]);
         router.ip(&["addr", "add", "fd98:250::1/128", "dev", "lo"]);
-        let namespaces: Vec<_> = (1..=SITES).map(|number| site_namespace(&router, number)).collect();
+        let namespaces: Vec<_> = (1..=POPS).map(|number| pop_namespace(&router, number)).collect();
         // Keeps the IPv6 addresses of a link that goes down.
         let keep = "net.ipv6.conf.all.keep_addr_on_down=1";
         router.sysctl(&["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1", keep]);
         let conf = dir.path().join("router.conf");
         fs::write(&conf, router_conf()).unwrap();
         let bird = bird(&router, &conf);
-        let start = |(number, namespace)| Site::start(number, namespace, dir.path());
-        let sites = (1..).zip(namespaces).map(start).collect();
-        Self { sites, router, _bird: bird, dir }
+        let start = |(number, namespace)| Pop::start(number, namespace, dir.path());
+        let pops = (1..).zip(namespaces).map(start).collect();
+        Self { pops, router, _bird: bird, dir }
     }
 
-    /// Returns the site that the router's kernel forwards `service` to, or `None` if there is no route.
+    /// Returns the PoP that the router's kernel forwards `service` to, or `None` if there is no route.
     pub fn chosen(&self, service: &str) -> Option<usize> {
         let output = Command::new("ip").args(["-n", self.router.name(), "route", "get", service]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -87,39 +87,39 @@ impl Sites {
         device.strip_prefix('s')?.parse().ok()
     }
 
-    pub fn wait_chosen(&self, service: &str, site: usize) {
-        wait_until(&format!("clients of {service} go to site {site}"), || self.chosen(service) == Some(site));
+    pub fn wait_chosen(&self, service: &str, pop: usize) {
+        wait_until(&format!("clients of {service} go to PoP {pop}"), || self.chosen(service) == Some(pop));
     }
 
-    /// Waits until all sites are preferred. Until then, the router may be using a fallback route.
+    /// Waits until all PoPs are preferred. Until then, the router may be using a fallback route.
     pub fn wait_preferred(&self) {
-        let is_preferred = |site: &Site| {
-            let metrics = site.enter(|| http::try_get("127.0.0.1:7081".parse().unwrap(), "/metrics"));
+        let is_preferred = |pop: &Pop| {
+            let metrics = pop.enter(|| http::try_get("127.0.0.1:7081".parse().unwrap(), "/metrics"));
             metrics.is_ok_and(|reply| reply.text().contains("\ntidings_edge_preferred 1"))
         };
-        wait_until("the checks of all sites have passed", || self.sites.iter().all(is_preferred));
+        wait_until("the checks of all PoPs have passed", || self.pops.iter().all(is_preferred));
     }
 }
 
-fn site_namespace(router: &Namespace, number: usize) -> Namespace {
-    let site = Namespace::with_loopback();
+fn pop_namespace(router: &Namespace, number: usize) -> Namespace {
+    let pop = Namespace::with_loopback();
     let device = format!("s{number}");
-    site.ip(&["link", "add", "up0", "type", "veth", "peer", "name", &device, "netns", router.name()]);
+    pop.ip(&["link", "add", "up0", "type", "veth", "peer", "name", &device, "netns", router.name()]);
     for service in ["198.51.100.1/32", "2001:db8:5::1/128"] {
-        site.ip(&["addr", "add", service, "dev", "lo"]);
+        pop.ip(&["addr", "add", service, "dev", "lo"]);
     }
     let link = |here| [format!("10.98.{number}.{here}/30"), format!("fd98:{number}::{here}/64")];
     for address in link(1) {
-        site.ip(&["addr", "add", &address, "dev", "up0", "nodad"]);
+        pop.ip(&["addr", "add", &address, "dev", "up0", "nodad"]);
     }
     for address in link(2) {
         router.ip(&["addr", "add", &address, "dev", &device, "nodad"]);
     }
-    site.ip(&["link", "set", "up0", "up"]);
+    pop.ip(&["link", "set", "up0", "up"]);
     router.ip(&["link", "set", &device, "up"]);
-    site.ip(&["route", "add", "default", "via", &format!("10.98.{number}.2")]);
-    site.ip(&["-6", "route", "add", "default", "via", &format!("fd98:{number}::2")]);
-    site
+    pop.ip(&["route", "add", "default", "via", &format!("10.98.{number}.2")]);
+    pop.ip(&["-6", "route", "add", "default", "via", &format!("fd98:{number}::2")]);
+    pop
 }
 
 /// Gives routes with the GRACEFUL_SHUTDOWN community the lowest preference, as RFC 8326 recommends.
@@ -127,13 +127,13 @@ fn router_conf() -> String {
     let session = |number| {
         let options = "bfd on; debug { events }; connect delay time 1; connect retry time 3; error wait time 1, 5;";
         format!(
-            "protocol bgp site{number} {{ local 10.98.{number}.2 as 64500; neighbor 10.98.{number}.1 as 64512; \
+            "protocol bgp pop{number} {{ local 10.98.{number}.2 as 64500; neighbor 10.98.{number}.1 as 64512; \
              {options} ipv4 {{ import filter honor_gshut; export none; }}; }}\n\
              protocol bgp six{number} {{ local fd98:{number}::2 as 64500; neighbor fd98:{number}::1 as 64512; \
              {options} ipv6 {{ import filter honor_gshut; export none; }}; }}\n"
         )
     };
-    let sessions: String = (1..=SITES).map(session).collect();
+    let sessions: String = (1..=POPS).map(session).collect();
     format!(
         "router id 10.98.250.1;\nlog stderr all;\nprotocol device {{ }}\n\
          protocol kernel {{ debug {{ routes }}; ipv4 {{ import none; export all; }}; }}\n\
@@ -149,28 +149,28 @@ fn bird(namespace: &Namespace, conf: &Path) -> Process {
     Process::logging_to(command, &conf.with_extension("bird.log"))
 }
 
-impl Site {
+impl Pop {
     fn start(number: usize, namespace: Namespace, dir: &Path) -> Self {
         let shipped = fs::read_to_string(BIRD_CONF).unwrap();
         let conf =
             shipped.replace("10.98.1.", &format!("10.98.{number}.")).replace("fd98:1::", &format!("fd98:{number}::"));
-        fs::write(dir.join(format!("site{number}.conf")), conf).unwrap();
-        let path = |name: &str| dir.join(format!("site{number}{name}")).display().to_string();
+        fs::write(dir.join(format!("pop{number}.conf")), conf).unwrap();
+        let path = |name: &str| dir.join(format!("pop{number}{name}")).display().to_string();
         let settings = EXAMPLE
-            .replace("eu-1", &format!("site-{number}"))
+            .replace("eu-1", &format!("pop-{number}"))
             .replace("/var/lib/tidings-edge/drained", &path(".drained"))
             .replace("/run/bird/bird.ctl", &path(".ctl"));
         let token = keys(dir, number).join("admin-token");
         let plans = format!(
             "[plans]\nsites = {:?}\nsigners_file = {:?}\nstate_dir = {:?}\ntoken_file = {token:?}\n",
-            (1..=SITES).map(|number| format!("site-{number}")).collect::<Vec<_>>(),
+            (1..=POPS).map(|number| format!("pop-{number}")).collect::<Vec<_>>(),
             dir.join("signers"),
             path(".plans"),
         );
         let settings = if keys(dir, number).exists() { settings + &plans } else { settings };
-        fs::write(dir.join(format!("site{number}.toml")), settings).unwrap();
+        fs::write(dir.join(format!("pop{number}.toml")), settings).unwrap();
         let tracker = start_tracker(number, &namespace, dir);
-        let bird = bird(&namespace, &dir.join(format!("site{number}.conf")));
+        let bird = bird(&namespace, &dir.join(format!("pop{number}.conf")));
         let agent = start_agent(number, &namespace, dir);
         Self { number, namespace, dir: dir.to_owned(), tracker, bird, agent }
     }
@@ -186,7 +186,7 @@ impl Site {
     }
 
     pub fn restart_bird(&mut self) {
-        self.bird = bird(&self.namespace, &self.dir.join(format!("site{}.conf", self.number)));
+        self.bird = bird(&self.namespace, &self.dir.join(format!("pop{}.conf", self.number)));
     }
 
     /// Reloads BIRD, which resets the protocols that the agent has enabled.
@@ -196,14 +196,14 @@ impl Site {
 
     pub fn birdc(&self, arguments: &[&str]) {
         let mut command = Command::new("birdc");
-        command.arg("-s").arg(self.dir.join(format!("site{}.ctl", self.number))).args(arguments);
+        command.arg("-s").arg(self.dir.join(format!("pop{}.ctl", self.number))).args(arguments);
         command.succeed();
     }
 
     /// Creates or removes the drain file without waiting for traffic to move.
     pub fn set_drained(&self, drained: bool) {
-        let file = self.dir.join(format!("site{}.drained", self.number));
-        // Removal fails if the site is not drained.
+        let file = self.dir.join(format!("pop{}.drained", self.number));
+        // Removal fails if the PoP is not drained.
         let _ = if drained { fs::write(file, "") } else { fs::remove_file(file) };
     }
 
@@ -211,20 +211,20 @@ impl Site {
         self.agent = start_agent(self.number, &self.namespace, &self.dir);
     }
 
-    /// Runs a `tidings-edge` subcommand with the site's settings and asserts success.
+    /// Runs a `tidings-edge` subcommand with the PoP's settings and asserts success.
     pub fn edge(&self, action: &str) {
         self.edge_command(&[action]).succeed();
     }
 
     pub fn edge_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.namespace.command(&edge_binary());
-        let settings = self.dir.join(format!("site{}.toml", self.number));
+        let settings = self.dir.join(format!("pop{}.toml", self.number));
         command.args([arguments[0], "--config"]).arg(settings).args(&arguments[1..]);
         command.stdin(Stdio::null());
         command
     }
 
-    /// Runs `call` in the site's network namespace.
+    /// Runs `call` in the PoP's network namespace.
     pub fn enter<T: Send>(&self, call: impl FnOnce() -> T + Send) -> T {
         self.namespace.enter(call)
     }
@@ -232,12 +232,12 @@ impl Site {
 
 /// Key directory of a clustered node.
 fn keys(dir: &Path, number: usize) -> PathBuf {
-    dir.join("keys").join(format!("site-{number}"))
+    dir.join("keys").join(format!("pop-{number}"))
 }
 
 fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     let mut command = namespace.command(&binary());
-    command.args(["serve", "--set", &format!("node.id=site-{number}"), "--set", "announce.threads=1"]);
+    command.args(["serve", "--set", &format!("node.id=pop-{number}"), "--set", "announce.threads=1"]);
     let keys = keys(dir, number);
     let cluster = if keys.exists() {
         vec![
@@ -251,13 +251,13 @@ fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
         vec![format!("cluster.secret_file={}", dir.join("secret").display())]
     };
     command.settings(cluster);
-    Process::logging_to(command, &dir.join(format!("site{number}.tracker.log")))
+    Process::logging_to(command, &dir.join(format!("pop{number}.tracker.log")))
 }
 
 fn start_agent(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     let mut command = namespace.command(&edge_binary());
-    command.args(["run", "--config"]).arg(dir.join(format!("site{number}.toml")));
-    Process::logging_to(command, &dir.join(format!("site{number}.agent.log")))
+    command.args(["run", "--config"]).arg(dir.join(format!("pop{number}.toml")));
+    Process::logging_to(command, &dir.join(format!("pop{number}.agent.log")))
 }
 
 /// Starts a client at the address `source` of the router, which announces to `service` 500 times per second.
