@@ -16,6 +16,8 @@ pub fn sections(runbook: &str) -> Vec<(&str, &str)> {
 #[test]
 fn runbook_names_exactly_the_alerts() {
     let runbook = read("docs/guide/runbook.md");
+    let headings: BTreeSet<_> = sections(&runbook).into_iter().map(|(name, _)| name).collect();
+    assert_eq!(headings.len(), sections(&runbook).len(), "duplicate section");
     let rules = rules();
     let words = runbook.split(|c: char| !c.is_ascii_alphabetic());
     let named: BTreeSet<_> = words.filter(|word| word.starts_with("Tidings") && *word != "Tidings").collect();
