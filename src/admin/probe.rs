@@ -91,15 +91,9 @@ fn check_reply(body: &[u8]) -> Result<(), ProbeError> {
     if reply.interval == 0 {
         return Err(ProbeError::Key("interval"));
     }
-    for (key, present) in [
-        ("complete", reply.seeders.is_some()),
-        ("incomplete", reply.leechers.is_some()),
-        ("peers", reply.peers.is_some() || reply.peers6.is_some()),
-    ] {
-        if !present {
-            return Err(ProbeError::Key(key));
-        }
-    }
+    reply.seeders.ok_or(ProbeError::Key("complete"))?;
+    reply.leechers.ok_or(ProbeError::Key("incomplete"))?;
+    reply.peers.or(reply.peers6).ok_or(ProbeError::Key("peers"))?;
     Ok(())
 }
 
