@@ -76,7 +76,8 @@ impl DataDir {
     /// Fails if the label is not readable, or the directory is not writable.
     pub fn claim(&self, label: Label) -> Result<(), DataDirError> {
         let path = self.snapshots.join(LABEL_FILE);
-        let text = with_checksum(&label.to_string());
+        // These words are a part of the stored format, so they must not follow those of messages.
+        let text = with_checksum(&format!("{} site {}", label.mode, label.id));
         let found = match fs::read(&path) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
