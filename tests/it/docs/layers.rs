@@ -15,7 +15,7 @@ fn node_modules_import_only_lower_layers() {
     for file in ["tracker", "node"].iter().flat_map(|name| files(&src.join(name), "rs")) {
         let relative = file.strip_prefix(&src).unwrap();
         let module = relative.iter().nth(1).unwrap().to_str().unwrap().trim_end_matches(".rs");
-        if module == "lib" || file.ends_with("tests.rs") {
+        if module == "lib" || file.ends_with("tests.rs") || file.ends_with("tests/mod.rs") {
             continue;
         }
         let own = level(module).unwrap_or_else(|| panic!("docs/architecture.md does not list the layer {module}"));

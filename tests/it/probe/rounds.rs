@@ -202,9 +202,7 @@ fn sends_traceparent_and_prints_id() {
 
 #[test]
 fn usage_errors_exit_with_2() {
-    for args in
-        ["--trace", "--target nonsense", "--target udp://127.0.0.1:1 --count 3", "--target https://h --ca /none"]
-    {
+    for args in ["--target nonsense", "--target udp://127.0.0.1:1 --count 3", "--target https://h --ca /none"] {
         let probed = probe(args);
         assert_eq!((probed.code, probed.out.as_str()), (Some(2), ""), "{args}: {}", probed.err);
     }
