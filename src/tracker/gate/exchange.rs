@@ -113,7 +113,7 @@ impl Exchange {
         Ok(counts)
     }
 
-    /// Notes that an owner has replied to an announce that took another way than [`Self::serve`].
+    /// Notes that an owner has replied to an announce that has not passed through the router.
     pub fn answered_by(&mut self, source: Source) {
         self.routed = Some(Routed { result: Ok(source), ended: self.outcomes.now() });
     }
