@@ -83,25 +83,31 @@ impl Promptness {
 
 /// The latest [`WINDOW`] measurements of a time.
 #[derive(Default)]
-pub(super) struct Samples(Mutex<VecDeque<Duration>>);
+pub(super) struct Samples(Mutex<Window>);
+
+#[derive(Default)]
+struct Window {
+    by_age: VecDeque<Duration>,
+    /// The same samples. The percentile is read at every tick, which is more often than an idle link adds one.
+    sorted: Vec<Duration>,
+}
 
 impl Samples {
     pub(super) fn add(&self, sample: Duration) {
-        let mut samples = self.0.lock();
-        if samples.len() == WINDOW {
-            samples.pop_front();
+        let Window { by_age, sorted } = &mut *self.0.lock();
+        if by_age.len() == WINDOW
+            && let Some(oldest) = by_age.pop_front()
+        {
+            sorted.remove(sorted.partition_point(|other| *other < oldest));
         }
-        samples.push_back(sample);
+        by_age.push_back(sample);
+        sorted.insert(sorted.partition_point(|other| *other <= sample), sample);
     }
 
     /// Returns the third longest time, which is the 99th percentile of a full window. It is zero until there are three
     /// samples.
     pub(super) fn p99(&self) -> Duration {
-        let mut samples = Vec::from(self.0.lock().clone());
-        match samples.len().checked_sub(3) {
-            Some(rank) => *samples.select_nth_unstable(rank).1,
-            None => Duration::ZERO,
-        }
+        self.0.lock().sorted.iter().nth_back(2).copied().unwrap_or_default()
     }
 }
 
