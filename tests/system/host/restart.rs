@@ -1,7 +1,7 @@
 //! Restarts with sockets preserved in systemd's file descriptor store.
 
 use std::fs::File;
-use std::io::{ErrorKind, IoSliceMut, Read, Write};
+use std::io::{IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -176,10 +176,10 @@ fn startup_retry_keeps_sockets() {
     assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
 }
 
-/// The clients may since have sent `stopped` to another node.
+/// `cluster::late_requests` checks that such a datagram cannot override a newer announce.
 #[test]
 #[ignore = "slow"]
-fn cluster_node_drops_announces_queued_during_restart() {
+fn cluster_node_answers_announces_queued_during_restart() {
     let data = TempDir::new().unwrap();
     let data_dir = format!("node.data_dir={}", data.path().display());
     let mut manager = Manager::new();
@@ -200,8 +200,9 @@ fn cluster_node_drops_announces_queued_during_restart() {
     let listen_http = format!("announce.http_listen=[\"{tcp}\"]");
     let tracker = manager.start(&[&listen(&[udp]), &listen_http, &data_dir, &secret, &gossip, &link]);
     manager.wait_until_ready(&tracker);
-    assert_eq!(waiting.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
-    assert_eq!(client.scrape(&[HASH]), [[0; 3]]);
-    assert_eq!(client.announce(&leecher(2)).leechers, 1, "new announces must be served");
-    wait_until("HTTP is served", || http::announce(tcp, &HASH, 4, "").contains(b"10:incompletei2e"));
+    let mut reply = Vec::new();
+    waiting.read_to_end(&mut reply).unwrap();
+    assert!(http::Reply::parse(&reply).unwrap().contains(b"8:intervali"));
+    client.socket.recv(&mut [0; 1500]).expect("the datagram is answered");
+    assert_eq!(client.scrape(&[HASH]), [[0, 0, 2]]);
 }
