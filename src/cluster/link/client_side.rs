@@ -18,10 +18,12 @@ use super::pending::Pending;
 use super::status::RoundTrips;
 use crate::rpc::{self, Frame, FrameError};
 
-/// Interval between deadline checks while requests are in flight.
+/// Minimum interval between deadline checks, which is also their interval while requests wait behind a ping.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval between pings that only keep a connection open.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between pings on a request connection that nothing waits for.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Pings that keep another connection open, per idle timeout of the remote node.
+const KEEPALIVES_PER_TIMEOUT: u32 = 6;
 /// Interval between pings to a nearby node that is late. Four a second would miss most of its short stalls.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node is pinged that often after a late reply.
@@ -36,14 +38,15 @@ pub(super) struct ClientSide<'a> {
     /// The link's deltas in flight, which let the breaker detect a hung node before a client has to wait for it.
     deltas: &'a Pending,
     scanned: Instant,
-    next_ping: Instant,
+    /// When it is next decided whether to send a ping.
+    next_check: Instant,
     /// Id of the most recent ping.
     ping: u64,
     /// Ids and send times of unanswered pings.
     unanswered: VecDeque<(u64, Instant)>,
     /// While the breaker is open, the lowest ping id whose pong closes it.
     probe_ping: Option<u64>,
-    pinged_at: Instant,
+    pinged_at: Option<Instant>,
     received_at: Instant,
     /// When the last reply arrived.
     used_at: Instant,
@@ -64,11 +67,11 @@ impl<'a> ClientSide<'a> {
             channel,
             deltas,
             scanned: now,
-            next_ping: now,
+            next_check: now,
             ping: 0,
             unanswered: VecDeque::new(),
             probe_ping: None,
-            pinged_at: now,
+            pinged_at: None,
             used_at: now,
             received_at: now,
             behind_since: None,
@@ -123,19 +126,44 @@ impl<'a> ClientSide<'a> {
         }
     }
 
-    fn ping_interval(&self, now: Instant) -> Duration {
-        let Channel { limits, path, .. } = self.channel;
+    /// Whether the node is late, or has recently been.
+    fn is_watched(&self, now: Instant) -> bool {
         let was_late = self.late_at.is_some_and(|late_at| now.duration_since(late_at) < WATCH_PERIOD);
-        let is_watched = was_late || path.promptness.is_suspected.load(Relaxed);
-        match self.has_breaker() && is_watched && !path.is_distant() {
+        was_late || self.channel.path.promptness.is_suspected.load(Relaxed)
+    }
+
+    fn check_interval(&self, now: Instant) -> Duration {
+        let Channel { limits, path, .. } = self.channel;
+        match self.has_breaker() && self.is_watched(now) && !path.is_distant() {
             true => WATCH_INTERVAL.min(limits.ping_interval),
             false => limits.ping_interval,
         }
     }
 
+    /// Returns when a ping is due even though nothing waits for the node.
+    fn keepalive_at(&self) -> Instant {
+        let interval = self.channel.limits.inbound_idle_timeout / KEEPALIVES_PER_TIMEOUT;
+        match self.pinged_at {
+            // These pings also measure the round trip.
+            Some(pinged_at) if self.has_breaker() => pinged_at + interval.min(IDLE_PING_INTERVAL),
+            // A reply proves as much as a pong.
+            Some(pinged_at) => pinged_at.max(self.used_at) + interval,
+            None => self.next_check,
+        }
+    }
+
+    fn needs_ping(&self, now: Instant) -> bool {
+        let is_in_doubt = if self.has_breaker() {
+            self.is_awaited() || self.is_watched(now) || !self.unanswered.is_empty()
+        } else {
+            // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
+            self.channel.pending.len() > 0 && now >= self.received_at + self.channel.limits.ping_interval
+        };
+        is_in_doubt || now >= self.keepalive_at()
+    }
+
     fn send_ping(&mut self, now: Instant) {
-        self.next_ping = now + self.ping_interval(now);
-        self.pinged_at = now;
+        self.pinged_at = Some(now);
         self.ping += 1;
         let id = self.ping;
         // A full queue means that the remote node is not reading, so the ping counts as sent and unanswered.
@@ -234,10 +262,13 @@ impl Role for ClientSide<'_> {
     }
 
     fn tick_at(&self) -> Instant {
+        let pending = &self.channel.pending;
+        let is_idle = !self.has_breaker() && pending.len() == 0 && self.unanswered.is_empty();
+        let check = if is_idle { self.next_check.max(self.keepalive_at()) } else { self.next_check };
         let scan = self.scanned + EXPIRY_INTERVAL;
-        let due = if self.has_breaker() { self.is_awaited().then_some(scan) } else { self.channel.pending.earliest() };
-        let next = due.map_or(self.next_ping, |due| due.max(scan).min(self.next_ping));
-        self.channel.pending.next_due().map_or(next, |due| due.min(next))
+        let may_break = self.has_breaker() && self.is_awaited() && !self.unanswered.is_empty();
+        let expiry = if may_break { Some(scan) } else { pending.earliest().map(|earliest| earliest.max(scan)) };
+        [expiry, pending.next_due()].into_iter().flatten().fold(check, Instant::min)
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
@@ -252,7 +283,10 @@ impl Role for ClientSide<'_> {
         let idle_timeout = path.timeout(limits.idle_timeout);
         let may_recover = path.is_distant() && self.probe_ping.is_none();
         let stall_timeout = if may_recover { limits.inbound_idle_timeout } else { idle_timeout };
-        if silent >= idle_timeout || stalled >= stall_timeout {
+        // An idle connection waits longer before it pings, which must not delay the verdict.
+        let head_start =
+            if waited.is_zero() { waited } else { IDLE_PING_INTERVAL.saturating_sub(limits.ping_interval) };
+        if (waited + head_start).min(path.silence(now)) >= idle_timeout || stalled >= stall_timeout {
             return Err(CloseReason::IdleTimeout);
         }
         if self.channel.is_extra() && pending.len() == 0 && now.duration_since(self.used_at) >= limits.unused_timeout {
@@ -278,14 +312,12 @@ impl Role for ClientSide<'_> {
             self.open_breaker(now);
         }
 
-        if now >= self.next_ping {
+        if now >= self.next_check {
             if self.has_breaker() {
-                path.promptness.add_local_delay(now - self.next_ping);
+                path.promptness.add_local_delay(now - self.next_check);
             }
-            self.next_ping = now + limits.ping_interval;
-            // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
-            let is_waiting = pending.len() > 0 && quiet >= limits.ping_interval;
-            if self.has_breaker() || is_waiting || now.duration_since(self.pinged_at) >= KEEPALIVE_INTERVAL {
+            self.next_check = now + self.check_interval(now);
+            if self.needs_ping(now) {
                 self.send_ping(now);
             }
         }

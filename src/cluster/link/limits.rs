@@ -36,7 +36,7 @@ pub struct LinkLimits {
     pub handshake_timeout: Duration,
     /// TCP connect timeout.
     pub connect_timeout: Duration,
-    /// Interval between pings on the request connection, and on others while they wait for a reply.
+    /// Interval between pings while a connection waits for a reply.
     pub ping_interval: Duration,
     /// A ping unanswered for this long opens the circuit breaker if requests are in flight and the link is silent.
     pub ping_timeout: Duration,

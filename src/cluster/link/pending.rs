@@ -258,7 +258,9 @@ impl Pending {
             state => {
                 slot.generation = slot.generation.wrapping_add(1);
                 table.free.push(at as u32);
-                self.len.fetch_sub(1, Ordering::Relaxed);
+                if self.len.fetch_sub(1, Ordering::Relaxed) == 1 {
+                    table.earliest = None;
+                }
                 self.bytes.fetch_sub(slot.size, Ordering::Relaxed);
                 if std::mem::take(&mut slot.is_overdue) {
                     self.overdue.fetch_sub(1, Ordering::Relaxed);
