@@ -20,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 use super::limits::LinkLimits;
 use super::net::{Net, Stream};
 use super::outgoing::Outgoing;
+use super::runtimes::Runtimes;
 use super::security::{IdentityProof, Security};
 use crate::NodeId;
 use crate::rpc::{Frame, FrameError, Hello, PREFIX, Parsed, parse};
@@ -33,6 +34,7 @@ pub(super) struct Shared {
     pub(super) security: watch::Sender<Security>,
     pub(super) limits: LinkLimits,
     pub(super) net: Arc<dyn Net>,
+    pub(super) runtimes: Runtimes,
     /// Permits for extra outbound connections. Separate, so that pulls cannot starve replication.
     pub(super) extra_bulk: Semaphore,
     pub(super) extra_deltas: Semaphore,
@@ -147,7 +149,8 @@ pub(super) trait Role {
     /// Notes that the queued frames have been written, as far as the socket takes them.
     fn sent(&mut self) {}
 
-    /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap.
+    /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap. A
+    /// tick may also come earlier.
     fn tick_at(&self) -> Instant;
 
     /// Runs timers. Called only after all received frames have been dispatched.
@@ -265,15 +268,20 @@ impl<R: Role> Connection<'_, R> {
         self.outgoing.awake();
         loop {
             let more = self.read(cx)?;
-            if !more {
-                // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
-                self.tick(cx, timer.as_mut())?;
+            // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
+            if !more && timer.is_elapsed() {
+                self.role.tick(Instant::now())?;
             }
             let blocked = self.write(cx, writing)?;
             self.role.sent();
+            if more {
+                // The owners of this thread must get their turn at what has been dispatched.
+                cx.waker().wake_by_ref();
+                return Ok(());
+            }
             // What was written may need an earlier tick.
             let is_due = self.poll_timer(cx, timer.as_mut()).is_ready();
-            if !more && !is_due && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
+            if !is_due && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
                 return Ok(());
             }
         }
@@ -320,20 +328,11 @@ impl<R: Role> Connection<'_, R> {
     /// Waits until the next tick is due.
     fn poll_timer(&self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<()> {
         let at = self.role.tick_at();
-        if at < timer.deadline() {
-            timer.as_mut().reset(at);
+        if at != timer.deadline() {
+            // A timer that is reset to a later time would still wake the thread at the earlier one.
+            timer.set(sleep_until(at));
         }
         timer.poll(cx)
-    }
-
-    fn tick(&mut self, cx: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Result<(), CloseReason> {
-        while self.poll_timer(cx, timer.as_mut()).is_ready() {
-            let now = Instant::now();
-            self.role.tick(now)?;
-            // A tick that is immediately due again would starve I/O.
-            timer.as_mut().reset(self.role.tick_at().max(now + std::time::Duration::from_millis(1)));
-        }
-        Ok(())
     }
 
     /// Writes queued frames. Returns whether the socket would block.

@@ -127,7 +127,13 @@ impl Inbound {
         }
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>, address: IpAddr, handshake: HandshakePermit, task: AbortHandle) {
+    async fn serve(
+        self: &Arc<Self>,
+        stream: Box<dyn Stream>,
+        address: IpAddr,
+        handshake: HandshakePermit,
+        task: AbortHandle,
+    ) {
         let done = timeout(self.shared.limits.handshake_timeout, self.accept_handshake(stream, task)).await;
         let (opened, established) = match done.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(registered) => registered,
@@ -202,31 +208,33 @@ impl Inbound {
         Ok(Registration { inbound: self, key, task })
     }
 
-    async fn run_connection(&self, opened: Established, from: &NodeId, class: Class) -> CloseReason {
+    async fn run_connection(self: &Arc<Self>, opened: Established, from: &NodeId, class: Class) -> CloseReason {
         let Established { stream, input, version, certificate, .. } = opened;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
-        let connection = Arc::new(ReplySender::new(limits.queue(class), version, frame, self.cut_off.clone()));
-        let _closing = CloseOnDrop(connection.clone());
-        let revoked = AtomicBool::new(false);
+        let replies = Arc::new(ReplySender::new(limits.queue(class), version, frame, self.cut_off.clone()));
+        let _closing = CloseOnDrop(replies.clone());
+        let revoked = Arc::new(AtomicBool::new(false));
         let role = ServerSide {
-            connection: connection.clone(),
-            from,
-            service: &*self.service,
+            connection: replies.clone(),
+            from: from.clone(),
+            service: self.service.clone(),
             incarnation: self.shared.hello.incarnation,
-            revoked: &revoked,
+            revoked: revoked.clone(),
             max_in_flight: limits.max_in_flight,
             idle_timeout: limits.inbound_idle_timeout,
             idle_check_at: Instant::now() + limits.inbound_idle_timeout,
             received_since_check: false,
             ponged_at: Instant::now(),
         };
-        let outgoing = &connection.outgoing;
-        let traffic = &self.traffic;
-        let connection = Connection { stream, input, limit: frame, outgoing, traffic, role };
+        let inbound = self.clone();
+        let connection = Box::pin(async move {
+            let outgoing = &replies.outgoing;
+            Connection { stream, input, limit: frame, outgoing, traffic: &inbound.traffic, role }.run().await
+        });
         tokio::select! {
             biased;
-            end = connection.run() => end,
+            end = self.shared.runtimes.drive(class, connection) => end,
             end = self.shared.wait_until_invalid(certificate.as_ref(), from, || revoked.store(true, Relaxed)) => end,
         }
     }

@@ -21,6 +21,7 @@ use super::limits::{Class, LinkLimits};
 use super::net::Net;
 use super::outbound::Link;
 use super::pool::Pool;
+use super::runtimes::Runtimes;
 use super::security::Security;
 use super::status::{InboundStatus, LinkStatus};
 use crate::NodeId;
@@ -118,6 +119,7 @@ impl Links {
                 security,
                 limits,
                 net,
+                runtimes: Runtimes::new(),
                 extra_bulk,
                 extra_deltas,
                 log_limiter,
@@ -137,6 +139,15 @@ impl Links {
                 panicked,
             }))
         })
+    }
+
+    /// Spreads the connections for requests and deltas over `runtimes`, without interrupting them. Their services and
+    /// completions then run there.
+    ///
+    /// # Panics
+    /// If `runtimes` is empty.
+    pub fn use_runtimes(&self, runtimes: &[Handle]) {
+        self.shared.runtimes.set(runtimes);
     }
 
     /// Completes if the accept loop or the task of an outbound connection panics.

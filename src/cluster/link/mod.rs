@@ -26,6 +26,7 @@ mod outgoing;
 mod path;
 mod pending;
 mod pool;
+mod runtimes;
 mod security;
 mod server_side;
 mod status;

@@ -314,7 +314,7 @@ impl Link {
     }
 
     /// Runs an extra connection until it closes, and returns the delay before it may be opened again.
-    async fn run_extra(&self, channel: &Channel, shared: &Shared) -> Duration {
+    async fn run_extra(self: &Arc<Self>, channel: &Channel, shared: &Shared) -> Duration {
         let node = &self.target.id;
         let class = channel.class;
         let limits = &shared.limits;
@@ -379,22 +379,26 @@ impl Link {
         };
     }
 
-    async fn run_connection(&self, channel: &Channel, opened: Established, shared: &Shared) -> CloseReason {
+    async fn run_connection(self: &Arc<Self>, channel: &Channel, opened: Established, shared: &Shared) -> CloseReason {
         let class = channel.class;
         let Established { stream, input, version, certificate, .. } = opened;
         self.version.store(version, Relaxed);
         tracing::debug!(event = "link_connected", node = %self.target.id, ?class, version, "link connected");
         *self.refusal.lock() = None;
         self.revoked.store(false, Relaxed);
-        let client_side = ClientSide::new(channel, &self.deltas.permanent().pending);
         let _connected = ConnectedGuard::new(channel);
-        let outgoing = &channel.outgoing;
-        let traffic = &channel.traffic;
-        let connection = Connection { stream, input, limit: channel.frame, outgoing, traffic, role: client_side };
+        let link = self.clone();
+        let index = channel.index;
+        let connection = Box::pin(async move {
+            let channel = link.pool(class).channel(index);
+            let role = ClientSide::new(channel, &link.deltas.permanent().pending);
+            let Channel { outgoing, traffic, .. } = channel;
+            Connection { stream, input, limit: channel.frame, outgoing, traffic, role }.run().await
+        });
         let on_revoked = || self.revoked.store(true, Relaxed);
         tokio::select! {
             biased;
-            end = connection.run() => end,
+            end = shared.runtimes.drive(class, connection) => end,
             end = shared.wait_until_invalid(certificate.as_ref(), &self.target.id, on_revoked) => end,
         }
     }

@@ -21,14 +21,14 @@ use crate::rpc::{self, Frame, FrameError, RejectReason, Request, RequestTraces, 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Answers the requests of one connection.
-pub(super) struct ServerSide<'a> {
+pub(super) struct ServerSide {
     pub(super) connection: Arc<ReplySender>,
-    pub(super) from: &'a NodeId,
-    pub(super) service: &'a dyn Dispatch,
+    pub(super) from: NodeId,
+    pub(super) service: Arc<dyn Dispatch>,
     /// The incarnation of this node.
     pub(super) incarnation: u64,
     /// Set if the remote certificate is revoked after the handshake.
-    pub(super) revoked: &'a AtomicBool,
+    pub(super) revoked: Arc<AtomicBool>,
     pub(super) max_in_flight: usize,
     pub(super) idle_timeout: Duration,
     pub(super) idle_check_at: Instant,
@@ -36,7 +36,7 @@ pub(super) struct ServerSide<'a> {
     pub(super) ponged_at: Instant,
 }
 
-impl ServerSide<'_> {
+impl ServerSide {
     fn pong(&mut self, id: u64) {
         self.ponged_at = Instant::now();
         let pushed = self.connection.outgoing.push(|out| {
@@ -56,7 +56,7 @@ impl ServerSide<'_> {
             return self.connection.reject(id, RejectReason::Overloaded);
         }
         let connection = &self.connection;
-        let from = self.from;
+        let from = &self.from;
         let revoked = self.revoked.load(Relaxed);
         self.service.dispatch(IncomingRequest { from, service, connection, revoked, id, body, traces });
     }
@@ -91,7 +91,7 @@ impl IncomingRequest<'_> {
     }
 }
 
-impl Role for ServerSide<'_> {
+impl Role for ServerSide {
     fn frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         match frame {
             Frame::Request { id, incarnation, service, body, traces } => {
@@ -116,6 +116,9 @@ impl Role for ServerSide<'_> {
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
+        if now < self.idle_check_at {
+            return Ok(());
+        }
         if !std::mem::take(&mut self.received_since_check) {
             return Err(CloseReason::IdleTimeout);
         }

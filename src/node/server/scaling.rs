@@ -1,4 +1,4 @@
-//! Chooses how many serving threads are active, that is, run owners and receive UDP requests.
+//! Chooses how many serving threads are active, that is, run owners and links, and receive UDP requests.
 //!
 //! Spread over many threads, a light load wakes one for almost every request, and another for its owner. The other
 //! threads keep their sockets and serve whatever reaches them, so the choice affects only cost and capacity.
@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ractor::ActorRef;
+use tidings_cluster::link::Links;
 use tidings_tracker::net::bind;
 use tidings_tracker::partition::SupervisorMessage;
+use tokio::runtime::Handle;
 
 /// Share of a tick for which a thread must be busy to double the active threads.
 const GROW_ABOVE: f64 = 0.75;
@@ -18,14 +20,16 @@ const GROW_ABOVE: f64 = 0.75;
 const SHRINK_TO: f64 = 0.5;
 /// Time between a change and the next reduction.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a tick after which a thread is hung: three idle ticks, and less than the interval above.
+/// Time without a tick after which a thread is hung: over two idle ticks, and less than the interval above.
 const HUNG_AFTER: Duration = Duration::from_millis(600);
 
-/// Applies the [`Policy`] to the sockets and owners of a node. All times are uptimes.
+/// Applies the [`Policy`] to the sockets, owners and links of a node. All times are uptimes.
 pub(super) struct Scaler {
     /// `None` once the node is stopping.
     policy: Mutex<Option<Policy>>,
-    threads: usize,
+    /// The runtime of each thread.
+    threads: Vec<Handle>,
+    links: Option<Arc<Links>>,
     /// The UDP sockets of any one thread. Each stands for all sockets with its address.
     sockets: Arc<[UdpSocket]>,
     supervisor: ActorRef<SupervisorMessage>,
@@ -34,14 +38,16 @@ pub(super) struct Scaler {
 impl Scaler {
     /// Starts with all `threads` active.
     pub(super) fn new(
-        threads: usize,
+        threads: Vec<Handle>,
+        links: Option<Arc<Links>>,
         sockets: Arc<[UdpSocket]>,
         supervisor: ActorRef<SupervisorMessage>,
         now: Duration,
     ) -> Self {
-        let scaler = Self { policy: Mutex::new(Some(Policy::new(threads, now))), threads, sockets, supervisor };
+        let policy = Mutex::new(Some(Policy::new(threads.len(), now)));
+        let scaler = Self { policy, threads, links, sockets, supervisor };
         // Inherited sockets keep the last choice of a process that has crashed.
-        scaler.steer(threads);
+        scaler.steer(scaler.threads.len());
         scaler
     }
 
@@ -58,7 +64,7 @@ impl Scaler {
     /// Spreads datagrams over all sockets for good, so that all their buffers hold requests for the next process.
     pub(super) fn release_sockets(&self) {
         self.policy.lock().take();
-        self.steer(self.threads);
+        self.steer(self.threads.len());
     }
 
     /// Holds the lock throughout, so that changes take effect in their order.
@@ -75,8 +81,11 @@ impl Scaler {
     }
 
     fn steer(&self, active: usize) {
+        if let Some(links) = &self.links {
+            links.use_runtimes(&self.threads[..active]);
+        }
         for socket in &*self.sockets {
-            if let Err(error) = bind::steer(socket, active, self.threads) {
+            if let Err(error) = bind::steer(socket, active, self.threads.len()) {
                 tracing::debug!(event = "steering_failed", %error, "cannot choose the threads for UDP requests");
             }
         }

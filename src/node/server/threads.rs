@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use ipnet::IpNet;
 use ractor::ActorRef;
 use socket2::SockRef;
+use tidings_cluster::link::Links;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{self, HttpListener};
 use tidings_tracker::frontend::udp::{ProxiedFrontend, UdpContext, UdpFrontend};
@@ -105,7 +106,8 @@ impl Threads {
         sockets.map(|socket| SockRef::from(socket).recv_buffer_size().unwrap_or_default()).sum()
     }
 
-    /// Starts the frontends and the owner ticks. The owners must be running. Only `proxies` may send proxied datagrams.
+    /// Starts the frontends and the owner ticks, and takes over the connections of `links`. The owners must be running.
+    /// Only `proxies` may send proxied datagrams.
     ///
     /// # Errors
     /// If a socket cannot be inspected or registered with its runtime.
@@ -114,10 +116,12 @@ impl Threads {
         frontends: &Frontends,
         proxies: &[IpNet],
         supervisor: &ActorRef<SupervisorMessage>,
+        links: Option<Arc<Links>>,
     ) -> io::Result<()> {
         let Frontends { udp, http } = frontends;
         let sockets = self.threads[0].udp.clone();
-        let scaler = Arc::new(Scaler::new(self.threads.len(), sockets, supervisor.clone(), udp.clock.uptime()));
+        let runtimes = self.threads.iter().map(|thread| thread.runtime.clone()).collect();
+        let scaler = Arc::new(Scaler::new(runtimes, links, sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());
         for (number, thread) in self.threads.iter_mut().enumerate() {
             let _runtime = thread.runtime.enter();

@@ -24,7 +24,7 @@ const MAX_QUEUED: usize = 4 * MAX_BATCH;
 /// Unsent replies whose recipients are kept. Further ones are added to an entry with the same reason and address family.
 const MAX_UNSENT_RECIPIENTS: usize = 16;
 
-/// The outbox of one thread. Frontends and owners on that thread share it. Only replies from other nodes are written by
+/// The outbox of one thread. Frontends and owners on that thread share it. Only replies from other nodes may come from
 /// another thread, so its lock is rarely contended.
 pub struct Outbox {
     queue: Mutex<Queue>,

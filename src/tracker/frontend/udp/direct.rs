@@ -180,8 +180,8 @@ impl UdpFrontend {
     /// Yields after a batch of `count` datagrams, so that the owners on this thread apply its announces.
     async fn let_owners_run(&mut self, count: usize) {
         if count == MAX_BATCH && self.context.router.cluster().is_some() {
-            // The requests of other nodes wake the owners from another thread. While a task is always ready, tokio runs
-            // such owners only every few dozen turns, so those requests would time out behind ever more new ones.
+            // While a task is always ready, tokio polls the links only every few dozen turns, so the requests of other
+            // nodes would time out behind ever more new ones.
             tokio::task::yield_now().await;
         } else {
             yield_once().await;
