@@ -19,10 +19,10 @@ const HOLD_OFF: Duration = Duration::from_secs(1);
 /// A queue in which requests gather.
 #[derive(Clone, Copy, Debug)]
 pub enum Queue {
-    /// A UDP socket of a standalone node.
+    /// A UDP socket whose announces are all served by this node.
     Udp,
-    /// A UDP socket in a cluster, where each batch also wakes other nodes.
-    ClusterUdp,
+    /// A UDP socket whose announces are forwarded, so that each batch also wakes other nodes.
+    ForwardedUdp,
     /// The accept queue of an HTTP listener.
     Http,
     /// The announces that share a disk sync in private mode.
@@ -34,7 +34,7 @@ impl Queue {
     fn max_pause(self, batch_delay: Duration) -> Duration {
         match self {
             Self::Udp => batch_delay,
-            Self::ClusterUdp | Self::Http => batch_delay * 7 / 3,
+            Self::ForwardedUdp | Self::Http => batch_delay * 7 / 3,
             Self::Journal => batch_delay * 10,
         }
     }
@@ -43,7 +43,7 @@ impl Queue {
     fn max_gathered(self) -> u32 {
         match self {
             // They fit into the smallest common receive buffer, 208 KiB.
-            Self::Udp | Self::ClusterUdp => 128,
+            Self::Udp | Self::ForwardedUdp => 128,
             Self::Http => 16,
             Self::Journal => 64,
         }
@@ -52,10 +52,9 @@ impl Queue {
 
 /// The arrival rate at one queue, and the pause that follows from it. All times are readings of one monotonic clock.
 pub struct Coalescing {
-    max_pause: Duration,
-    max_gathered: u32,
+    queue: Queue,
+    batch_delay: Duration,
     mode: Mode,
-    window: Duration,
     window_began: Duration,
     /// Requests in the current window.
     received: usize,
@@ -74,11 +73,9 @@ enum Mode {
 impl Coalescing {
     /// `batch_delay` is the setting `announce.batch_delay`. If it is zero, the queue never pauses.
     pub fn new(queue: Queue, batch_delay: Duration) -> Self {
-        let max_pause = queue.max_pause(batch_delay);
         Self {
-            max_pause,
-            max_gathered: queue.max_gathered(),
-            window: MIN_WINDOW.max(max_pause * PAUSES_PER_WINDOW),
+            queue,
+            batch_delay,
             mode: Mode::Immediate { until: Duration::ZERO },
             window_began: Duration::ZERO,
             received: 0,
@@ -86,23 +83,33 @@ impl Coalescing {
         }
     }
 
+    /// Changes the kind of the queue, which takes effect with the next measurement of the rate.
+    pub fn set_queue(&mut self, queue: Queue) {
+        self.queue = queue;
+    }
+
+    fn max_pause(&self) -> Duration {
+        self.queue.max_pause(self.batch_delay)
+    }
+
     /// Records a batch of `count` requests, and whether it has emptied the queue.
     pub fn record(&mut self, count: usize, is_drained: bool, now: Duration) {
         self.received += count;
         self.gathered += count;
-        if self.gathered > 2 * self.max_gathered as usize && self.pause().is_some() {
+        if self.gathered > 2 * self.queue.max_gathered() as usize && self.pause().is_some() {
             // The rate has jumped, and the queue may overflow before the end of the window.
             self.mode = Mode::Immediate { until: now };
         }
         if is_drained {
             self.gathered = 0;
         }
+        let window = MIN_WINDOW.max(self.max_pause() * PAUSES_PER_WINDOW);
         let elapsed = now.saturating_sub(self.window_began);
-        if elapsed >= 2 * self.window {
+        if elapsed >= 2 * window {
             // No pause is that long, so the lull says nothing about what pauses do to the clients.
             self.mode = Mode::Immediate { until: now };
         }
-        if elapsed >= self.window {
+        if elapsed >= window {
             self.mode = self.next_mode(self.received as f64 / elapsed.as_secs_f64(), now);
             self.window_began = now;
             self.received = 0;
@@ -132,10 +139,10 @@ impl Coalescing {
     }
 
     fn pause_at(&self, rate: f64) -> Option<Duration> {
-        if rate * self.max_pause.as_secs_f64() < MIN_GATHERED {
+        if rate * self.max_pause().as_secs_f64() < MIN_GATHERED {
             return None;
         }
-        let pause = self.max_pause.min(Duration::from_secs_f64(f64::from(self.max_gathered) / rate));
+        let pause = self.max_pause().min(Duration::from_secs_f64(f64::from(self.queue.max_gathered()) / rate));
         (pause >= MIN_PAUSE).then_some(pause)
     }
 }
@@ -205,7 +212,7 @@ mod tests {
 
     #[test]
     fn batch_delay_scales_the_pause_of_every_queue() {
-        let queues = [Queue::Udp, Queue::ClusterUdp, Queue::Http, Queue::Journal];
+        let queues = [Queue::Udp, Queue::ForwardedUdp, Queue::Http, Queue::Journal];
         let pauses = |batch_delay| {
             queues.map(|queue| {
                 let mut frontend = Frontend { coalescing: Coalescing::new(queue, batch_delay), now: SECOND };

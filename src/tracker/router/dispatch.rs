@@ -49,6 +49,11 @@ pub(crate) struct RoutedBatch {
 }
 
 impl RoutingSnapshot<'_> {
+    /// Whether this node owns every partition, and so forwards no announce.
+    pub(crate) fn owns_all(&self) -> bool {
+        self.routes.as_ref().is_none_or(|routes| routes.owns_all)
+    }
+
     fn route(&self, hash: u64) -> (Destination, Source) {
         let partition = self.router.owners.partition(hash);
         let owner = || Destination::Local(self.router.owners.owner_of(partition, self.owners.len()));

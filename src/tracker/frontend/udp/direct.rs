@@ -85,10 +85,9 @@ impl UdpFrontend {
     ) -> io::Result<Self> {
         let family = Family::of(sockets[index].local_addr()?.ip());
         let receiver = BatchReceiver::new(MAX_BATCH, MAX_REQUEST_BYTES);
-        let queue = if context.router.cluster().is_some() { Queue::ClusterUdp } else { Queue::Udp };
         Ok(Self {
             polled: Polled::new(&sockets[index])?,
-            coalescing: Coalescing::new(queue, context.batch_delay),
+            coalescing: Coalescing::new(Queue::Udp, context.batch_delay),
             on_backlog: Box::new(on_backlog),
             countdown: context.traces.countdown(),
             sampler: Sampler::default(),
@@ -230,6 +229,7 @@ impl UdpFrontend {
         let mut connects = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
+        self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
         let handler = Handler::new(&context, received, context.reply_bytes);
         if handler.lists().filters_torrents() {
             self.info_hashes.clear();

@@ -21,6 +21,8 @@ pub type SharedRoutes = Arc<ArcSwap<Routes>>;
 pub struct Routes {
     /// Holders and assigned nodes of each partition.
     pub table: RoutingTable,
+    /// No other node is the owner of a partition.
+    pub(crate) owns_all: bool,
     /// Indexed by [`NodeIndex`]; `None` for the local node.
     remotes: Vec<Option<RemoteHandle>>,
 }
@@ -47,7 +49,9 @@ pub enum Route<'a> {
 impl Routes {
     /// Creates routes. `remotes` must be in the order of the table's nodes.
     pub fn new(table: RoutingTable, remotes: Vec<Option<RemoteHandle>>) -> Self {
-        Self { table, remotes }
+        let is_own = |partition| table.candidates(partition).first().is_none_or(|owner| *owner == table.me());
+        let owns_all = table.is_alone() || table.partitions().iter().all(is_own);
+        Self { table, owns_all, remotes }
     }
 
     /// Returns a node's link and queue; `None` for the local node.
