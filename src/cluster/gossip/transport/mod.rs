@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
+use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use tidings_common::clock::Clock;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
@@ -31,8 +31,6 @@ const CODEC_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_FAILURES: u32 = 50;
 /// Backoff after a receive error.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
-/// Interval at which an idle socket is confirmed to be empty.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A transport for chitchat that seals every datagram.
 pub struct SealedTransport {
@@ -114,6 +112,10 @@ impl Socket for SealedSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
+        // chitchat ends every exchange with an Ack, which nobody waits for. Usually it carries no change.
+        if envelope.message == (ChitchatMessage::Ack { delta: Default::default() }) {
+            return Ok(SendOutcome { num_bytes_sent: 0 });
+        }
         // Drain leftovers of an earlier call, which would be mistaken for this envelope.
         while self.relay.try_recv(&mut self.buffer).is_ok() {}
         self.codec.send(self.relay_addr, envelope).await?;
@@ -174,10 +176,8 @@ impl SealedSocket {
         if rustix::io::ioctl_fionread(&self.outer) == Ok(0) {
             self.empty_at = now;
         }
-        let Ok(received) = timeout(IDLE_CHECK_INTERVAL, self.outer.recv_from(&mut self.buffer)).await else {
-            return Ok(None);
-        };
-        let (length, from) = received?;
+        // chitchat cancels this wait in every round, which keeps `empty_at` recent.
+        let (length, from) = self.outer.recv_from(&mut self.buffer).await?;
         self.failures = 0;
         let queued = self.seal.uptime().saturating_sub(self.empty_at);
         let payload = match self.seal.open_queued(&self.buffer[..length], from, queued) {
