@@ -24,6 +24,9 @@ use crate::partition::replication::Routes;
 /// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
 /// and, if this node is the owner in its region, the owners of other regions.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
+/// On a node below [`SCAN_BUDGET`], the regular comparisons of this period start together, and share their packets and
+/// wake-ups. On a larger node, their scans would add up to a load spike.
+const BATCH_PERIOD: Duration = Duration::from_secs(4);
 /// Maximum concurrent comparisons.
 const MAX_RUNNING: usize = 32;
 
@@ -243,7 +246,9 @@ impl Comparisons {
     ) {
         self.skipped_until.retain(|_, until| *until > now);
         let count = held.len() as u32;
-        while count > 0 && now >= self.regular.due && self.running.len() < MAX_RUNNING {
+        let starts_batch = records < SCAN_BUDGET && now >= self.regular.due;
+        let horizon = if starts_batch { now + BATCH_PERIOD } else { now };
+        while count > 0 && horizon >= self.regular.due && self.running.len() < MAX_RUNNING {
             self.regular.due =
                 self.regular.due.max(now.saturating_sub(COMPARISON_INTERVAL)) + COMPARISON_INTERVAL / count;
             let Some(partition) = self.regular.take_partition(held) else { break };
