@@ -154,7 +154,8 @@ impl<'a> ClientSide<'a> {
 
     fn needs_ping(&self, now: Instant) -> bool {
         let is_in_doubt = if self.has_breaker() {
-            self.is_awaited() || self.is_watched(now) || !self.unanswered.is_empty()
+            let was_behind = self.channel.path.promptness.was_behind.load(Relaxed);
+            self.is_awaited() || was_behind || self.is_watched(now) || self.probe_ping.is_some()
         } else {
             // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
             self.channel.pending.len() > 0 && now >= self.received_at + self.channel.limits.ping_interval
@@ -179,9 +180,10 @@ impl<'a> ClientSide<'a> {
     fn record_ping(&mut self, sent: Instant) {
         let now = Instant::now();
         self.channel.path.promptness.reply_times.add(now - sent);
-        // The estimates cover the same period while the node is pinged more often.
-        if sent >= self.next_sample {
-            self.next_sample = sent + self.channel.limits.ping_interval;
+        // There is one sample per ping interval, so that the estimates cover the same period at any rate of pings.
+        self.next_sample = self.next_sample.max(sent.checked_sub(IDLE_PING_INTERVAL).unwrap_or(sent));
+        while self.next_sample <= sent {
+            self.next_sample += self.channel.limits.ping_interval;
             self.channel.round_trips.add(Some(now - sent));
             self.channel.path.add_sample(now - sent);
         }
