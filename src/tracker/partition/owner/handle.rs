@@ -38,6 +38,8 @@ pub struct OwnerStatus {
     pub thread: AtomicUsize,
     /// A tick is queued in the mailbox.
     pub(super) tick_pending: AtomicBool,
+    /// The owner has changes for its snapshot.
+    pub(crate) has_unsaved_changes: AtomicBool,
     /// IPv4 and IPv6 totals at the owner's last tick.
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.

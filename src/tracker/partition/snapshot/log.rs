@@ -52,6 +52,11 @@ impl ChangeLog {
         self.enabled
     }
 
+    /// Whether [`take`](Self::take) would have any effect.
+    pub(crate) fn needs_flush(&self) -> bool {
+        !self.enabled || self.has_gap || !self.frames.is_empty()
+    }
+
     /// Appends the changed records of a swarm, if any, and its completed count after the change.
     #[inline]
     pub(crate) fn push<F: AddressFamily>(&mut self, swarm: &InfoHash, completed: u32, records: &[Record<F>], now: Now) {

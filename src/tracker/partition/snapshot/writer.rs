@@ -22,6 +22,8 @@ use crate::partition::OwnerHandle;
 
 /// Interval at which changes are written, and so about the most that a crash of the process loses.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between flushes without changes, which only notice expiry and steps of the clock.
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between the steps of a compaction, which leaves most of the owner's time to announces.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Consecutive failed restores after which an owner starts empty, to break the crash loop.
@@ -129,15 +131,22 @@ impl SnapshotWriter {
 
             let now = self.context.uptime();
             self.context.control.status.writes.begin(now);
-            if self.compaction.is_none() || now >= self.last_flush.uptime + FLUSH_INTERVAL {
+            let is_sync_due = now >= last_sync + self.context.config.interval;
+            if is_sync_due || self.is_flush_due(now) {
                 self.flush();
             }
-            if now >= last_sync + self.context.config.interval {
+            if is_sync_due {
                 last_sync = now;
                 self.sync();
             }
             self.step();
         }
+    }
+
+    fn is_flush_due(&self, now: Duration) -> bool {
+        let has_changes = self.slots.iter().any(|slot| slot.handle.status().has_unsaved_changes.load(Relaxed));
+        let interval = if has_changes { FLUSH_INTERVAL } else { IDLE_FLUSH_INTERVAL };
+        now >= self.last_flush.uptime + interval || has_changes && self.compaction.is_none()
     }
 
     /// Syncs the last changes, then replaces missing and outdated files without pauses.
