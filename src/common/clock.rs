@@ -30,6 +30,15 @@ pub trait Clock: Send + Sync + 'static {
         self.now().uptime
     }
 
+    /// Returns the time until the uptime is a multiple of `period`, which must not be zero. The result is between a half
+    /// and one and a half periods.
+    ///
+    /// Periodic tasks that sleep for this long share their wake-ups, which cost more than most of their work.
+    fn until_tick(&self, period: Duration) -> Duration {
+        let since_tick = Duration::from_nanos_u128(self.uptime().as_nanos() % period.as_nanos());
+        if since_tick <= period / 2 { period - since_tick } else { 2 * period - since_tick }
+    }
+
     /// The wall-clock time at which the uptime was zero, computed from the current readings.
     fn started(&self) -> SystemTime {
         let now = self.now();

@@ -86,7 +86,7 @@ pub async fn monitor(context: Arc<Context>) {
             view.clocks.set_starved(conditions.iter().any(|it| Kind::CpuStarved.is(it) && is_own(it)));
         }
         log.update(&conditions);
-        sleep(CHECK_INTERVAL).await;
+        sleep(context.clock.until_tick(CHECK_INTERVAL)).await;
     }
 }
 

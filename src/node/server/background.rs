@@ -29,7 +29,8 @@ pub(crate) fn spawn_process_workers(
     if !is_private {
         spawn_heap(workers, core, None);
     }
-    workers.spawn("control-lag", control_loop.clone(), |event_loop| async move { event_loop.watch().await });
+    let state = (control_loop.clone(), core.common.clock.clone());
+    workers.spawn("control-lag", state, |(event_loop, clock)| async move { event_loop.watch(&*clock).await });
     if let Some(tls) = tls {
         workers.spawn("tls-reload", tls, Tls::watch);
     }
@@ -37,7 +38,8 @@ pub(crate) fn spawn_process_workers(
 
 /// Spawns the worker that manages the heap. In private mode, it follows the ledger's checkpoints.
 pub(crate) fn spawn_heap(workers: &Workers, core: &Core, private: Option<Arc<dyn PrivateMode>>) {
-    workers.spawn("heap", (core.routes.clone(), private), |(routes, private)| heap::run(routes, private));
+    let state = (core.routes.clone(), private, core.common.clock.clone());
+    workers.spawn("heap", state, |(routes, private, clock)| heap::run(routes, private, clock));
 }
 
 /// Spawns the workers that need a fully assembled node.

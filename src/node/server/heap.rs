@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use procfs::ProcResult;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
+use tidings_common::clock::Clock;
 use tidings_tracker::net::{advise_huge_pages, trim_heap};
 use tidings_tracker::partition::SharedRoutes;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep};
 
 use super::features::PrivateMode;
 
@@ -58,9 +59,8 @@ impl Checkpoints {
 }
 
 /// Never returns. Missing `/proc` or huge pages are not a failure.
-pub(crate) async fn run(routes: Option<SharedRoutes>, private: Option<Arc<dyn PrivateMode>>) {
-    let mut ticks = interval(SCAN_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(crate) async fn run(routes: Option<SharedRoutes>, private: Option<Arc<dyn PrivateMode>>, clock: Arc<dyn Clock>) {
+    let mut scanned_size = None;
     let mut advised = Vec::new();
     let mut sparse = Vec::new();
     let mut trim_at = None;
@@ -72,7 +72,7 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, private: Option<Arc<dyn Pr
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     loop {
-        let now = ticks.tick().await;
+        let now = Instant::now();
         if routes.as_ref().is_some_and(|routes| routes.load().queued_bytes() >= MIN_BACKLOG_BYTES) {
             trim_at = Some(now + TRIM_DELAY);
         }
@@ -90,9 +90,13 @@ pub(crate) async fn run(routes: Option<SharedRoutes>, private: Option<Arc<dyn Pr
             sparse = task.await.ok().and_then(Result::ok).unwrap_or_default();
             check_at = (!sparse.is_empty()).then_some(now + SPARSE_CHECK_INTERVAL);
         }
-        if wants_huge_pages {
+        // The size of the address space is far cheaper to read than the mappings.
+        let size = Process::myself().and_then(|process| process.statm()).ok().map(|pages| pages.size);
+        if wants_huge_pages && size != scanned_size {
             advised = advise_new(&advised, &sparse).unwrap_or_default();
+            scanned_size = size;
         }
+        sleep(clock.until_tick(SCAN_INTERVAL)).await;
     }
 }
 

@@ -109,14 +109,14 @@ pub(super) async fn run(context: Arc<Context>, keys: Option<Keys>) {
         context.setup.findings.store(Arc::new(findings));
         match &mut members {
             Some(members) => observe_members(&context, members, &mut restarts).await,
-            None => sleep(INTERVAL).await,
+            None => sleep(context.clock.until_tick(INTERVAL)).await,
         }
     }
 }
 
 /// Follows the members until the next inspection is due.
 async fn observe_members(context: &Context, members: &mut watch::Receiver<Arc<Members>>, restarts: &mut Restarts) {
-    let due = Instant::now() + INTERVAL;
+    let due = Instant::now() + context.clock.until_tick(INTERVAL);
     loop {
         restarts.observe(&members.borrow_and_update().0, context.clock.uptime());
         if !matches!(timeout_at(due, members.changed()).await, Ok(Ok(()))) {

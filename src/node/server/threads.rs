@@ -202,7 +202,7 @@ impl Ticker {
     async fn run(self) {
         let runtime = Handle::current().metrics();
         let owners = self.udp.router.owners();
-        let mut ticks = self.event_loop.ticks();
+        let mut ticks = self.event_loop.ticks(&*self.udp.clock);
         loop {
             ticks.next().await;
             let now = self.udp.clock.uptime();

@@ -12,7 +12,7 @@ use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link, LinkError, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::change::{Version, VersionVector};
 use super::table::{ChangePage, Replica, Scope};
@@ -216,8 +216,10 @@ impl MetadataService {
             for link in all {
                 link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
             }
-            sleep(MIN_DIGEST_INTERVAL).await;
-            let _ = timeout(DIGEST_INTERVAL - MIN_DIGEST_INTERVAL, self.metadata.shared.changed.notified()).await;
+            let shared = &self.metadata.shared;
+            let earliest = Instant::now() + MIN_DIGEST_INTERVAL;
+            let _ = timeout(shared.clock.until_tick(DIGEST_INTERVAL), shared.changed.notified()).await;
+            sleep_until(earliest).await;
         }
     }
 

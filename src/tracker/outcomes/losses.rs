@@ -84,6 +84,10 @@ impl KernelLosses {
             // A socket also counts datagrams with a wrong checksum, which anyone can send.
             let overflows = receive_overflows.advance(kernel_queue::receive_overflows()).unwrap_or(u64::MAX);
             for (family, drops) in [Family::V4, Family::V6].into_iter().zip(&mut drops) {
+                // Listing the sockets takes the kernel far longer than reading a counter.
+                if overflows == 0 {
+                    break;
+                }
                 let count = drops.advance(self.dropped(family)).unwrap_or_default().min(overflows);
                 self.outcomes.refuse_unknown(
                     Transport::Udp,
@@ -104,7 +108,7 @@ impl KernelLosses {
                 let action = if reason == Reason::ConnectUnsent { Action::Connect } else { Action::Other };
                 self.outcomes.refuse_client(Caller::udp(to), action, reason, count);
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(self.outcomes.clock().until_tick(POLL_INTERVAL)).await;
         }
     }
 

@@ -54,7 +54,7 @@ pub async fn compare(context: Arc<Context>) {
     let mut history = RequestHistory::default();
     let mut before = Counts::read(&context.outcomes);
     loop {
-        sleep(STEP).await;
+        sleep(context.clock.until_tick(STEP)).await;
         let totals = Counts::read(&context.outcomes);
         history.push(Step::new(totals.since(&before), &context.outcomes.hosts));
         before = totals;

@@ -9,7 +9,7 @@ use chitchat::ChitchatHandle;
 use chitchat::transport::Transport;
 use tidings_common::clock::Clock;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::gossiper::{DeadNodes, Gossiper, facts_digests, observations, start};
@@ -108,8 +108,7 @@ impl Worker {
     /// Keeps the member list up to date. Returns true if gossip must be restarted, and false on cancellation.
     async fn watch(&mut self, gossip: &mut Gossiper, stop: &CancellationToken) -> bool {
         let mut live = gossip.handle.chitchat().lock().await.live_nodes_watcher();
-        let mut ticks = interval(period(&self.config));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_tick = Instant::now();
         let ended = gossip.handle.termination_watcher();
         tokio::pin!(ended);
         loop {
@@ -120,7 +119,7 @@ impl Worker {
                     tracing::error!("gossip failed and will be restarted: {reason}");
                     return true;
                 }
-                _ = ticks.tick() => true,
+                () = sleep_until(next_tick) => true,
                 // Do not wait for the next tick.
                 Ok(()) = live.changed() => false,
                 () = self.shared.changed.notified() => false,
@@ -129,6 +128,7 @@ impl Worker {
                 return true;
             }
             if ticked {
+                next_tick = Instant::now() + self.clock.until_tick(period(&self.config));
                 self.gossip_with_absent(&gossip.handle);
             }
             if !self.refresh(gossip).await {

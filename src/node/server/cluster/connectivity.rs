@@ -90,7 +90,7 @@ pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manage
     let mut previous = view.status.now.load_full();
     let mut has_found_others = false;
     for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
-        sleep(CHECK_INTERVAL).await;
+        sleep(view.clock.until_tick(CHECK_INTERVAL)).await;
         if let Some(membership) = view.membership.upgrade() {
             [_, me.link] = membership.addrs();
         }

@@ -199,7 +199,7 @@ pub(super) fn security(files: &KeyDir, clock: Arc<dyn Clock>) -> Security {
 async fn reload_changed(keys: Keys, links: Arc<Links>, clock: Arc<dyn Clock>) {
     let mut known = keys.change_times;
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep(clock.until_tick(POLL_INTERVAL)).await;
         keys.check_own_revocation();
         let change_times = change_times(&keys.dir);
         if change_times == known || IGNORE_CHANGED_FILES.is_on() {

@@ -41,7 +41,7 @@ pub(super) async fn watch(
     let mut last_check = clock.uptime();
     let mut last_served = outcomes.served_announces();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(clock.until_tick(CHECK_INTERVAL)).await;
         let members = status.proven.load_full();
         let now = clock.uptime();
         let elapsed = now.saturating_sub(std::mem::replace(&mut last_check, now));

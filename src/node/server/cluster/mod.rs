@@ -39,7 +39,7 @@ use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -54,6 +54,9 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
 /// stop for a crash. No record depends on this delay.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
+
+/// Interval between the ticks of a partition manager that has nothing to reconcile.
+const STEADY_TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a node shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,7 +198,8 @@ impl Cluster {
         workers.spawn("member-updates", (members, manager.clone()), |(members, manager)| {
             forward_members(members, manager)
         });
-        workers.spawn("manager-tick", manager.clone(), tick);
+        let state = (manager.clone(), status.clone(), clock.clone());
+        workers.spawn("manager-tick", state, |(manager, status, clock)| tick(manager, status, clock));
         tracing::debug!(event = "manager_started", "partition manager started");
 
         let leave_timeout = settings.cluster.leave_timeout;
@@ -300,8 +304,9 @@ impl Cluster {
             is_gateway: settings.cluster.weight == 0,
             is_private: settings.private.enabled,
         };
-        let state = (self.status.clone(), role, tables.roster.clone());
-        self.workers.spawn("roster", state, |(status, role, roster)| roster::maintain(status, role, roster));
+        let state = (self.status.clone(), role, tables.roster.clone(), self.clock.clone());
+        self.workers
+            .spawn("roster", state, |(status, role, roster, clock)| roster::maintain(status, role, roster, clock));
     }
 
     /// Waits up to three seconds for the tables to be in sync, if there are other members.
@@ -459,12 +464,11 @@ async fn forward_members(mut members: watch::Receiver<Arc<Members>>, manager: Ac
     }
 }
 
-async fn tick(manager: ActorRef<ManagerMessage>) {
-    let mut ticks = interval(MANAGER_TICK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+async fn tick(manager: ActorRef<ManagerMessage>, status: Arc<SharedStatus>, clock: Arc<dyn Clock>) {
     loop {
-        ticks.tick().await;
         let _ = manager.cast(ManagerMessage::Tick);
+        let period = if status.is_steady.load(Relaxed) { STEADY_TICK_INTERVAL } else { MANAGER_TICK_INTERVAL };
+        tokio::time::sleep(clock.until_tick(period)).await;
     }
 }
 

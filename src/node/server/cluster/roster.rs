@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_api::{MemberState, MemberStatus};
+use tidings_common::clock::Clock;
 use tidings_tracker::partition::SharedStatus;
 use tidings_tracker::tables::roster::{Expectation, Roster};
 use tidings_tracker::workers::run_blocking;
@@ -27,7 +28,7 @@ pub(super) struct Role {
     pub is_private: bool,
 }
 
-pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, roster: Roster) {
+pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, roster: Roster, clock: Arc<dyn Clock>) {
     let Role { me, is_gateway, is_private } = role;
     let mut checks_with_obsolete_row = 0;
     loop {
@@ -49,7 +50,7 @@ pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, roster: Rost
                 sleep(RETRY_DELAY).await;
             }
         }
-        sleep(CHECK_INTERVAL).await;
+        sleep(clock.until_tick(CHECK_INTERVAL)).await;
     }
 }
 

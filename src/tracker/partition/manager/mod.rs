@@ -29,7 +29,7 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
-use tidings_cluster::link::{Link, Links};
+use tidings_cluster::link::{Health, Link, Links};
 use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::Clock;
 use tidings_common::task::BoxFuture;
@@ -98,7 +98,7 @@ pub struct ManagerArguments {
     pub status: Arc<SharedStatus>,
 }
 
-/// Interval between [`ManagerMessage::Tick`] messages.
+/// Interval between [`ManagerMessage::Tick`] messages, unless the manager is [steady](SharedStatus::is_steady).
 pub const MANAGER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time the membership must be stable before a partition without a holder counts as new.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
@@ -106,13 +106,15 @@ const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const ISOLATED_SETTLE_DELAY: Duration = Duration::from_secs(10);
 /// Settle delay for a node without seeds that no other has contacted. After a restart, those that know it soon do.
 const FIRST_NODE_SETTLE_DELAY: Duration = Duration::from_secs(3);
+/// Time without work after which the manager is steady.
+const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// Maximum time that a pull waits for a restarted owner to be restored from its snapshot.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum ManagerMessage {
     /// The membership has changed.
     Members(Arc<Members>),
-    /// [`MANAGER_TICK_INTERVAL`] has passed.
+    /// It is time for the periodic work.
     Tick,
     /// A pull or a comparison has ended.
     PullFinished(Partition, PullKind, Result<PullReport, PullError>),
@@ -162,6 +164,8 @@ pub struct ManagerState {
     started: Duration,
     /// When the membership last changed.
     members_changed: Duration,
+    /// When a tick last found something to reconcile or to watch.
+    busy_at: Duration,
     tenure: Tenure,
     is_stopping: bool,
     /// No deltas can arrive, so the held partitions are neither advertised nor served.
@@ -198,6 +202,7 @@ impl Actor for PartitionManager {
             restores: BTreeMap::new(),
             started: now,
             members_changed: now,
+            busy_at: now,
             tenure: Tenure::Staying,
             is_stopping: false,
             unreachable: false,
@@ -303,7 +308,19 @@ impl ManagerState {
                 pull_job::request_comparison(&remote.link);
             }
         }
+        if self.has_work() {
+            self.busy_at = self.now();
+        }
         self.publish_status();
+    }
+
+    /// Whether partitions are missing or await a comparison, or another node is late or unreachable.
+    fn has_work(&self) -> bool {
+        !self.holdings.is_complete(&self.arguments.routes.load().table)
+            || self.comparisons.waiting() > 0
+            || self.topology.remotes().any(|remote| {
+                remote.link.health() != Health::Prompt || remote.link.was_behind() || remote.queue.is_backlogged()
+            })
     }
 
     /// Sets the hedge delays, and advertises which nodes are persistently late.
@@ -506,6 +523,8 @@ impl ManagerState {
         // Before the first list of members, nothing is assigned to this node.
         let is_loaded = !self.members.0.is_empty() && self.holdings.is_complete(&routes.table);
         self.arguments.status.has_loaded.fetch_or(is_loaded, Relaxed);
+        let is_steady = self.now() >= self.busy_at.max(self.members_changed) + STEADY_AFTER;
+        self.arguments.status.is_steady.store(is_steady, Relaxed);
         self.arguments.status.proven.store(Arc::new(self.topology.proven_members()));
         self.arguments.status.now.store(Arc::new(ManagerStatus {
             fingerprint: format!("{:016x}", routes.table.fingerprint()),

@@ -22,6 +22,8 @@ pub struct SharedStatus {
     pub proven: ArcSwap<Members>,
     /// Whether this node has held all its assigned partitions at some time. Until then, it is not ready.
     pub has_loaded: AtomicBool,
+    /// Whether the manager has had nothing to reconcile or to watch for some seconds, and so needs fewer ticks.
+    pub is_steady: AtomicBool,
     /// Partitions that failed over to this node.
     pub failovers: AtomicU64,
     /// Completed handoff pulls.
