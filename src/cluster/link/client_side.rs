@@ -46,7 +46,8 @@ pub(super) struct ClientSide<'a> {
     unanswered: VecDeque<(u64, Instant)>,
     /// While the breaker is open, the lowest ping id whose pong closes it.
     probe_ping: Option<u64>,
-    pinged_at: Option<Instant>,
+    /// When a ping is due even though nothing waits for the node.
+    keepalive_at: Instant,
     received_at: Instant,
     /// When the last reply arrived.
     used_at: Instant,
@@ -71,7 +72,7 @@ impl<'a> ClientSide<'a> {
             ping: 0,
             unanswered: VecDeque::new(),
             probe_ping: None,
-            pinged_at: None,
+            keepalive_at: now,
             used_at: now,
             received_at: now,
             behind_since: None,
@@ -140,16 +141,9 @@ impl<'a> ClientSide<'a> {
         }
     }
 
-    /// Returns when a ping is due even though nothing waits for the node.
-    fn keepalive_at(&self) -> Instant {
+    fn keepalive_interval(&self) -> Duration {
         let interval = self.channel.limits.inbound_idle_timeout / KEEPALIVES_PER_TIMEOUT;
-        match self.pinged_at {
-            // These pings also measure the round trip.
-            Some(pinged_at) if self.has_breaker() => pinged_at + interval.min(IDLE_PING_INTERVAL),
-            // A reply proves as much as a pong.
-            Some(pinged_at) => pinged_at.max(self.used_at) + interval,
-            None => self.next_check,
-        }
+        if self.has_breaker() { interval.min(IDLE_PING_INTERVAL) } else { interval }
     }
 
     fn needs_ping(&self, now: Instant) -> bool {
@@ -160,11 +154,11 @@ impl<'a> ClientSide<'a> {
             // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
             self.channel.pending.len() > 0 && now >= self.received_at + self.channel.limits.ping_interval
         };
-        is_in_doubt || now >= self.keepalive_at()
+        is_in_doubt || now >= self.keepalive_at
     }
 
     fn send_ping(&mut self, now: Instant) {
-        self.pinged_at = Some(now);
+        self.keepalive_at = now + self.keepalive_interval();
         self.ping += 1;
         let id = self.ping;
         // A full queue means that the remote node is not reading, so the ping counts as sent and unanswered.
@@ -265,8 +259,9 @@ impl Role for ClientSide<'_> {
 
     fn tick_at(&self) -> Instant {
         let pending = &self.channel.pending;
+        // Only the request connection has to notice what the others are waiting for.
         let is_idle = !self.has_breaker() && pending.len() == 0 && self.unanswered.is_empty();
-        let check = if is_idle { self.next_check.max(self.keepalive_at()) } else { self.next_check };
+        let check = if is_idle { self.next_check.max(self.keepalive_at) } else { self.next_check };
         let scan = self.scanned + EXPIRY_INTERVAL;
         let may_break = self.has_breaker() && self.is_awaited() && !self.unanswered.is_empty();
         let expiry = if may_break { Some(scan) } else { pending.earliest().map(|earliest| earliest.max(scan)) };

@@ -131,3 +131,41 @@ async fn completions_can_send_further_requests() {
         }
     }
 }
+
+/// Replies with the name of the thread that serves the request.
+struct ThreadName;
+
+impl Service for ThreadName {
+    type Request = TrackerRequest;
+
+    fn handle(&self, _: &NodeId, _: TrackerRequest, reply: ReplyTo<TrackerReply>) {
+        reply.send(&TrackerReply::Announces(ByteBuf::from(std::thread::current().name().unwrap())), true);
+    }
+}
+
+#[tokio::test]
+async fn connections_move_between_runtimes_without_losing_a_request() {
+    let client = testing::start(config("a"), Arc::new(ThreadName)).await;
+    let server = testing::start(config("b"), Arc::new(ThreadName)).await;
+    let link = up(&client, target("b", server.local_addr())).await;
+    let is_served_by = async |class, name: &str| {
+        let reply = link.call(class, &announces(b""), TEST_TIMEOUT).await.unwrap();
+        reply == TrackerReply::Announces(ByteBuf::from(name))
+    };
+    let mut runtimes = Vec::new();
+    for name in ["first", "second", "third"] {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name(name).enable_all().build().unwrap();
+        client.use_runtimes(&[runtime.handle().clone()]);
+        server.use_runtimes(&[runtime.handle().clone()]);
+        runtimes.push(runtime);
+        for class in [Class::Request, Class::Deltas] {
+            assert!(is_served_by(class, name).await);
+        }
+        assert!(!is_served_by(Class::Bulk, name).await);
+    }
+    assert_eq!(link.status().request.reconnects, 0);
+    for runtime in runtimes {
+        runtime.shutdown_background();
+    }
+}

@@ -234,3 +234,30 @@ async fn unacknowledged_deltas_reveal_hung_neighbour() {
     assert!(!pair.link.is_routable());
     assert_eq!(pair.link.status().deltas.in_flight, 1, "the breaker must not cause a resend");
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_link_stays_open_with_few_pings() {
+    const PING_BYTES: u64 = 14;
+    for round_trip in [Duration::ZERO, ROUND_TRIP] {
+        let pair = Pair::start(round_trip, LinkLimits::default()).await;
+        sleep(100 * SECOND).await;
+        let status = pair.link.status();
+        for (class, pings) in [(status.request, 100), (status.deltas, 20), (status.bulk, 20)] {
+            assert_eq!(class.reconnects, 0);
+            assert!((class.bytes_out / PING_BYTES).abs_diff(pings) <= 1, "{class:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_link_closes_in_time_whenever_the_silence_begins() {
+    let limits = LinkLimits::default();
+    for millis in (1000..2000).step_by(50) {
+        let pair = Pair::start(Duration::ZERO, limits.clone()).await;
+        sleep(Duration::from_millis(millis)).await;
+        let gates = pair.net.gates.lock().clone();
+        let _stalled = join_all(gates.iter().map(|gate| gate.write())).await;
+        sleep(limits.idle_timeout + limits.ping_interval + SECOND / 100).await;
+        assert!(!pair.link.is_routable(), "silent from {millis} ms");
+    }
+}
