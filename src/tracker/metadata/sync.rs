@@ -19,7 +19,8 @@ use super::table::{ChangePage, Replica, Scope};
 use super::{Metadata, MetadataError};
 use crate::workers::Workers;
 
-/// Interval between digests while nothing changes. Bounds the delay before catch-up after a network partition.
+/// Interval between rounds of digests while nothing changes. Bounds the delay before catch-up after a reconnect. A node
+/// that stays connected gets the same digests only in every other round.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Coalesces the digests of a burst of writes.
 const MIN_DIGEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -205,6 +206,8 @@ impl MetadataService {
     }
 
     async fn broadcast_digests(self, links: Arc<Links>) {
+        // What the last round has sent, by node and incarnation.
+        let mut sent = BTreeMap::new();
         loop {
             // Read first, so that the digests are those of the complete tables.
             let mark = self.metadata.is_complete().then(|| (COMPLETE.to_owned(), 0));
@@ -213,8 +216,13 @@ impl MetadataService {
             let mut all = links.all();
             // The order must be the same in every run of a simulation.
             all.sort_by(|a, b| a.target().id.cmp(&b.target().id));
-            for link in all {
-                link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
+            let sent_before = std::mem::take(&mut sent);
+            for link in all.iter().filter(|link| link.is_connected(Class::Bulk)) {
+                let recipient = (link.target().id.clone(), link.target().incarnation);
+                if sent_before.get(&recipient) != Some(&request) {
+                    link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
+                    sent.insert(recipient, request.clone());
+                }
             }
             let shared = &self.metadata.shared;
             let earliest = Instant::now() + MIN_DIGEST_INTERVAL;
