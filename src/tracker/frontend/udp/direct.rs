@@ -134,6 +134,10 @@ impl UdpFrontend {
                 Ok(count) => {
                     let now = self.context.clock.now();
                     self.handle_batch(count, now);
+                    if count == MAX_BATCH && self.coalescing.pause().is_some() {
+                        // All that a pause has gathered shares one write to each node. A few such batches end the pauses.
+                        continue;
+                    }
                     self.let_owners_run(count).await;
                     self.outbox.flush();
                     failures = 0;
@@ -154,6 +158,8 @@ impl UdpFrontend {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // The last batch may have been exactly full.
+                    self.outbox.flush();
                     rounds = 0;
                     full_rounds = 0;
                     backlog.end();
