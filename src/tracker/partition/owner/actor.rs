@@ -133,7 +133,12 @@ impl Actor for Owner {
             }
             OwnerMessage::Deltas(deltas) => {
                 deltas.merge(&mut state.partitions, state.common.hash, now);
-                event_loop.mark_busy();
+                if state.common.replication.as_ref().is_some_and(|replication| replication.has_neighbours()) {
+                    event_loop.mark_busy();
+                } else {
+                    // There is nobody to relay the changes to, so they need no tick.
+                    *state.status.totals.lock() = state.partitions.totals();
+                }
             }
             OwnerMessage::Scrape(keys, reply) => {
                 let counts = keys.iter().map(|key| state.partitions.counts(key)).collect();

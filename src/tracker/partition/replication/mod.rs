@@ -109,6 +109,12 @@ impl Replication {
         Self { routes, partitions, ack, records: AtomicU64::new(0), cross_region_records: AtomicU64::new(0) }
     }
 
+    /// Whether this node's region has another node.
+    pub(crate) fn has_neighbours(&self) -> bool {
+        let table = &self.routes.load().table;
+        table.indexes().any(|node| node != table.me() && table.is_in_own_region(node))
+    }
+
     /// Whether replies may have to wait for replicas.
     pub(crate) fn waits_for_replica(&self) -> bool {
         self.ack == Ack::Replica && !self.routes.load().table.is_alone()
