@@ -24,9 +24,11 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
 use tidings_tracker::frontend::http::HttpContext;
 use tidings_tracker::net::inherited;
-use tokio::runtime::Builder;
+use tidings_tracker::workers::run_until_cancelled;
+use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::SignalKind;
 use tokio::signal::{self};
+use tokio_util::sync::CancellationToken;
 
 use crate::features::{FEATURES, Unit3d};
 
@@ -84,13 +86,10 @@ fn serve(
     traces: Option<TraceExport>,
 ) -> Result<(), Failure> {
     let site = Unit3d::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
-    let control = Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("control")
-        .enable_all()
-        .build()
-        .context("cannot start the control runtime")?;
-    let done = control.block_on(async {
+    let stop = CancellationToken::new();
+    let control = start_control_runtime(stop.clone()).context("cannot start the control runtime")?;
+    let _stop_on_return = stop.drop_guard();
+    control.block_on(async {
         // Installed first, so that a signal during startup causes a clean exit.
         let mut signals = Signals::new().context("cannot install signal handlers")?;
         if let [first, others @ ..] = &config::service_links(std::env::vars_os())[..] {
@@ -159,10 +158,18 @@ fn serve(
                 "all network interfaces were removed; exiting, so that a restart can join the current network"
             ))),
         }
-    });
-    // A running name lookup cannot be cancelled, and its result is no longer needed.
-    control.shutdown_background();
-    done
+    })
+}
+
+/// Starts the thread that runs the control runtime until `stop`. Nothing waits for its end, because a running name
+/// lookup cannot be cancelled.
+///
+/// A current-thread runtime runs its tasks in order, so tasks that wake up together share their writes to a link.
+fn start_control_runtime(stop: CancellationToken) -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().thread_name("control").enable_all().build()?;
+    let handle = runtime.handle().clone();
+    std::thread::Builder::new().name("control".into()).spawn(move || run_until_cancelled(&runtime, &stop))?;
+    Ok(handle)
 }
 
 /// Replaces this process with one that has the cluster identity `id`. Returns only if that fails.
