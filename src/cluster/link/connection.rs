@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +15,7 @@ use rustls::pki_types::CertificateDer;
 use tidings_common::clock::Clock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::limits::LinkLimits;
@@ -149,8 +150,7 @@ pub(super) trait Role {
     /// Notes that the queued frames have been written, as far as the socket takes them.
     fn sent(&mut self) {}
 
-    /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap. A
-    /// tick may also come earlier.
+    /// Returns when [`tick`](Self::tick) is next due. Called on every wake-up, so it must be cheap.
     fn tick_at(&self) -> Instant;
 
     /// Runs timers. Called only after all received frames have been dispatched.
@@ -247,41 +247,44 @@ impl<R: Role> Connection<'_, R> {
     pub(super) async fn run(mut self) -> CloseReason {
         let mut timer = Box::pin(sleep_until(self.role.tick_at()));
         let mut writing = WriteBuffer { bytes: Vec::new(), written: 0, flush: false };
+        let mut has_yielded = false;
         // The handshake may have read beyond its own frames.
         if let Err(end) = self.dispatch() {
             return end;
         }
-        poll_fn(|cx| match self.poll(cx, timer.as_mut(), &mut writing) {
+        poll_fn(|cx| match self.poll(cx, timer.as_mut(), &mut writing, &mut has_yielded) {
             Ok(()) => Poll::Pending,
             Err(end) => Poll::Ready(end),
         })
         .await
     }
 
-    /// Returns `Ok` when the task should sleep until woken.
+    /// Returns `Ok` when the task should sleep until woken. `has_yielded` is whether the last call ended by yielding.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
         mut timer: Pin<&mut Sleep>,
         writing: &mut WriteBuffer,
+        has_yielded: &mut bool,
     ) -> Result<(), CloseReason> {
         self.outgoing.awake();
         loop {
             let more = self.read(cx)?;
-            // Timers run after the socket is drained, so that a slow local reader does not cause timeouts.
-            if !more && timer.is_elapsed() {
+            // Timers run after the socket is drained, so that a slow local reader does not cause timeouts. tokio knows
+            // that it is drained only if it has just polled it, which yielding ensures.
+            if std::mem::take(has_yielded) && !more && timer.is_elapsed() {
                 self.role.tick(Instant::now())?;
             }
             let blocked = self.write(cx, writing)?;
             self.role.sent();
-            if more {
-                // The owners of this thread must get their turn at what has been dispatched.
-                cx.waker().wake_by_ref();
-                return Ok(());
-            }
             // What was written may need an earlier tick.
             let is_due = self.poll_timer(cx, timer.as_mut()).is_ready();
-            if !is_due && self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
+            if more || is_due {
+                // This task continues once the owners and the other sockets of its thread have had their turn.
+                *has_yielded = pin!(yield_now()).poll(cx).is_pending();
+                return Ok(());
+            }
+            if self.outgoing.sleep(cx.waker(), blocked).ok_or(CloseReason::Local)? {
                 return Ok(());
             }
         }

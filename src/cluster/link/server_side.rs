@@ -116,9 +116,6 @@ impl Role for ServerSide {
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
-        if now < self.idle_check_at {
-            return Ok(());
-        }
         if !std::mem::take(&mut self.received_since_check) {
             return Err(CloseReason::IdleTimeout);
         }
