@@ -18,16 +18,18 @@ use super::pending::Pending;
 use super::status::RoundTrips;
 use crate::rpc::{self, Frame, FrameError};
 
-/// Minimum interval between deadline checks, which is also their interval while requests wait behind a ping.
+/// Minimum interval between deadline checks.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between pings on a request connection that nothing waits for.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Pings that keep another connection open, per idle timeout of the remote node.
+/// Pings that keep a delta or bulk connection open, per [`LinkLimits::inbound_idle_timeout`].
 const KEEPALIVES_PER_TIMEOUT: u32 = 6;
 /// Interval between pings to a nearby node that is late. Four a second would miss most of its short stalls.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node is pinged that often after a late reply.
 const WATCH_PERIOD: Duration = Duration::from_secs(3);
+/// How long a nearby node stays in doubt after a late reply, so that stalls are noticed even if they are seconds apart.
+const DOUBT_PERIOD: Duration = Duration::from_secs(32);
 /// How long a link remembers that it was behind: several retransmissions.
 const BEHIND_MEMORY: Duration = Duration::from_secs(1);
 /// Maximum unanswered pings tracked. Only reached while other frames keep the connection alive.
@@ -39,7 +41,9 @@ pub(super) struct ClientSide<'a> {
     deltas: &'a Pending,
     scanned: Instant,
     /// When it is next decided whether to send a ping.
-    next_check: Instant,
+    next_ping_check: Instant,
+    /// This delta or bulk connection waits for nothing, and so sleeps until `keepalive_at`.
+    is_idle: bool,
     /// Id of the most recent ping.
     ping: u64,
     /// Ids and send times of unanswered pings.
@@ -68,7 +72,8 @@ impl<'a> ClientSide<'a> {
             channel,
             deltas,
             scanned: now,
-            next_check: now,
+            next_ping_check: now,
+            is_idle: false,
             ping: 0,
             unanswered: VecDeque::new(),
             probe_ping: None,
@@ -127,15 +132,15 @@ impl<'a> ClientSide<'a> {
         }
     }
 
-    /// Whether the node is late, or has recently been.
-    fn is_watched(&self, now: Instant) -> bool {
-        let was_late = self.late_at.is_some_and(|late_at| now.duration_since(late_at) < WATCH_PERIOD);
+    /// Whether the node is late, or has been within `period`.
+    fn was_late(&self, period: Duration, now: Instant) -> bool {
+        let was_late = self.late_at.is_some_and(|late_at| now.duration_since(late_at) < period);
         was_late || self.channel.path.promptness.is_suspected.load(Relaxed)
     }
 
-    fn check_interval(&self, now: Instant) -> Duration {
+    fn ping_check_interval(&self, now: Instant) -> Duration {
         let Channel { limits, path, .. } = self.channel;
-        match self.has_breaker() && self.is_watched(now) && !path.is_distant() {
+        match self.has_breaker() && self.was_late(WATCH_PERIOD, now) && !path.is_distant() {
             true => WATCH_INTERVAL.min(limits.ping_interval),
             false => limits.ping_interval,
         }
@@ -148,8 +153,9 @@ impl<'a> ClientSide<'a> {
 
     fn needs_ping(&self, now: Instant) -> bool {
         let is_in_doubt = if self.has_breaker() {
+            let period = if self.channel.path.is_distant() { WATCH_PERIOD } else { DOUBT_PERIOD };
             let was_behind = self.channel.path.promptness.was_behind.load(Relaxed);
-            self.is_awaited() || was_behind || self.is_watched(now) || self.probe_ping.is_some()
+            self.is_awaited() || was_behind || self.was_late(period, now) || self.probe_ping.is_some()
         } else {
             // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
             self.channel.pending.len() > 0 && now >= self.received_at + self.channel.limits.ping_interval
@@ -174,7 +180,8 @@ impl<'a> ClientSide<'a> {
     fn record_ping(&mut self, sent: Instant) {
         let now = Instant::now();
         self.channel.path.promptness.reply_times.add(now - sent);
-        // There is one sample per ping interval, so that the estimates cover the same period at any rate of pings.
+        // A pong counts once for each ping interval since the last sample, so that the estimates cover the same period
+        // at any rate of pings.
         self.next_sample = self.next_sample.max(sent.checked_sub(IDLE_PING_INTERVAL).unwrap_or(sent));
         while self.next_sample <= sent {
             self.next_sample += self.channel.limits.ping_interval;
@@ -250,22 +257,27 @@ impl Role for ClientSide<'_> {
         }
     }
 
-    /// The time that a request has waited for this task is not the other node's.
     fn sent(&mut self) {
+        let was_idle = self.is_idle;
+        self.is_idle = !self.has_breaker() && self.channel.pending.len() == 0 && self.unanswered.is_empty();
+        if was_idle && !self.is_idle {
+            self.next_ping_check = Instant::now() + self.channel.limits.ping_interval;
+        }
+        // The time that a request has waited for this task is not the other node's.
         if let Some(hedge_delay) = self.channel.hedge_delay() {
             self.channel.pending.start_hedge_delay(hedge_delay);
         }
     }
 
     fn tick_at(&self) -> Instant {
-        let pending = &self.channel.pending;
-        // Only the request connection has to notice what the others are waiting for.
-        let is_idle = !self.has_breaker() && pending.len() == 0 && self.unanswered.is_empty();
-        let check = if is_idle { self.next_check.max(self.keepalive_at) } else { self.next_check };
-        let scan = self.scanned + EXPIRY_INTERVAL;
-        let may_break = self.has_breaker() && self.is_awaited() && !self.unanswered.is_empty();
-        let expiry = if may_break { Some(scan) } else { pending.earliest().map(|earliest| earliest.max(scan)) };
-        [expiry, pending.next_due()].into_iter().flatten().fold(check, Instant::min)
+        let Channel { limits, path, pending, .. } = self.channel;
+        let ping = if self.is_idle { self.next_ping_check.max(self.keepalive_at) } else { self.next_ping_check };
+        let may_break = self.has_breaker() && self.probe_ping.is_none() && self.is_awaited();
+        let pong =
+            self.unanswered.front().filter(|_| may_break).map(|(_, sent)| *sent + path.timeout(limits.ping_timeout));
+        let deadlines = [pong, pending.earliest()].into_iter().flatten();
+        let checks = deadlines.map(|deadline| deadline.max(self.scanned + EXPIRY_INTERVAL));
+        checks.chain(pending.next_due()).fold(ping, Instant::min)
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), CloseReason> {
@@ -280,10 +292,7 @@ impl Role for ClientSide<'_> {
         let idle_timeout = path.timeout(limits.idle_timeout);
         let may_recover = path.is_distant() && self.probe_ping.is_none();
         let stall_timeout = if may_recover { limits.inbound_idle_timeout } else { idle_timeout };
-        // An idle connection waits longer before it pings, which must not delay the verdict.
-        let head_start =
-            if waited.is_zero() { waited } else { IDLE_PING_INTERVAL.saturating_sub(limits.ping_interval) };
-        if (waited + head_start).min(path.silence(now)) >= idle_timeout || stalled >= stall_timeout {
+        if silent >= idle_timeout || stalled >= stall_timeout {
             return Err(CloseReason::IdleTimeout);
         }
         if self.channel.is_extra() && pending.len() == 0 && now.duration_since(self.used_at) >= limits.unused_timeout {
@@ -305,15 +314,17 @@ impl Role for ClientSide<'_> {
         let has_timed_out_silently = expired > 0 && silent >= ping_timeout / 2;
         // A NAT or one of several equal-cost routes can drop this connection alone.
         let is_black_holed = stalled >= ping_timeout && expired + pending.len() > 0;
-        if is_black_holed || has_timed_out_silently || (silent >= ping_timeout && self.is_awaited()) {
+        // A node that nothing waits for is given longer.
+        let is_missed = self.is_awaited() || path.silence(now) >= idle_timeout;
+        if is_black_holed || has_timed_out_silently || (silent >= ping_timeout && is_missed) {
             self.open_breaker(now);
         }
 
-        if now >= self.next_check {
+        if now >= self.next_ping_check {
             if self.has_breaker() {
-                path.promptness.add_local_delay(now - self.next_check);
+                path.promptness.add_local_delay(now - self.next_ping_check);
             }
-            self.next_check = now + self.check_interval(now);
+            self.next_ping_check = now + self.ping_check_interval(now);
             if self.needs_ping(now) {
                 self.send_ping(now);
             }

@@ -250,7 +250,7 @@ async fn idle_link_stays_open_with_few_pings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_link_closes_in_time_whenever_the_silence_begins() {
+async fn idle_link_fails_in_time_whenever_the_silence_begins() {
     let limits = LinkLimits::default();
     for millis in (1000..2000).step_by(50) {
         let pair = Pair::start(Duration::ZERO, limits.clone()).await;
@@ -260,4 +260,17 @@ async fn idle_link_closes_in_time_whenever_the_silence_begins() {
         sleep(limits.idle_timeout + limits.ping_interval + SECOND / 100).await;
         assert!(!pair.link.is_routable(), "silent from {millis} ms");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn occasional_deltas_cause_no_further_pings() {
+    let pair = Pair::start(SECOND / 50, LinkLimits::default()).await;
+    let mut sizes = Vec::new();
+    for pause in [SECOND, Duration::ZERO] {
+        sleep(pause).await;
+        let before = pair.link.status().deltas.bytes_out;
+        pair.upload(Class::Deltas, 1, 100).await;
+        sizes.push(pair.link.status().deltas.bytes_out - before);
+    }
+    assert_eq!(sizes[0], sizes[1]);
 }
