@@ -15,15 +15,15 @@ use tidings_cluster::{Level, MAX_SUSPICIONS, NodeId, Region, Suspicion, Suspicio
 #[cfg(test)]
 mod tests;
 
-/// The period over which lateness is summed.
-const SLOT: Duration = Duration::from_secs(1);
+/// The period over which lateness is summed. It ends with the manager's tick after one second, which may be a little early.
+const SLOT: Duration = Duration::from_millis(950);
 /// Lateness from which a slot is bad for a node of this region.
 const LATE_PERCENT_IN_REGION: u8 = 5;
 /// The same for other regions. On a long path, one lost packet makes replies late for several round trips.
 const LATE_PERCENT_ELSEWHERE: u8 = 50;
 /// A node is suspected when so many of its last slots are bad. The second rule catches stalls that are seconds apart.
 const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
-/// A forwarded announce waits for a thread about this often, on both nodes and on the replica that confirms it.
+/// A forwarded announce waits for a thread at most about this often, on both nodes and on the replica that confirms it.
 const THREAD_WAKE_UPS: u32 = 8;
 /// A slot is bad for this node if one of its own timers was this late.
 const LOCAL_PAUSE: Duration = Duration::from_millis(25);
