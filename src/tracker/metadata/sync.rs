@@ -221,7 +221,11 @@ impl MetadataService {
                 let recipient = (link.target().id.clone(), link.target().incarnation);
                 if sent_before.get(&recipient) != Some(&request) {
                     link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
-                    sent.insert(recipient, request.clone());
+                    // A node that has just started rejects digests until it sends its own.
+                    let heard_at = self.remotes.lock().get(&link.target().id).map(|remote| remote.heard_at);
+                    if heard_at.is_some_and(|at| self.metadata.shared.clock.uptime() < at + SILENCE / 2) {
+                        sent.insert(recipient, request.clone());
+                    }
                 }
             }
             let shared = &self.metadata.shared;
