@@ -30,8 +30,8 @@ pub trait Clock: Send + Sync + 'static {
         self.now().uptime
     }
 
-    /// Returns the time until the uptime is a multiple of `period`, which must not be zero. The result is between a half
-    /// and one and a half periods.
+    /// Returns the time until the uptime is a multiple of `period`, which must not be zero. It skips a multiple that
+    /// is less than half a period away.
     ///
     /// Periodic tasks that sleep for this long share their wake-ups, which cost more than most of their work.
     fn until_tick(&self, period: Duration) -> Duration {

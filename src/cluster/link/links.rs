@@ -93,7 +93,7 @@ impl fmt::Debug for Links {
 }
 
 impl Links {
-    /// Listens on `listen` and spawns all tasks on the current runtime. Outbound links are opened by
+    /// Listens on `listen` and spawns its tasks on the current runtime. Outbound links are opened by
     /// [`set_remote_nodes`](Self::set_remote_nodes).
     ///
     /// # Errors

@@ -103,13 +103,13 @@ impl Link {
         self.path.promptness.reply_times.p99()
     }
 
-    /// Returns the 99th percentile of the time by which this node was late for its last 256 pings. The delays stem from
-    /// a busy CPU or from pauses of this node, and have nothing to do with the other one.
+    /// Returns the 99th percentile of the time by which this node ran its last 256 ping timers late. The delays stem
+    /// from a busy CPU or from pauses of this node, and have nothing to do with the other one.
     pub fn p99_local_delay(&self) -> Duration {
         self.path.promptness.local_delays.p99()
     }
 
-    /// Returns the longest time by which this node was late for a ping since the last call.
+    /// Returns the longest time by which this node ran a ping timer late since the last call.
     pub fn take_max_local_delay(&self) -> Duration {
         self.path.promptness.take_max_local_delay()
     }

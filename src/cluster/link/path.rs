@@ -19,7 +19,7 @@ const TIMEOUT_ROUND_TRIPS: u32 = 6;
 /// Linux waits for a round trip and at least this long before it retransmits (`TCP_RTO_MIN`).
 const MIN_RTO: Duration = Duration::from_millis(200);
 
-/// Samples from which a percentile is taken: about a minute of pings, or a few seconds of requests.
+/// Samples from which a percentile is taken: minutes of pings, or a few seconds of requests.
 const WINDOW: usize = 256;
 
 /// What a new request can expect from a link. Ordered from best to worst.
@@ -43,7 +43,7 @@ pub(super) struct Promptness {
     lateness_micros: AtomicU64,
     /// How long requests and pings have taken.
     pub(super) reply_times: Samples,
-    /// How late this node has run the timer of each ping, which shows how slow it is itself.
+    /// How late this node has run the timer for pings, which shows how slow it is itself.
     pub(super) local_delays: Samples,
     /// The longest of those delays since it was last taken.
     max_local_delay_micros: AtomicU64,

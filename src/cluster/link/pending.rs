@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::api::{ErasedCompletion, LinkError};
 
-/// Any thread may insert. Only the connection's task removes, except when a sender fails to queue its frame.
+/// Any thread may insert. Only the connection's task removes, except when a sender fails to queue its frame or the
+/// connection is closed.
 pub(super) struct Pending {
     table: Mutex<Table>,
     accepting: AtomicBool,

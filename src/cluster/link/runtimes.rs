@@ -16,18 +16,19 @@ use super::connection::CloseReason;
 use super::limits::Class;
 
 /// The I/O loop of a connection.
-type Connection = BoxFuture<'static, CloseReason>;
+type IoLoop = BoxFuture<'static, CloseReason>;
 
 /// Why a connection has stopped running on one runtime.
 enum Exit {
     Closed(CloseReason),
-    Moved(Connection),
+    Moved(IoLoop),
 }
 
 /// The runtimes that take turns at new connections.
 pub(super) struct Runtimes {
     /// Never empty.
     serving: watch::Sender<Vec<Handle>>,
+    /// Counted by class, so that the busier request connections do not all meet on one thread.
     request_connections: AtomicUsize,
     delta_connections: AtomicUsize,
 }
@@ -48,7 +49,7 @@ impl Runtimes {
     }
 
     /// Drives a connection until it closes or this future is dropped. A panic is passed on to the caller.
-    pub(super) async fn drive(&self, class: Class, mut connection: Connection) -> CloseReason {
+    pub(super) async fn drive(&self, class: Class, mut connection: IoLoop) -> CloseReason {
         let number = match class {
             Class::Request => self.request_connections.fetch_add(1, Relaxed),
             Class::Deltas => self.delta_connections.fetch_add(1, Relaxed),

@@ -83,19 +83,18 @@ impl KernelLosses {
         loop {
             // A socket also counts datagrams with a wrong checksum, which anyone can send.
             let overflows = receive_overflows.advance(kernel_queue::receive_overflows()).unwrap_or(u64::MAX);
-            for (family, drops) in [Family::V4, Family::V6].into_iter().zip(&mut drops) {
-                // Listing the sockets takes the kernel far longer than reading a counter.
-                if overflows == 0 {
-                    break;
+            // Listing the sockets takes the kernel far longer than reading a counter.
+            if overflows > 0 {
+                for (family, drops) in [Family::V4, Family::V6].into_iter().zip(&mut drops) {
+                    let count = drops.advance(self.dropped(family)).unwrap_or_default().min(overflows);
+                    self.outcomes.refuse_unknown(
+                        Transport::Udp,
+                        Some(family),
+                        Action::Other,
+                        Reason::ReceiveQueueFull,
+                        count,
+                    );
                 }
-                let count = drops.advance(self.dropped(family)).unwrap_or_default().min(overflows);
-                self.outcomes.refuse_unknown(
-                    Transport::Udp,
-                    Some(family),
-                    Action::Other,
-                    Reason::ReceiveQueueFull,
-                    count,
-                );
             }
             // The count includes the listeners of other programs.
             if let Some(count @ 1..) = listen_overflows.advance(kernel_queue::listen_overflows())

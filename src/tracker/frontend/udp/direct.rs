@@ -135,7 +135,8 @@ impl UdpFrontend {
                     let now = self.context.clock.now();
                     self.handle_batch(count, now);
                     if count == MAX_BATCH && self.coalescing.pause().is_some() {
-                        // All that a pause has gathered shares one write to each node. A few such batches end the pauses.
+                        // Read the rest before yielding, so that each node gets one write. The pauses end after 256
+                        // datagrams, which bounds this.
                         continue;
                     }
                     self.let_owners_run(count).await;

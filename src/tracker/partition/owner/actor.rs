@@ -165,7 +165,7 @@ impl Actor for Owner {
             }
         }
         state.common.announce_clock.observe(state.partitions.hlc.last(), now.wall_millis);
-        state.status.has_unsaved_changes.store(state.partitions.log.needs_flush(), Relaxed);
+        state.status.needs_flush.store(state.partitions.log.needs_flush(), Relaxed);
         state.status.in_flight.fetch_sub(weight, Relaxed);
         Ok(())
     }

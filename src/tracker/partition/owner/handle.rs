@@ -39,8 +39,8 @@ pub struct OwnerStatus {
     /// A tick is queued in the mailbox.
     pub(super) tick_pending: AtomicBool,
     /// The owner has changes for its snapshot.
-    pub(crate) has_unsaved_changes: AtomicBool,
-    /// IPv4 and IPv6 totals at the owner's last tick.
+    pub(crate) needs_flush: AtomicBool,
+    /// IPv4 and IPv6 totals as of the owner's last tick, or later.
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,

@@ -144,9 +144,9 @@ impl SnapshotWriter {
     }
 
     fn is_flush_due(&self, now: Duration) -> bool {
-        let has_changes = self.slots.iter().any(|slot| slot.handle.status().has_unsaved_changes.load(Relaxed));
+        let has_changes = self.slots.iter().any(|slot| slot.handle.status().needs_flush.load(Relaxed));
         let interval = if has_changes { FLUSH_INTERVAL } else { IDLE_FLUSH_INTERVAL };
-        now >= self.last_flush.uptime + interval || has_changes && self.compaction.is_none()
+        now >= self.last_flush.uptime + interval || (has_changes && self.compaction.is_none())
     }
 
     /// Syncs the last changes, then replaces missing and outdated files without pauses.
