@@ -210,7 +210,7 @@ pub struct ObjectiveSummary {
     pub total: u64,
 }
 
-/// A link, as seen by the node that opened it. Statistics cover the last minute, at four pings per second.
+/// A link, as seen by the node that opened it. Statistics cover the pings of the last minute.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct LinkSummary {
     /// Id of the remote node.

@@ -158,7 +158,7 @@ pub struct Announce {
     /// Number of threads serving announces; 0 means one per CPU core. Under light load, most of them sleep.
     pub threads: usize,
     /// Longest time for which frequent UDP requests wait, so that they share a wake-up. This saves CPU time, and adds
-    /// up to that much latency. Rare requests never wait. The waits in a cluster, for HTTP connections and in private
+    /// up to that much latency. Rare requests never wait. The waits to forward, for HTTP connections and in private
     /// mode are longer, in proportion. `"0s"` turns all of them off.
     #[serde(with = "humantime_serde")]
     pub batch_delay: Duration,
