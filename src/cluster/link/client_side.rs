@@ -97,6 +97,10 @@ impl<'a> ClientSide<'a> {
 
     fn reply(&mut self, id: u64, last: bool, body: &[u8]) {
         self.used_at = self.received_at;
+        // A reply proves as much as a pong, but does not measure the round trip.
+        if !self.has_breaker() {
+            self.keepalive_at = Instant::now() + self.keepalive_interval();
+        }
         let pending = &self.channel.pending;
         if last
             && self.has_breaker()
