@@ -7,7 +7,9 @@ use ractor::ActorRef;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{ReplyTo, Service, Services};
 use tidings_cluster::rpc::announces::{self, Forwarded};
-use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest};
+use tidings_cluster::rpc::{
+    PullReply, RejectReason, ReplicationReply, ReplicationRequest, TrackerReply, TrackerRequest,
+};
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Audience, Family, InfoHash, Source};
@@ -30,6 +32,8 @@ const MAX_SCRAPE_HASHES: usize = 10_000;
 /// Older announces are not applied, as after a long pause of this node: their peers would get a new lease of life. The
 /// age includes the difference between the clocks.
 const MAX_FORWARDED_AGE: Duration = MAX_SKEW.saturating_add(Duration::from_secs(10));
+/// Comparisons start in batches. This lets their small replies share a packet, although an owner reads them one by one.
+const DIGEST_REPLY_DELAY: Duration = Duration::from_millis(1);
 
 /// Serves forwarded announces and scrapes.
 pub struct TrackerService {
@@ -274,6 +278,9 @@ impl Service for ReplicationService {
                 let routes = cluster.routes.clone();
                 tokio::spawn(async move {
                     let served = source::serve(&copy, request).instrument(span.clone()).await;
+                    if let Ok(PullReply::Digest { .. }) = served {
+                        tokio::time::sleep(DIGEST_REPLY_DELAY).await;
+                    }
                     // A partition that was released meanwhile may have lost records.
                     let is_held = routes.load().table.is_held_here(partition);
                     match if is_held { served } else { Err(RejectReason::NotHeld) } {
