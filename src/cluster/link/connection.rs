@@ -267,7 +267,9 @@ impl<R: Role> Connection<'_, R> {
         writing: &mut WriteBuffer,
         has_yielded: &mut bool,
     ) -> Result<(), CloseReason> {
-        self.outgoing.awake();
+        if !self.outgoing.awake() {
+            return Err(CloseReason::Local);
+        }
         loop {
             let more = self.read(cx)?;
             // Timers run after the socket is drained, so that a slow local reader does not cause timeouts. tokio knows

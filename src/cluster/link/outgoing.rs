@@ -87,9 +87,11 @@ impl Outgoing {
         state.bytes.len() + state.taken
     }
 
-    /// Clears the waker while the task is running.
-    pub(super) fn awake(&self) {
-        self.state.lock().waker = None;
+    /// Clears the waker while the task is running. Returns false if the queue is closed.
+    pub(super) fn awake(&self) -> bool {
+        let mut state = self.state.lock();
+        state.waker = None;
+        state.open
     }
 
     /// Registers `waker` and returns `Some(true)` if the task may sleep. Returns `Some(false)` if there is data to
