@@ -37,8 +37,8 @@ const MAX_UNANSWERED_PINGS: usize = 64;
 
 pub(super) struct ClientSide<'a> {
     channel: &'a Channel,
-    /// The link's deltas in flight, which let the breaker detect a hung node before a client has to wait for it.
-    deltas: &'a Pending,
+    /// The link's connection for deltas, which lets the breaker detect a hung node before a client waits for it.
+    deltas: &'a Channel,
     scanned: Instant,
     /// When it is next decided whether to send a ping.
     next_ping_check: Instant,
@@ -66,7 +66,7 @@ pub(super) struct ClientSide<'a> {
 }
 
 impl<'a> ClientSide<'a> {
-    pub(super) fn new(channel: &'a Channel, deltas: &'a Pending) -> Self {
+    pub(super) fn new(channel: &'a Channel, deltas: &'a Channel) -> Self {
         let now = Instant::now();
         Self {
             channel,
@@ -92,7 +92,7 @@ impl<'a> ClientSide<'a> {
     }
 
     fn is_awaited(&self) -> bool {
-        self.channel.pending.len() > 0 || self.deltas.len() > 0
+        self.channel.pending.len() > 0 || self.deltas.pending.len() > 0
     }
 
     fn reply(&mut self, id: u64, last: bool, body: &[u8]) {
@@ -172,10 +172,7 @@ impl<'a> ClientSide<'a> {
         self.ping += 1;
         let id = self.ping;
         // A full queue means that the remote node is not reading, so the ping counts as sent and unanswered.
-        let _ = self.channel.outgoing.push(|out| {
-            rpc::write_ping(out, id);
-            Ok(())
-        });
+        self.channel.queue_ping(id);
         if self.unanswered.len() < MAX_UNANSWERED_PINGS {
             self.unanswered.push_back((id, now));
         }
@@ -329,6 +326,10 @@ impl Role for ClientSide<'_> {
                 path.promptness.add_local_delay(now - self.next_ping_check);
             }
             self.next_ping_check = now + self.ping_check_interval(now);
+            if self.has_breaker() && path.is_distant() && silent > path.median_round_trip() {
+                // A pong on another connection tells packet loss from a failure. No tracked ping has this id.
+                self.deltas.queue_ping(0);
+            }
             if self.needs_ping(now) {
                 self.send_ping(now);
             }
@@ -391,6 +392,14 @@ impl Channel {
     /// Returns the time after which a request is overdue. On the other connections, requests queue behind transfers.
     pub(super) fn hedge_delay(&self) -> Option<Duration> {
         self.path.promptness.hedge_delay().filter(|_| self.class == Class::Request)
+    }
+
+    /// Does nothing if the queue is full or closed.
+    fn queue_ping(&self, id: u64) {
+        let _ = self.outgoing.push(|out| {
+            rpc::write_ping(out, id);
+            Ok(())
+        });
     }
 
     /// Whether the connection is opened on demand.

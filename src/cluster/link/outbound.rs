@@ -391,7 +391,7 @@ impl Link {
         let index = channel.index;
         let connection = Box::pin(async move {
             let channel = link.pool(class).channel(index);
-            let role = ClientSide::new(channel, &link.deltas.permanent().pending);
+            let role = ClientSide::new(channel, link.deltas.permanent());
             let Channel { outgoing, traffic, .. } = channel;
             Connection { stream, input, limit: channel.frame, outgoing, traffic, role }.run().await
         });

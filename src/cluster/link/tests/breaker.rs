@@ -151,7 +151,7 @@ async fn slow_reply_defers_idle_timeout() {
         limit: channel.frame,
         outgoing: &channel.outgoing,
         traffic: &channel.traffic,
-        role: ClientSide::new(&channel, &channel.pending),
+        role: ClientSide::new(&channel, &channel),
     };
     let mut ended = pin!(connection.run());
     let mut reply = Vec::new();

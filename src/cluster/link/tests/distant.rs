@@ -258,7 +258,7 @@ async fn idle_link_fails_in_time_whenever_the_silence_begins() {
         let gates = pair.net.gates.lock().clone();
         let _stalled = join_all(gates.iter().map(|gate| gate.write())).await;
         sleep(limits.idle_timeout + limits.ping_interval + SECOND / 100).await;
-        assert!(!pair.link.is_routable(), "silent from {millis} ms");
+        assert_eq!(pair.link.status().breaker_opened, 1, "silent from {millis} ms");
     }
 }
 
