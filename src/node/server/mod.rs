@@ -185,8 +185,7 @@ impl Node {
 
         let authorizer = private.clone().map(|it| it as _);
         let frontends = Frontends::new(&settings, &core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
-        let links = cluster.as_ref().map(|cluster| cluster.view().links);
-        threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor, links)?;
+        threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor, cluster.as_ref())?;
         tracing::debug!(event = "frontends_serving", tls = frontends.http.tls.is_some(), "frontends serving");
 
         let context = Arc::new(admin::Context {

@@ -9,7 +9,6 @@ use std::thread::JoinHandle;
 use ipnet::IpNet;
 use ractor::ActorRef;
 use socket2::SockRef;
-use tidings_cluster::link::Links;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::{self, HttpListener};
 use tidings_tracker::frontend::udp::{ProxiedFrontend, UdpContext, UdpFrontend};
@@ -20,6 +19,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::cluster::Cluster;
 use super::frontends::Frontends;
 use super::scaling::Scaler;
 use super::sockets::Sockets;
@@ -106,7 +106,7 @@ impl Threads {
         sockets.map(|socket| SockRef::from(socket).recv_buffer_size().unwrap_or_default()).sum()
     }
 
-    /// Starts the frontends and the owner ticks, and takes over the connections of `links`. The owners must be running.
+    /// Starts the frontends and the owner ticks, and takes over the links of `cluster`. The owners must be running.
     /// Only `proxies` may send proxied datagrams.
     ///
     /// # Errors
@@ -116,10 +116,11 @@ impl Threads {
         frontends: &Frontends,
         proxies: &[IpNet],
         supervisor: &ActorRef<SupervisorMessage>,
-        links: Option<Arc<Links>>,
+        cluster: Option<&Cluster>,
     ) -> io::Result<()> {
         let Frontends { udp, http } = frontends;
         let sockets = self.threads[0].udp.clone();
+        let links = cluster.map(|cluster| cluster.view().links);
         let runtimes = self.threads.iter().map(|thread| thread.runtime.clone()).collect();
         let scaler = Arc::new(Scaler::new(runtimes, links, sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());
