@@ -24,7 +24,7 @@ enum Exit {
     Moved(IoLoop),
 }
 
-/// The runtimes that take turns at new connections.
+/// Assigns connections to the serving runtimes in round-robin order.
 pub(super) struct Runtimes {
     /// Never empty.
     serving: watch::Sender<Vec<Handle>>,

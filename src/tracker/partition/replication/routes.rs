@@ -21,7 +21,7 @@ pub type SharedRoutes = Arc<ArcSwap<Routes>>;
 pub struct Routes {
     /// Holders and assigned nodes of each partition.
     pub table: RoutingTable,
-    /// No other node is the owner of a partition.
+    /// Whether this node owns every partition that has an owner.
     pub(crate) owns_all: bool,
     /// Indexed by [`NodeIndex`]; `None` for the local node.
     remotes: Vec<Option<RemoteHandle>>,

@@ -52,7 +52,7 @@ impl ChangeLog {
         self.enabled
     }
 
-    /// Whether [`take`](Self::take) would have any effect.
+    /// Whether the log has changes or a gap to report, or has yet to be enabled.
     pub(crate) fn needs_flush(&self) -> bool {
         !self.enabled || self.has_gap || !self.frames.is_empty()
     }
