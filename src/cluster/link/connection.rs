@@ -114,7 +114,7 @@ pub(super) enum CloseReason {
     Closed,
     #[error("connection closed by the remote node in the middle of a frame")]
     Truncated,
-    /// The link was removed, or the send queue overflowed.
+    /// The link was removed or has fallen silent, or the send queue overflowed.
     #[error("closed by this node")]
     Local,
     #[error("remote certificate has expired or its CA is no longer trusted")]

@@ -282,6 +282,12 @@ impl Link {
                 Ok(opened) => {
                     let end = self.run_connection(channel, opened, &shared).await;
                     tracing::debug!(event = "link_closed", %node, ?class, "connection closed: {end}");
+                    // The other connections ping too rarely to notice the outage, and may not have survived it.
+                    if class == Class::Request && self.path.silence(Instant::now()) >= self.timeout(limits.idle_timeout)
+                    {
+                        self.bulk.close();
+                        self.deltas.close();
+                    }
                     if began.elapsed() >= BACKOFF_RESET_AFTER {
                         attempt = 0;
                     }

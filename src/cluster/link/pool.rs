@@ -43,6 +43,13 @@ impl Pool {
         &self.0[usize::from(index)]
     }
 
+    /// Closes all connections. The permanent one then reconnects.
+    pub(super) fn close(&self) {
+        for channel in &self.0 {
+            channel.outgoing.close();
+        }
+    }
+
     /// Returns the connections that may carry a request of `size` bytes; none if it belongs on the permanent one.
     fn candidates(&self, size: usize) -> &[Channel] {
         let permanent = self.permanent();
