@@ -1,6 +1,10 @@
 //! The commands in the README, for tests that run them.
 
-const README: &str = include_str!("../../README.md");
+use std::sync::LazyLock;
+
+/// Read at run time, so that an edit of the README does not rebuild every test.
+static README: LazyLock<String> =
+    LazyLock::new(|| std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).unwrap());
 
 /// A command and the output that the README shows for it.
 #[derive(Debug)]
