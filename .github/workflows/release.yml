@@ -1,8 +1,14 @@
 name: Release
 
 on:
-  push:
-    tags: ["v*"]
+  workflow_dispatch:
+    inputs:
+      version:
+        description: The version in Cargo.toml
+        required: true
+
+env:
+  VERSION: ${{ inputs.version }}
 
 permissions:
   contents: read
@@ -26,7 +32,7 @@ jobs:
         with:
           environment-name: release
           create-args: --channel conda-forge kubernetes-helm=4.2.0 syft=1.44.0
-      - run: micromamba run --name release deploy/release "${GITHUB_REF_NAME#v}"
+      - run: micromamba run --name release deploy/release "$VERSION"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -54,13 +60,12 @@ jobs:
           sha256sum tidings* >SHA256SUMS
       - name: Publish the multi-architecture image
         run: |
-          version=${GITHUB_REF_NAME#v}
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           for arch in amd64 arm64; do
-            docker load --input "tidings-$version-linux-$arch.image.tar.gz"
-            docker tag "tidings:$version" "$image-$arch"
+            docker load --input "tidings-$VERSION-linux-$arch.image.tar.gz"
+            docker tag "tidings:$VERSION" "$image-$arch"
             docker push "$image-$arch"
           done
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
-      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes tidings* SHA256SUMS
+      - run: gh release create "v$VERSION" --target "$GITHUB_SHA" --repo "$GITHUB_REPOSITORY" --generate-notes tidings* SHA256SUMS
