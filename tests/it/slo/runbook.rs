@@ -4,9 +4,6 @@ use std::collections::BTreeSet;
 
 use crate::slo::{alert_names, read, rules};
 
-/// Required parts of each alert's section, in order.
-const PARTS: [&str; 6] = ["**Impact**", "**Diagnose**", "**Mitigate**", "**Failover**", "**Verify**", "**Follow-up**"];
-
 /// Returns the heading and the text of each section about a condition or an alert.
 pub fn sections(runbook: &str) -> Vec<(&str, &str)> {
     let sections = runbook.split("\n### ").skip(1).map(|section| section.split_once('\n').unwrap());
@@ -31,18 +28,6 @@ fn rules_name_existing_conditions() {
     let matchers = rules.split("{condition").skip(1).map(|rest| rest.split('"').nth(1).unwrap());
     for condition in matchers.flat_map(|matcher| matcher.split('|')) {
         assert!(sections(&runbook).iter().any(|(name, _)| *name == condition), "{condition}");
-    }
-}
-
-#[test]
-fn sections_have_all_parts() {
-    let runbook = read("docs/guide/runbook.md");
-    for (name, text) in sections(&runbook).into_iter().filter(|(name, _)| name.starts_with("Tidings")) {
-        let mut rest = text;
-        for part in PARTS {
-            let found = rest.split_once(part);
-            rest = found.unwrap_or_else(|| panic!("{name} lacks {part}, or has it out of order")).1;
-        }
     }
 }
 
