@@ -23,7 +23,7 @@ fn rules_and_dashboards_use_metrics_that_exist() {
 
 #[test]
 fn guides_mention_only_existing_metrics() {
-    for page in ["docs/guide/runbook.md", "docs/guide/monitoring.md"] {
+    for page in ["docs/guide/runbook.md", "docs/guide/monitoring.md", "docs/reference/health.md"] {
         let text = read(page);
         // Words with `::` are log targets.
         let names =
