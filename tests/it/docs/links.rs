@@ -1,6 +1,6 @@
 //! Checks that links, and the pages that code and deployment files name, point to existing files and headings.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tidings_telemetry::slo::INSTALLED_GUIDES;
 
@@ -16,8 +16,7 @@ fn relative_links_resolve() {
     let mut broken = Vec::new();
     for page in &pages {
         for link in links(&read(page)) {
-            let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            let (target, anchor) = resolve(page, &link);
             checked += 1;
             if !exists(&target, anchor) {
                 broken.push(format!("{} -> {link}", page.display()));
@@ -27,6 +26,24 @@ fn relative_links_resolve() {
 
     assert!(checked > 0, "no links found");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+/// mdBook publishes only the pages of its table of contents, and no file from outside `docs`.
+#[test]
+fn book_has_every_page_and_link_target() {
+    let book = root().join("docs").canonicalize().unwrap();
+    let summary = book.join("SUMMARY.md");
+    let chapters: Vec<_> = links(&read(&summary)).iter().map(|link| book.join(link)).collect();
+
+    for page in files(&book, "md") {
+        assert!(page == summary || chapters.contains(&page), "SUMMARY.md lacks {}", page.display());
+        for link in links(&read(&page)) {
+            let (target, _) = resolve(&page, &link);
+            let is_published =
+                target.canonicalize().is_ok_and(|file| file.starts_with(&book) && file.is_file() && file != summary);
+            assert!(is_published, "{} links to {link}, which is not in the book", page.display());
+        }
+    }
 }
 
 #[test]
@@ -69,6 +86,13 @@ fn named_page(word: &str) -> Option<String> {
     } else {
         word.contains(".md#").then(|| format!("docs/guide/{word}"))
     }
+}
+
+/// Returns the file and the anchor of a link on `page`.
+fn resolve<'a>(page: &Path, link: &'a str) -> (PathBuf, &'a str) {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.parent().unwrap().join(file) };
+    (target, anchor)
 }
 
 /// An empty `anchor` stands for the whole file.
