@@ -92,7 +92,7 @@ fn metrics_reflect_announces() {
         (r#"tidings_tombstones{family="ipv4"}"#, 2.0),
         (r#"tidings_owner_requests_in_flight_limit"#, 16384.0),
         (r#"tidings_owner_restarts_total"#, 0.0),
-        (r#"tidings_build_info{version="0.2.0"}"#, 1.0),
+        (concat!("tidings_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"), 1.0),
         (
             r#"tidings_requests_total{transport="udp",family="ipv4",action="other",outcome="failed",reason="receive_queue_full"}"#,
             0.0,
