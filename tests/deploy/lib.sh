@@ -100,19 +100,21 @@ connect_host() {
 
 # Scenarios define `tidings HOST ARGUMENTS...` for the following functions.
 
+# Usage: is_healthy NODE_COUNT
 is_healthy() {
     local number report
-    for number in 1 2 3; do
+    for number in $(seq "$1"); do
         report=$(tidings "$number" status) || return
         # Missing copies are only warnings at first.
-        [[ $(grep -c '  up  ' <<<"$report") == 3 && ! $report =~ loading|under_replicated ]] || return
+        [[ $(grep -c '  up  ' <<<"$report") == "$1" && ! $report =~ loading|under_replicated ]] || return
     done
 }
 
+# Usage: check_healthy NAME [NODE_COUNT]
 check_healthy() {
-    local start=$SECONDS
-    wait_until "the cluster is healthy" is_healthy
-    check "$1" "3 nodes up after $((SECONDS - start)) s" "healthy" true
+    local start=$SECONDS count=${2:-3}
+    wait_until "the cluster is healthy" is_healthy "$count"
+    check "$1" "$count nodes up after $((SECONDS - start)) s" "healthy" true
 }
 
 # Runs `tidings load` at the router, so that clients are on another network than the nodes: load HOST ARGUMENTS...
