@@ -69,7 +69,8 @@ fn half_the_bandwidth_is_used_well() {
     let (rate, calibration_seconds, seconds) = choose((5_000, 5, 30), (20_000, 10, 360));
     let load = |seconds, seed| format!("--mode open --rate {rate} --duration {seconds}s --seed {seed} {POPULATION}");
     let wan = Wan::round_trip_millis(160);
-    let cluster = start_cluster(wan, choose(&["limits.max_hint_queue_size=2MiB"][..], &[]));
+    // The queue must overflow on any machine. 64 MiB is the default of a host with 1 GiB of memory.
+    let cluster = start_cluster(wan, &[choose("limits.max_hint_queue_size=2MiB", "limits.max_hint_queue_size=64MiB")]);
 
     let unlimited = Recording::of_load(&cluster, &load(calibration_seconds, 2), WAIT_TIMEOUT);
     let needed = unlimited.increase(|at| at.wire[0]) as u64 / calibration_seconds;
