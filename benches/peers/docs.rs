@@ -15,8 +15,7 @@ const CHART: &str = "docs/results/performance.svg";
 /// The files that [`write()`] changes.
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
-/// The columns of the README's table, and the groups of the chart. Figures that vary more between rounds than between
-/// servers are only on the results page, with their ranges.
+/// The columns of the README's table, and the groups of the chart.
 pub const HEADLINES: [(&str, Workload, Metric); 4] = [
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
