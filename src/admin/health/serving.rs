@@ -6,7 +6,6 @@ use std::time::Duration;
 use tidings_api::MemberState;
 use tidings_cluster::{Conflict, NodeId};
 use tidings_config::Ack;
-use tidings_swarm::Partition;
 use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
@@ -44,8 +43,10 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
     if let Some(reason) = &view.connectivity.load().unreachable {
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
     }
-    // A region with two assigned nodes for one partition has them for every partition.
-    if context.settings.cluster.ack == Ack::Replica && table.assigned(Partition(0)).len() == 1 {
+    // Nodes that are down count too, because their absence is no mistake in the settings.
+    let holders = table.indexes().filter(|node| table.is_in_own_region(*node) && !table.node(*node).is_gateway);
+    let copies = holders.count().min(context.settings.cluster.replicas_per_region.into());
+    if context.settings.cluster.ack == Ack::Replica && copies == 1 {
         let region = &context.settings.node.region;
         let cause = format!(
             "cluster.ack = \"replica\" has no effect, because region {region} keeps only one copy of each partition: \
