@@ -73,6 +73,8 @@ impl Discovery {
 /// Why a listener is not probed.
 #[derive(Debug, thiserror::Error)]
 enum Skip {
+    #[error("its public address is unknown")]
+    NoAddress,
     #[error("this host knows no route to it")]
     NoRoute,
     #[error("this host is in announce.trusted_proxies, so its requests would have to name a client")]
@@ -80,7 +82,7 @@ enum Skip {
 }
 
 async fn url(scheme: &str, addr: Option<SocketAddr>, listeners: &Listeners) -> Result<TrackerUrl, Skip> {
-    let addr = addr.ok_or(Skip::NoRoute)?;
+    let addr = addr.ok_or(Skip::NoAddress)?;
     let source = socket_to(addr).await.and_then(|socket| socket.local_addr()).map_err(|_| Skip::NoRoute)?;
     if scheme == "http" && listeners.trusted_proxies.iter().any(|network| network.contains(&source.ip())) {
         return Err(Skip::TrustedProxy);
