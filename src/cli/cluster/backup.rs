@@ -154,7 +154,9 @@ impl RestoreArgs {
             write_settings(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             report += &format!("Restored the settings to {}.\n", file.display());
             if let Some(host) = &settings.cluster.advertise_host {
-                report += &format!("If this host's address is not {host}, change cluster.advertise_host there.\n");
+                report += &format!(
+                    "If this host's address is not {host}, change cluster.advertise_host and any admin.listen there.\n"
+                );
             }
         }
         let summary = restore.summary;
