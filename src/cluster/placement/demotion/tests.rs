@@ -94,7 +94,17 @@ fn gateways_are_judged_by_holders_alone() {
 }
 
 #[test]
-fn highest_level_is_demoted_first() {
+fn two_recovering_nodes_do_not_take_turns() {
+    for levels in [[3, 3], [2, 3], [2, 2], [1, 2], [1, 1]] {
+        let [first, second] = levels.map(|quarters| Level::new(quarters).unwrap());
+        let witness = |id| node(id, &[]).suspecting(&["eu-1"], first).suspecting(&["eu-2"], second);
+        let eu = ["eu-1", "eu-2", "eu-3"].map(|id| node(id, &[]));
+        assert_eq!(demoted(&[eu, ["us-1", "us-2", "us-3"].map(witness)].concat()), ["eu-1"], "{levels:?}");
+    }
+}
+
+#[test]
+fn sick_node_is_demoted_before_a_recovering_one() {
     let with = |level| {
         let witness = |id| node(id, &["eu-2"]).suspecting(&["eu-1"], level);
         let eu = ["eu-1", "eu-2", "eu-3"].map(|id| node(id, &[]));
