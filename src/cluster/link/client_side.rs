@@ -291,9 +291,8 @@ impl Role for ClientSide<'_> {
         // Packet loss stalls single connections, whereas a failure silences all of them.
         let silent = stalled.min(path.silence(now));
         let idle_timeout = path.timeout(limits.idle_timeout);
-        let may_recover = path.is_distant() && self.probe_ping.is_none();
-        let stall_timeout = if may_recover { limits.inbound_idle_timeout } else { idle_timeout };
-        if silent >= idle_timeout || stalled >= stall_timeout {
+        let may_recover = path.is_distant() && self.probe_ping.is_none() && quiet < limits.inbound_idle_timeout;
+        if silent >= idle_timeout || (stalled >= idle_timeout && !may_recover) {
             return Err(CloseReason::IdleTimeout);
         }
         if self.channel.is_extra() && pending.len() == 0 && now.duration_since(self.used_at) >= limits.unused_timeout {
