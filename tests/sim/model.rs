@@ -28,7 +28,8 @@ async fn transfer(world: &Arc<World>, direction: Direction) -> Transfer {
     let sent: Vec<u8> = (0..BYTES).map(|at| (at % 251) as u8).collect();
     let (socket, mut remote) = duplex(BYTES);
     let write = async {
-        shape(world.clone(), direction, socket).write_all(&sent).await.unwrap();
+        let addresses = ("192.0.2.1:1".parse().unwrap(), "192.0.2.2:1".parse().unwrap());
+        shape(world.clone(), direction, addresses, socket).write_all(&sent).await.unwrap();
         world.now().as_secs_f64()
     };
     let read = async {

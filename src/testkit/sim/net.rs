@@ -36,8 +36,9 @@ impl SimNet {
         let world = &self.world;
         let mut stream: Box<dyn Stream> = match world.crossing(self.node, remote.ip()) {
             Some(direction) if !world.plan.wan.is_ideal() => {
+                let local = stream.local_addr().expect("the stream is connected");
                 let (reader, writer) = stream.into_split();
-                Box::new(tokio::io::join(reader, wan::shape(world.clone(), direction, writer)))
+                Box::new(tokio::io::join(reader, wan::shape(world.clone(), direction, (local, remote), writer)))
             }
             _ => Box::new(stream),
         };

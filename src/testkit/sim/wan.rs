@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ const MSS: usize = 1_448;
 const SEND_BUFFER: usize = 16 << 10;
 /// Linux's retransmission timeout exceeds the round trip by at least this much (`TCP_RTO_MIN`).
 const MIN_RTO: Duration = Duration::from_millis(200);
-/// Maximum consecutive losses of one segment. Without a bound, no timeout could tell a lossy path from a cut.
+/// Maximum losses in one round trip. Without a bound, no timeout could tell a lossy path from a cut.
 const MAX_LOSSES: u32 = 2;
 
 /// The properties of the network between any two regions, in each direction.
@@ -57,21 +58,52 @@ impl Path {
 /// The source and destination region.
 pub type Direction = (usize, usize);
 
+/// The source and destination address of a segment.
+pub type Addresses = (SocketAddr, SocketAddr);
+
+/// A segment that was lost.
+struct Retransmission {
+    addresses: Addresses,
+    delay: Duration,
+    arrival: Duration,
+}
+
 /// The state of all paths.
 pub(super) struct Wan {
     path: Path,
     random: Mutex<SmallRng>,
     busy_until: Mutex<BTreeMap<Direction, Duration>>,
+    retransmissions: Mutex<Vec<Retransmission>>,
 }
 
 impl Wan {
     pub(super) fn new(seed: u64, path: Path) -> Self {
-        Self { path, random: Mutex::new(SmallRng::seed_from_u64(seed ^ 0x1055)), busy_until: Mutex::default() }
+        Self {
+            path,
+            random: Mutex::new(SmallRng::seed_from_u64(seed ^ 0x1055)),
+            busy_until: Mutex::default(),
+            retransmissions: Mutex::default(),
+        }
     }
 
     /// Decides whether the next packet is lost.
     pub(super) fn loses_packet(&self) -> bool {
         self.random.lock().random_bool(self.path.loss)
+    }
+
+    /// Decides how long loss delays a segment. A reply shares [`MAX_LOSSES`] with the request that has just arrived.
+    fn loss_delay(&self, (from, to): Addresses, now: Duration, sent: Duration) -> Duration {
+        let latency = self.path.latency;
+        let mut recent = self.retransmissions.lock();
+        recent.retain(|it| now <= it.arrival + 2 * STEP);
+        let requests = recent.iter().filter(|it| it.addresses == (to, from) && step_start(it.arrival) <= now);
+        let spent = requests.map(|it| it.delay).max().unwrap_or_default();
+        let limit = retransmission_delay(latency, || true) - spent;
+        let delay = retransmission_delay(latency, || self.loses_packet()).min(limit);
+        if !delay.is_zero() {
+            recent.push(Retransmission { addresses: (from, to), delay, arrival: sent + delay + latency });
+        }
+        delay
     }
 
     /// Queues a segment on a path, and returns when it has been transmitted.
@@ -94,6 +126,7 @@ pub(super) fn retransmission_delay(latency: Duration, mut is_lost: impl FnMut() 
 pub fn shape(
     world: Arc<World>,
     direction: Direction,
+    addresses: Addresses,
     socket: impl AsyncWrite + Unpin + Send + 'static,
 ) -> DuplexStream {
     let mut next_send = Duration::ZERO;
@@ -101,7 +134,7 @@ pub fn shape(
         let wan = &world.wan;
         let sent = wan.reserve(direction, now, length);
         next_send = sent.max(next_send.max(now) + wan.path.pacing(length));
-        Timing { due: sent + retransmission_delay(wan.path.latency, || wan.loses_packet()), next_send }
+        Timing { due: sent + wan.loss_delay(addresses, now, sent), next_send }
     })
 }
 
