@@ -40,7 +40,8 @@
 //! manager, owners and router are always production code, running over turmoil's TCP.
 //!
 //! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted after a cut, so
-//! the connection stays broken until the link detects it. Otherwise a round trip loses at most two packets, and no SYN.
+//! the connection stays broken until the link detects it. Otherwise a round trip is delayed at most as by two losses,
+//! and a SYN is never lost.
 //! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, and its owners send no
 //! deltas, but its other timers keep running.
 //! A sickness does not delay clients. Messages take whole steps of 20 ms, so `cluster.hedge_delay` is raised until no

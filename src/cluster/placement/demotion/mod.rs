@@ -71,7 +71,7 @@ impl Demotions {
                 verdicts.iter().filter_map(|outliers| outliers.get(node)).min_by_key(|verdict| Reverse(verdict.level));
             outliers.extend(highest.map(|demotion| (node.clone(), demotion.clone())));
         }
-        // Nodes that are recovering come last. Ordered by level, they would swap places at every step of their recovery.
+        // Recovering nodes come last. Ordered by level, they would swap places at every step of their recovery.
         // The sort is stable, so ties go by id.
         outliers.sort_by_key(|(_, demotion)| demotion.level < Level::FULL);
         outliers.truncate(nodes.len() / 2);

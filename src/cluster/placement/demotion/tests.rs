@@ -94,7 +94,7 @@ fn gateways_are_judged_by_holders_alone() {
 }
 
 #[test]
-fn two_recovering_nodes_do_not_take_turns() {
+fn order_of_recovering_nodes_ignores_their_levels() {
     for levels in [[3, 3], [2, 3], [2, 2], [1, 2], [1, 1]] {
         let [first, second] = levels.map(|quarters| Level::new(quarters).unwrap());
         let witness = |id| node(id, &[]).suspecting(&["eu-1"], first).suspecting(&["eu-2"], second);
