@@ -39,11 +39,10 @@
 //! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
 //! manager, owners and router are always production code, running over turmoil's TCP.
 //!
-//! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted after a cut, so
-//! the connection stays broken until the link detects it. Otherwise a round trip is delayed at most as by two losses,
-//! and a SYN is never lost.
-//! Only stream payload uses bandwidth. A stall delays a node's messages in both directions, and its owners send no
-//! deltas, but its other timers keep running.
+//! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted
+//! after a cut, so the connection stays broken until the link detects it. Otherwise packet loss adds at most the time
+//! of two consecutive retransmissions to a round trip, and a SYN is never lost. Only stream payload uses bandwidth. A
+//! stall delays a node's messages in both directions, and its owners send no deltas, but its other timers keep running.
 //! A sickness does not delay clients. Messages take whole steps of 20 ms, so `cluster.hedge_delay` is raised until no
 //! healthy reply is overdue, and the mildest sicknesses go unnoticed. WebSockets take one step to any region, lose
 //! nothing, and end at once when their node crashes.

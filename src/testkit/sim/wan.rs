@@ -24,7 +24,7 @@ const MSS: usize = 1_448;
 const SEND_BUFFER: usize = 16 << 10;
 /// Linux's retransmission timeout exceeds the round trip by at least this much (`TCP_RTO_MIN`).
 const MIN_RTO: Duration = Duration::from_millis(200);
-/// Maximum losses in one round trip. Without a bound, no timeout could tell a lossy path from a cut.
+/// Maximum consecutive losses of one segment. Without a bound, no timeout could tell a lossy path from a cut.
 const MAX_LOSSES: u32 = 2;
 
 /// The properties of the network between any two regions, in each direction.
@@ -91,7 +91,10 @@ impl Wan {
         self.random.lock().random_bool(self.path.loss)
     }
 
-    /// Decides how long loss delays a segment. A reply shares [`MAX_LOSSES`] with the request that has just arrived.
+    /// Decides how long loss delays a segment.
+    ///
+    /// A segment counts as a reply if a retransmission has just arrived on its connection. Their combined delay is
+    /// limited to that of [`MAX_LOSSES`] consecutive losses, which is what the timeouts of a link allow for.
     fn loss_delay(&self, (from, to): Addresses, now: Duration, sent: Duration) -> Duration {
         let latency = self.path.latency;
         let mut recent = self.retransmissions.lock();
