@@ -25,6 +25,10 @@ pub(super) struct Assignment {
 /// `TIDINGS_*` variables that are not settings. `TIDINGS_IMAGE` belongs to the Compose file for production.
 const OTHER_VARIABLES: [&str; 4] = ["TIDINGS_CONFIG", "TIDINGS_IMAGE", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
+/// Settings that have been removed, by section and key. They are still accepted, so that an upgraded node starts.
+pub(super) const OBSOLETE: [(&str, &str); 2] =
+    [("emergency", "region_loss_delay"), ("emergency", "region_loss_min_rate")];
+
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {
     let text =
@@ -115,7 +119,8 @@ fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
 
 /// Parses a flag or variable as TOML. Strings need no quotes, so `node.id=7` and `announce.interval=15m` work.
 fn parse_value(section: &str, key: &str, text: &str) -> Value {
-    let takes_string = default_of(section, key).as_str().is_some_and(|default| default != AUTO);
+    let takes_string =
+        !OBSOLETE.contains(&(section, key)) && default_of(section, key).as_str().is_some_and(|default| default != AUTO);
     match text.parse::<Value>() {
         Ok(value) if value.is_str() || !takes_string => value,
         _ => Value::String(text.into()),
@@ -130,15 +135,16 @@ fn find_section(name: &str) -> Result<&'static Section, Problem> {
 }
 
 fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
-    section.keys.iter().find(|key| **key == name).copied().ok_or_else(|| Problem::UnknownKey {
+    accepted_keys().find(|key| *key == (section.name, name)).map(|(_, key)| key).ok_or_else(|| Problem::UnknownKey {
         name: format!("{}.{name}", section.name),
         hint: suggest::key(section.name, name),
     })
 }
 
 fn find_variable(name: &str) -> Option<(&'static str, &'static str)> {
-    SECTIONS
-        .iter()
-        .flat_map(|section| section.keys.iter().map(|key| (section.name, *key)))
-        .find(|(section, key)| suggest::variable_name(section, key) == name)
+    accepted_keys().find(|(section, key)| suggest::variable_name(section, key) == name)
+}
+
+fn accepted_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
+    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key))).chain(OBSOLETE)
 }

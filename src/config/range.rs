@@ -138,8 +138,6 @@ pub(super) static RANGES: &[Range] = &[
     range!(events.max_size, Bytes, 1 << 20, 1 << 40),
     range!(events.retention, Seconds, 60, 365 * 86_400),
     range!(emergency.interval, WholeSeconds, 1, 10_800),
-    range!(emergency.region_loss_delay, Seconds, 0, 86_400),
-    range!(emergency.region_loss_min_rate, Count, 0, 100_000_000),
     range!(emergency.max_requests_per_second, Count, 0, 100_000_000),
     range!(cluster.certificate_validity, WholeSeconds, 20, 315_576_000),
     range!(cluster.partitions, Count, 1, 32_768),

@@ -106,7 +106,7 @@ pub(super) fn example_of(section: &str, key: &str) -> String {
         .filter(|candidate| candidate.name == section)
         .flat_map(Section::documented_keys)
         .find_map(|docs| docs.example.filter(|_| docs.name == key))
-        .map_or_else(|| default_of(section, key).to_string(), String::from)
+        .map_or_else(|| DEFAULTS[section].get(key).map(ToString::to_string).unwrap_or_default(), String::from)
 }
 
 /// Renders the defaults of the [`COMMON_SETTINGS`] as a documented TOML file, with unset keys commented out.

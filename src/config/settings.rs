@@ -39,6 +39,9 @@ pub struct Settings {
     pub cluster: Cluster,
     pub telemetry: Telemetry,
     pub slo: Slo,
+    /// The settings of earlier releases that were given, and have been ignored.
+    #[serde(skip)]
+    pub obsolete: Vec<String>,
 }
 
 impl Settings {
@@ -492,23 +495,11 @@ pub struct Emergency {
     /// Maximum requests per second per node; 0 disables the limit. Excess requests are dropped (UDP) or rejected
     /// (HTTP).
     pub max_requests_per_second: u32,
-    /// How long a region may have no partition holder before emergency mode starts automatically, for 15 minutes at a
-    /// time, so that the other regions can absorb its clients. `"0s"` disables the automatic start.
-    #[serde(with = "humantime_serde")]
-    pub region_loss_delay: Duration,
-    /// Minimum announces per second at a surviving node for emergency mode to start automatically. A cluster with less
-    /// load can absorb the clients of a lost region.
-    pub region_loss_min_rate: u32,
 }
 
 impl Default for Emergency {
     fn default() -> Self {
-        Self {
-            interval: Duration::from_hours(1),
-            max_requests_per_second: 0,
-            region_loss_delay: Duration::from_mins(2),
-            region_loss_min_rate: 1000,
-        }
+        Self { interval: Duration::from_hours(1), max_requests_per_second: 0 }
     }
 }
 

@@ -403,3 +403,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn obsolete_settings_are_ignored_with_a_warning() {
+    let from_file = |text| layers::parse_file(Path::new("f"), text).and_then(|assignments| apply(&assignments));
+    for loaded in [
+        from_file("[emergency]\nregion_loss_delay = \"2m\""),
+        load(None, [("TIDINGS_EMERGENCY__REGION_LOSS_DELAY".into(), "0s".into())], &[]),
+        load(None, [], &["emergency.region_loss_min_rate=20".into()]),
+    ] {
+        let settings = loaded.unwrap();
+        assert_eq!(settings.entries(), Settings::default().entries());
+        assert!(settings.advice()[0].starts_with("emergency.region_loss_"));
+    }
+    assert!(from_file("[emergency]\nregion_loss_min_rate = 99999999999999999999").is_err());
+}

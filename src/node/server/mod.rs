@@ -512,7 +512,7 @@ async fn join(
     claim: &ClaimedIdentity,
     files: Option<Box<dyn PrivateFiles>>,
 ) -> Result<(Option<Arc<dyn PrivateMode>>, Workers), StartError> {
-    let metadata = cluster.map(|cluster| cluster.attach_tables(tables, settings, &core.common.outcomes));
+    let metadata = cluster.map(|cluster| cluster.attach_tables(tables));
     let workers = core.workers.group();
     let node =
         NodeParts { settings, core, tables, cluster_key, cluster: cluster.zip(metadata.as_ref()), workers: &workers };

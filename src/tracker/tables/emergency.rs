@@ -37,8 +37,6 @@ impl Schema for EmergencySchema {
 pub struct EmergencyStatus {
     /// Zero if inactive.
     pub remaining: Duration,
-    /// Time since the last change, if that was a manual stop.
-    pub stopped_ago: Option<Duration>,
     /// Author and reason of the last start or stop.
     pub audit: Option<Audit>,
 }
@@ -72,10 +70,8 @@ impl EmergencyTable {
         let snapshot = self.table.snapshot();
         let now = self.clock.now();
         let last = snapshot.history().next();
-        let stop = last.filter(|change| snapshot.row_count() == 0 && !is_in_future(change.wall_millis(), now));
         EmergencyStatus {
             remaining: self.access.emergency().remaining(now.uptime),
-            stopped_ago: stop.map(|change| Duration::from_millis(now.wall_millis.saturating_sub(change.wall_millis()))),
             audit: last.map(|change| change.audit.clone()),
         }
     }

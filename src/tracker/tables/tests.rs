@@ -114,8 +114,6 @@ fn emergency_from_a_clock_that_was_ahead_is_not_reported_as_active() {
     let open_at = |now| open(Some(dir.path()), WallClock::at(now)).0.emergency;
     open_at(START + YEAR_MILLIS).set(Duration::from_secs(60), audit()).unwrap();
     assert_eq!(open_at(START).status().remaining, Duration::ZERO);
-    open_at(START + YEAR_MILLIS).set(Duration::ZERO, audit()).unwrap();
-    assert_eq!(open_at(START).status().stopped_ago, None, "it would suppress every automatic start");
 }
 
 #[test]

@@ -4,7 +4,6 @@ mod connectivity;
 mod error;
 mod identity;
 mod keys;
-mod lost_regions;
 mod membership;
 mod roster;
 
@@ -25,13 +24,12 @@ use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
-use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, SealedTransport};
+use tidings_cluster::{Conflict, KeyDir, Members, Membership, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
 use tidings_tracker::metadata::MetadataService;
-use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
     Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
 };
@@ -277,23 +275,10 @@ impl Cluster {
         &self.services
     }
 
-    /// Starts replicating the tables and, if configured, starts emergency mode whenever a region is lost.
-    pub(crate) fn attach_tables(
-        &self,
-        tables: &Tables,
-        settings: &Settings,
-        outcomes: &Arc<Outcomes>,
-    ) -> MetadataService {
+    /// Starts replicating the tables.
+    pub(crate) fn attach_tables(&self, tables: &Tables) -> MetadataService {
         let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
         self.services.register(service.clone());
-        if !settings.emergency.region_loss_delay.is_zero() {
-            let me = NodeId::from(settings.node.id.as_str());
-            let state =
-                (self.status.clone(), me, settings.emergency.clone(), tables.emergency.clone(), outcomes.clone());
-            self.workers.spawn("lost-regions", state, |(status, me, settings, emergency, outcomes)| {
-                lost_regions::watch(status, me, settings, emergency, outcomes)
-            });
-        }
         service
     }
 
