@@ -6,8 +6,9 @@ use std::time::Duration;
 
 /// A wake-up later than this counts as a pause.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// Minimum time for which failure detection is suspended after a pause.
-const MIN_HOLD: Duration = Duration::from_secs(3);
+/// Time for which failure detection is suspended after a pause. However long that was, a few rounds of gossip bring
+/// new heartbeats.
+const HOLD: Duration = Duration::from_secs(3);
 
 /// Detects pauses from late wake-ups of a periodic task. All times are uptimes.
 #[derive(Debug)]
@@ -25,8 +26,8 @@ impl PauseGuard {
         Self { period, last: now, held_until: now, pauses: 0 }
     }
 
-    /// Records a wake-up. If it is over a second late, returns the delay and suspends failure detection for twice the
-    /// delay, but at least three seconds.
+    /// Records a wake-up. If it is over a second late, returns the delay and suspends failure detection for three
+    /// seconds.
     pub fn wake(&mut self, now: Duration) -> Option<Duration> {
         let late = now.saturating_sub(self.last).saturating_sub(self.period);
         self.last = self.last.max(now);
@@ -34,7 +35,7 @@ impl PauseGuard {
             return None;
         }
         self.pauses += 1;
-        self.hold(now, MIN_HOLD.max(2 * late));
+        self.hold(now, HOLD);
         Some(late)
     }
 
@@ -73,12 +74,12 @@ mod tests {
     }
 
     #[test]
-    fn hold_scales_with_pause() {
-        for (pause, hold) in [(1_001, 3_000), (1_500, 3_000), (1_600, 3_200), (60_000, 120_000)] {
+    fn hold_does_not_depend_on_the_pause() {
+        for pause in [1_001, 60_000] {
             let mut guard = PauseGuard::new(Duration::from_millis(250), Duration::ZERO);
             let woken = Duration::from_millis(250 + pause);
             assert_eq!(guard.wake(woken), Some(Duration::from_millis(pause)));
-            let end = woken + Duration::from_millis(hold);
+            let end = woken + HOLD;
             assert!(guard.holds(end - Duration::from_millis(1)), "{pause}");
             assert!(!guard.holds(end), "{pause}");
             assert_eq!(guard.pauses(), 1);
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn short_pause_keeps_longer_hold() {
         let mut guard = PauseGuard::new(Duration::ZERO, Duration::ZERO);
-        guard.wake(Duration::from_secs(10));
+        guard.hold(Duration::ZERO, Duration::from_secs(30));
         guard.wake(Duration::from_secs(12));
         assert!(guard.holds(Duration::from_secs(29)));
         assert!(!guard.holds(Duration::from_secs(30)));
