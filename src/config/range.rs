@@ -147,7 +147,7 @@ pub(super) static RANGES: &[Range] = &[
     range!(cluster.weight, Count, 0, 100),
     range!(cluster.hedge_delay, Millis, 1, 10_000),
     range!(cluster.request_timeout, Millis, 10, 10_000),
-    // Gossip retains a dead node for slightly more than three times the maximum.
+    // Gossip retains a dead node for longer than the maximum.
     range!(cluster.rebalance_delay, Seconds, 1, 300),
     range!(cluster.leave_timeout, Seconds, 0, 3600),
     range!(telemetry.trace_buffer_size, Bytes, 0, 1 << 30),
