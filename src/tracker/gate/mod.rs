@@ -95,6 +95,13 @@ impl<'a> Gate<'a> {
         Self { access, admission: Admission::new(access, received), outcomes, authorizer, received }
     }
 
+    /// Dates the requests back to the uptime `received`. Rate limits keep the present time, because they would take the
+    /// wait for a debt.
+    #[inline]
+    pub(crate) fn received_at(self, received: Duration) -> Self {
+        Self { received, ..self }
+    }
+
     #[inline]
     pub fn admission(&self) -> &Admission<'a> {
         &self.admission

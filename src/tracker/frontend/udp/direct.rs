@@ -214,7 +214,7 @@ impl UdpFrontend {
         let mut start = 0;
         while start < count {
             let (end, waited) = self.arrived_together(start..count);
-            self.handle_datagrams(start..end, Now { uptime: now.uptime.saturating_sub(waited), ..now });
+            self.handle_datagrams(start..end, now, waited);
             start = end;
         }
     }
@@ -231,13 +231,13 @@ impl UdpFrontend {
         (end, self.receiver.waited(end - 1))
     }
 
-    /// Handles datagrams that were `received` together.
-    fn handle_datagrams(&mut self, datagrams: Range<usize>, received: Now) {
+    /// Handles datagrams that have arrived together, and have `waited` until `now`.
+    fn handle_datagrams(&mut self, datagrams: Range<usize>, now: Now, waited: Duration) {
         let mut connects = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
-        let handler = Handler::new(&context, received, context.reply_bytes);
+        let handler = Handler::new(&context, now, waited, context.reply_bytes);
         if handler.lists().filters_torrents() {
             self.info_hashes.clear();
             for at in datagrams.clone() {
@@ -268,7 +268,8 @@ impl UdpFrontend {
         writer.promise_flush();
         drop(writer);
 
-        let times = BatchTimes { dispatched: context.traces.now(), ..BatchTimes::at(received.uptime) };
+        let times =
+            BatchTimes { dispatched: context.traces.now(), ..BatchTimes::at(now.uptime.saturating_sub(waited)) };
         self.announces.dispatch(&snapshot, &outbox, times);
     }
 

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_common::clock::Now;
@@ -29,6 +30,8 @@ pub(super) struct Handler<'a> {
     connection_ids: Guard<Arc<ConnectionIds>>,
     gate: Gate<'a>,
     now: Now,
+    /// The uptime at which the datagrams arrived.
+    received: Duration,
     /// Excludes any proxy header.
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
@@ -84,12 +87,16 @@ enum Work {
 }
 
 impl<'a> Handler<'a> {
-    pub(super) fn new(context: &'a UdpContext, now: Now, max_reply_bytes: usize) -> Self {
+    /// Creates a handler for datagrams that have `waited` until `now`.
+    pub(super) fn new(context: &'a UdpContext, now: Now, waited: Duration, max_reply_bytes: usize) -> Self {
+        let received = now.uptime.saturating_sub(waited);
         Self {
             context,
             connection_ids: context.connection_ids.load(),
-            gate: Gate::new(&context.access, &context.outcomes, context.authorizer.as_ref(), now.uptime),
+            gate: Gate::new(&context.access, &context.outcomes, context.authorizer.as_ref(), now.uptime)
+                .received_at(received),
             now,
+            received,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
             seeks_trace: context.outcomes.watches.any(now.uptime) || context.traces.is_sample_due(now.uptime),
@@ -164,7 +171,7 @@ impl<'a> Handler<'a> {
         // Monitors often repeat one scrape.
         if is_served
             && disposition.action() != Action::Scrape
-            && let Some(weight) = repeats.check(datagram, source, self.now.uptime)
+            && let Some(weight) = repeats.check(datagram, source, self.received)
         {
             self.record_repeat(datagram, source.ip(), weight);
         }
@@ -174,7 +181,7 @@ impl<'a> Handler<'a> {
     fn record_repeat(&self, datagram: &[u8], ip: IpAddr, weight: u64) {
         let request = match udp::parse_request(datagram) {
             Ok(Request::Announce(announce)) => self.describe(&announce, ip),
-            _ => outcomes::Request::other(Action::Connect, Caller::udp(ip), self.now.uptime),
+            _ => outcomes::Request::other(Action::Connect, Caller::udp(ip), self.received),
         };
         self.context.outcomes.warn_of_retransmission(&request, weight);
     }
@@ -261,7 +268,7 @@ impl<'a> Handler<'a> {
     }
 
     fn describe(&self, request: &udp::Announce<'_>, ip: IpAddr) -> outcomes::Request {
-        outcomes::Request::announce(Caller::udp(ip), self.normalize(request, ip), BatchTimes::at(self.now.uptime))
+        outcomes::Request::announce(Caller::udp(ip), self.normalize(request, ip), BatchTimes::at(self.received))
     }
 
     #[inline]
@@ -278,7 +285,7 @@ impl<'a> Handler<'a> {
     /// Records a datagram from an unverified address, which gets no reply.
     #[cold]
     fn record(&self, action: Action, ip: IpAddr, refusal: Refusal) {
-        let request = outcomes::Request::other(action, Caller::udp(ip), self.now.uptime);
+        let request = outcomes::Request::other(action, Caller::udp(ip), self.received);
         self.gate.record(&request, &unverified(ip), refusal);
     }
 

@@ -75,7 +75,7 @@ impl ProxiedFrontend {
             repeats.count(1, now.uptime);
             backlog.report(&self.context.access, now.uptime);
             let disposition = {
-                let handler = Handler::new(&self.context, now, self.context.reply_bytes - HEADER_LEN);
+                let handler = Handler::new(&self.context, now, Duration::ZERO, self.context.reply_bytes - HEADER_LEN);
                 let disposition = handler.handle(datagram, client.ip(), None);
                 handler.check_repeat(&mut repeats, &disposition, datagram, client);
                 if sampler.sample(1).next().is_some() {
