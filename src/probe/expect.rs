@@ -85,7 +85,8 @@ pub(crate) fn warnings(reply: &Reply, own_port: u16) -> Vec<String> {
     if reply.peers.iter().enumerate().any(|(at, peer)| reply.peers[..at].contains(peer)) {
         warnings.push("a peer is returned twice".into());
     }
-    if !USUAL_INTERVALS.contains(&reply.interval) {
+    // A leecher that finds no seeder is asked to return early.
+    if !USUAL_INTERVALS.contains(&reply.interval) && reply.seeders != Some(0) {
         warnings.push(format!("interval of {} s is outside the usual 300 to 10800 s", reply.interval));
     }
     if let Some(min) = reply.min_interval.filter(|min| *min > reply.interval) {

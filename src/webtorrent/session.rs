@@ -11,7 +11,7 @@ use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{Caller, Parent};
-use tidings_tracker::access::{Charge, Freshness, RawAnnounce, Refusal};
+use tidings_tracker::access::{Charge, RawAnnounce, Refusal, ReplyKind};
 use tidings_tracker::gate::{Address, Exchange, Gate, Operation, Sender};
 
 use super::inbox::{Arrival, Inbox};
@@ -231,7 +231,7 @@ impl Session {
     /// Returns the announce interval in seconds.
     fn interval(&self, now: Duration) -> u32 {
         let random = (self.tracker.random)() as u32;
-        self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(Freshness::Fresh, random)
+        self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(ReplyKind::Normal, random)
     }
 
     fn refuse(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {

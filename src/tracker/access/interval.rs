@@ -1,5 +1,6 @@
 //! Selection of the announce interval in replies.
 
+use tidings_protocol::{Announce, Counts, Event};
 use tidings_telemetry::trace::names::key;
 
 use crate::outcomes::TraceSlot;
@@ -9,28 +10,33 @@ const MIN_INTERVAL: u32 = 300;
 /// Maximum interval that clients accept, in seconds.
 const MAX_INTERVAL: u32 = 10_800;
 
-/// Ratio of the normal interval to that of a stale reply: two minutes by default, longer in emergency mode.
+/// Ratio of the normal interval to the short one: two minutes by default, longer in emergency mode.
 const RETRY_DIVISOR: u32 = 15;
-/// Lower bound for the interval of a stale reply, in seconds, unless half the normal one is shorter.
+/// Lower bound for the short interval, in seconds, unless half the normal one is shorter.
 const MIN_RETRY_INTERVAL: u32 = 30;
 /// Ratio of an interval to its greatest jitter.
 const JITTER_DIVISOR: u32 = 10;
-/// The same for a stale reply.
+/// The same for the short interval.
 const RETRY_JITTER_DIVISOR: u32 = 4;
 
 /// The quality of a reply, which determines how soon the client should announce again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
+pub enum ReplyKind {
     /// From a holder.
-    Fresh,
+    Normal,
+    /// From a holder, to a leecher that starts in a public swarm without a seeder. A seeder that arrives later cannot
+    /// connect to a leecher behind NAT, which therefore has to ask again.
+    NoSeeder,
     /// The reply may lack peers, because no holder was reachable or the client has been kept out of the swarm.
     Stale,
 }
 
-impl Freshness {
-    /// Returns [`Self::Stale`] if `is_stale`.
-    pub fn of(is_stale: bool) -> Self {
-        if is_stale { Self::Stale } else { Self::Fresh }
+impl ReplyKind {
+    /// Returns the kind of a holder's reply to a public announce. `counts` are those of the reply.
+    #[inline]
+    pub(crate) fn of(announce: &Announce, counts: Counts) -> Self {
+        let starts_download = announce.event == Event::Started && !announce.seeder;
+        if starts_download && counts.seeders == 0 { Self::NoSeeder } else { Self::Normal }
     }
 }
 
@@ -40,6 +46,7 @@ pub enum IntervalReason {
     Normal,
     Emergency,
     Retry,
+    NoSeeder,
 }
 
 impl IntervalReason {
@@ -49,6 +56,7 @@ impl IntervalReason {
             Self::Normal => "normal",
             Self::Emergency => "emergency",
             Self::Retry => "retry",
+            Self::NoSeeder => "no_seeder",
         }
     }
 
@@ -58,6 +66,7 @@ impl IntervalReason {
             Self::Normal => "announce.interval applies",
             Self::Emergency => "emergency mode is on, so emergency.interval applies",
             Self::Retry => "the reply may lack peers, so the client should ask again soon",
+            Self::NoSeeder => "the torrent has no seeder yet, so a leecher that starts should ask again soon",
         }
     }
 }
@@ -80,20 +89,21 @@ impl AnnounceIntervals {
     }
 
     /// Returns why [`Self::choose`] returns what it does.
-    pub fn reason(self, freshness: Freshness) -> IntervalReason {
-        match freshness {
-            Freshness::Fresh => self.basis,
-            Freshness::Stale => IntervalReason::Retry,
+    pub fn reason(self, kind: ReplyKind) -> IntervalReason {
+        match kind {
+            ReplyKind::Normal => self.basis,
+            ReplyKind::NoSeeder => IntervalReason::NoSeeder,
+            ReplyKind::Stale => IntervalReason::Retry,
         }
     }
 
     /// Like [`Self::choose`], and records the interval if the announce is traced.
     #[inline]
-    pub(crate) fn choose_traced(self, freshness: Freshness, random: u32, trace: &mut TraceSlot) -> u32 {
-        let interval = self.choose(freshness, random);
+    pub(crate) fn choose_traced(self, kind: ReplyKind, random: u32, trace: &mut TraceSlot) -> u32 {
+        let interval = self.choose(kind, random);
         if let Some(trace) = trace.get() {
             trace.root().set_once(key::INTERVAL, i64::from(interval));
-            trace.root().set_once(key::INTERVAL_REASON, self.reason(freshness).label());
+            trace.root().set_once(key::INTERVAL_REASON, self.reason(kind).label());
         }
         interval
     }
@@ -103,10 +113,10 @@ impl AnnounceIntervals {
     /// Jitter of ±10 % spreads out clients that started together (trap 27), and of ±25 % those that retry after an
     /// outage. It never takes an interval out of the range that clients and tracker lists accept.
     #[inline]
-    pub fn choose(self, freshness: Freshness, random: u32) -> u32 {
-        let (interval, spread) = match freshness {
-            Freshness::Fresh => (self.normal, self.normal / JITTER_DIVISOR),
-            Freshness::Stale => {
+    pub fn choose(self, kind: ReplyKind, random: u32) -> u32 {
+        let (interval, spread) = match kind {
+            ReplyKind::Normal => (self.normal, self.normal / JITTER_DIVISOR),
+            ReplyKind::NoSeeder | ReplyKind::Stale => {
                 let retry = (self.normal / RETRY_DIVISOR).max(MIN_RETRY_INTERVAL).min(self.normal.div_ceil(2));
                 (retry, retry / RETRY_JITTER_DIVISOR)
             }
@@ -127,7 +137,7 @@ mod tests {
     fn trap_27_jitter_stays_in_the_accepted_range() {
         for (normal, range) in [(300, [300, 330]), (320, [300, 352]), (100, [90, 110]), (10_800, [9_720, 10_800])] {
             let intervals = AnnounceIntervals::new(normal);
-            assert_eq!([0, u32::MAX].map(|random| intervals.choose(Freshness::Fresh, random)), range, "{normal}");
+            assert_eq!([0, u32::MAX].map(|random| intervals.choose(ReplyKind::Normal, random)), range, "{normal}");
         }
     }
 
@@ -135,7 +145,7 @@ mod tests {
     fn stale_reply_has_short_interval() {
         for (normal, range) in [(1800, [90, 150]), (3600, [180, 300]), (300, [23, 37]), (8, [3, 5]), (1, [1, 1])] {
             let intervals = AnnounceIntervals::new(normal);
-            assert_eq!([0, u32::MAX].map(|random| intervals.choose(Freshness::Stale, random)), range, "{normal}");
+            assert_eq!([0, u32::MAX].map(|random| intervals.choose(ReplyKind::Stale, random)), range, "{normal}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) use bans::BanList;
 pub use bans::Bans;
 pub(crate) use client_stats::{ClientStats, software};
 pub use emergency::Emergency;
-pub use interval::{AnnounceIntervals, Freshness, IntervalReason};
+pub use interval::{AnnounceIntervals, IntervalReason, ReplyKind};
 use ipnet::IpNet;
 pub use list_file::{ListError, first_field, read_list, without_comment};
 pub(crate) use networks::Networks;

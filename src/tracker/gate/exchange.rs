@@ -10,7 +10,7 @@ use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{Caller, ErrorType, SamplingReason};
 
 use super::{Permit, Served};
-use crate::access::Refusal;
+use crate::access::{Refusal, ReplyKind};
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
 use crate::router::{Router, Unavailable};
 
@@ -74,6 +74,17 @@ impl Exchange {
             (Err(refusal), _) => self.refuse(refusal.reason()),
         }
         result
+    }
+
+    /// Returns the kind of the reply that [`Self::serve`] has produced for `announce`.
+    pub(crate) fn reply_kind(&self, announce: &Announce, served: &Served) -> ReplyKind {
+        match &served.reply {
+            // The client has been kept out of the swarm.
+            _ if served.warning.is_some() => ReplyKind::Stale,
+            Some(reply) if reply.stale => ReplyKind::Stale,
+            Some(reply) if self.permit.is_none() => ReplyKind::of(announce, reply.counts),
+            _ => ReplyKind::Normal,
+        }
     }
 
     /// Sends an announce to the owner of its swarm, on behalf of `user` if there is one, and waits for the reply.

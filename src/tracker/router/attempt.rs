@@ -19,7 +19,6 @@ use tidings_telemetry::trace::{Bypass, ErrorType, ReplySource, RequestTrace, Sam
 use super::budget::{Budget, allowance};
 use super::forward::{Forwarding, Ticket};
 use super::stale::SwarmReply;
-use crate::access::Freshness;
 use crate::partition::{AnnounceRequest, ReplyData, ReplyWriter, Route, Routes};
 
 /// How often an announce gets a later time. More conflicts mean that its client announces concurrently.
@@ -242,7 +241,7 @@ impl Attempt {
                 to_cache.push(SwarmReply { hash: request.hash, family: peer.family(), audience, counts, peers });
             }
             request.source = entry.ticket.source;
-            let interval = request.choose_interval(intervals, Freshness::Fresh, rand::random());
+            let interval = request.choose_interval(intervals, counts, rand::random());
             request.answer(&ReplyData { counts, peers, interval, write, from }, &mut out);
         }
         drop(slots);

@@ -11,7 +11,7 @@ use tidings_swarm::{
     AddressFamily, Explanation, FoundPeer, PeerCount, Requester, Role, Second, Store, SwarmKey, Withheld,
 };
 use tidings_telemetry::outcome::{Outcome, Reason};
-use tidings_tracker::access::Freshness;
+use tidings_tracker::access::ReplyKind;
 use tidings_tracker::outcomes::Subject;
 use tokio::time::timeout;
 
@@ -186,10 +186,12 @@ fn answer(
             answer.returned = explanation.returned;
             answer.lacks_seeder &= explanation.available_seeders() == 0;
             answer.withheld = explanation.withheld().map(|(reason, count)| withheld(reason, count)).collect();
-            answer.interval = Some(interval(context, Freshness::Fresh));
+            let awaits_seeder = asker.origin != Origin::Stored && all.seeders == 0 && !context.settings.private.enabled;
+            let kind = if awaits_seeder { ReplyKind::NoSeeder } else { ReplyKind::Normal };
+            answer.interval = Some(interval(context, kind));
         }
         // The announce succeeds with a warning.
-        Some(Outcome::Ok) => answer.interval = Some(interval(context, Freshness::Stale)),
+        Some(Outcome::Ok) => answer.interval = Some(interval(context, ReplyKind::Stale)),
         Some(_) => {}
     }
     Some(answer)
@@ -199,12 +201,12 @@ fn withheld(reason: Withheld, PeerCount { peers, seeders }: PeerCount) -> Withhe
     WithheldPeers { reason: reason.label().into(), explanation: reason.explanation().into(), peers, seeders }
 }
 
-fn interval(context: &Context, freshness: Freshness) -> AnswerInterval {
+fn interval(context: &Context, kind: ReplyKind) -> AnswerInterval {
     let intervals = context.http.access.emergency().intervals(context.clock.uptime());
-    let reason = intervals.reason(freshness);
+    let reason = intervals.reason(kind);
     AnswerInterval {
-        min_seconds: intervals.choose(freshness, 0),
-        max_seconds: intervals.choose(freshness, u32::MAX),
+        min_seconds: intervals.choose(kind, 0),
+        max_seconds: intervals.choose(kind, u32::MAX),
         reason: reason.label().into(),
         explanation: reason.explanation().into(),
     }

@@ -10,7 +10,7 @@ use tidings_protocol::{Announce, AnnounceReply, Event, Family, health_check};
 use tidings_telemetry::outcome::Action;
 
 use super::context::HttpContext;
-use crate::access::{Freshness, RawAnnounce, Refusal};
+use crate::access::{RawAnnounce, Refusal};
 use crate::gate::{Exchange, Operation, Sender};
 
 /// Retry delay for rate-limited requests and unavailable owners (BEP 31), in seconds. libtorrent ignores shorter ones.
@@ -76,6 +76,7 @@ impl HttpAnnounce {
             _ => (serving.await, Vec::new()),
         };
         let served = served?;
+        let kind = exchange.reply_kind(&announce, &served);
         if served.reply.is_none() {
             ipv4.clear();
         }
@@ -85,10 +86,8 @@ impl HttpAnnounce {
         }
         reply.counts.completed = reply.counts.completed.max(served.completed);
 
-        // A warning means that the client has been kept out of the swarm, so it should ask again soon.
-        let freshness = Freshness::of(reply.stale || served.warning.is_some());
         let intervals = access.emergency().intervals(exchange.received());
-        let interval = intervals.choose_traced(freshness, random(), &mut exchange.trace);
+        let interval = intervals.choose_traced(kind, random(), &mut exchange.trace);
         let fields = bencode::AnnounceReply {
             counts: reply.counts,
             interval,

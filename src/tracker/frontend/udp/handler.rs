@@ -16,7 +16,7 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
 use super::repeats::Repeats;
-use crate::access::{AccessLists, Cost, Freshness, Payer, RawAnnounce, Refusal};
+use crate::access::{AccessLists, Cost, Payer, RawAnnounce, Refusal};
 use crate::gate::{Address, AnnounceUrl, Channel, Credential, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
 
@@ -375,10 +375,10 @@ impl Pending {
         match work {
             Work::Announce(announce) => {
                 let served = exchange.serve(&context.router, announce).await.ok()?;
+                let kind = exchange.reply_kind(&announce, &served);
                 let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-                let freshness = Freshness::of(reply.stale || served.warning.is_some());
                 let intervals = context.access.emergency().intervals(exchange.received());
-                let interval = intervals.choose_traced(freshness, rand::random(), &mut exchange.trace);
+                let interval = intervals.choose_traced(kind, rand::random(), &mut exchange.trace);
                 udp::write_announce(out, transaction_id, interval, &reply.counts);
                 out.extend_from_slice(&reply.peers.compact);
             }

@@ -31,7 +31,7 @@ use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow
 use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
-use crate::access::{Bans, Emergency, Freshness};
+use crate::access::{Bans, Emergency, ReplyKind};
 use crate::net::outbox::Outbox;
 use crate::outcomes::{Outcomes, served_from};
 use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
@@ -304,10 +304,12 @@ impl OwnerState {
                 && let AnnounceReplyTo::Udp(client) = &request.reply_to
                 && let Some(writer) = &mut out.udp
             {
-                let interval = intervals.choose(Freshness::Fresh, jitter);
                 let mut refused_by = None;
                 writer.reply(client.socket, &client.endpoint, |out| {
-                    let head = |counts, out: &mut _| udp::write_announce(out, client.transaction_id, interval, &counts);
+                    let head = |counts, out: &mut _| {
+                        let interval = intervals.choose(ReplyKind::of(&request.announce, counts), jitter);
+                        udp::write_announce(out, client.transaction_id, interval, &counts);
+                    };
                     refused_by = self.apply(request, now, random, out, head).refused_by;
                 });
                 out.tally.add(&request.announce, request.source);
@@ -336,7 +338,7 @@ impl OwnerState {
                 }
                 _ => (counts, &peers, ReplySource::Local),
             };
-            let interval = request.choose_interval(intervals, Freshness::of(is_stale), jitter);
+            let interval = request.choose_interval(intervals, counts, jitter);
             let answer = ReplyData { counts, peers, interval, write, from };
             let replica = if changed { self.replica_to_wait_for(&request) } else { None };
             match replica {

@@ -16,7 +16,7 @@ use super::actor::OwnerState;
 use super::deltas::DeltaBatch;
 use super::partitions::Partitions;
 use super::reply::PartialReplies;
-use crate::access::{AnnounceIntervals, Freshness};
+use crate::access::{AnnounceIntervals, ReplyKind};
 use crate::net::Endpoint;
 use crate::outcomes::{Outcomes, Request, TraceSlot};
 use crate::partition::ExportedAnnounce;
@@ -139,10 +139,11 @@ impl AnnounceRequest {
 
     /// Returns the interval for a UDP client's reply. Other replies get theirs from the frontend, which traces it.
     #[inline]
-    pub(crate) fn choose_interval(&mut self, intervals: AnnounceIntervals, freshness: Freshness, random: u32) -> u32 {
+    pub(crate) fn choose_interval(&mut self, intervals: AnnounceIntervals, counts: Counts, random: u32) -> u32 {
+        let kind = if self.source == Source::Stale { ReplyKind::Stale } else { ReplyKind::of(&self.announce, counts) };
         match self.reply_to {
-            AnnounceReplyTo::Udp(_) => intervals.choose_traced(freshness, random, &mut self.trace),
-            _ => intervals.choose(freshness, random),
+            AnnounceReplyTo::Udp(_) => intervals.choose_traced(kind, random, &mut self.trace),
+            _ => intervals.choose(kind, random),
         }
     }
 
