@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 use super::Private;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for another node to fetch the last write of a node that no longer serves, and is expected back.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that first hears of others this soon after its start is not ready until it has caught up with them.
 const STARTUP: Duration = Duration::from_secs(30);
 /// After this long, it serves anyway, because the others may be waiting for it in the same way.
@@ -230,34 +232,51 @@ impl Private {
         result
     }
 
-    /// Waits up to `patience` for a node that stays to have the last announces and writes. Call it after the frontends
-    /// have stopped.
+    /// Waits up to `patience` for a node that stays to have the last announces and writes. It always runs
+    /// `stop_serving`, which must stop the frontends. A node that merely stops does its waiting before that.
     ///
     /// After [`Self::prepare_to_leave`], it also strikes this node off the roster. A node that merely stops stays on it,
     /// because it may start again while the others are down, and then has announces that they must wait for.
     ///
     /// # Errors
     /// If no such node is found. The others then keep expecting this one.
-    pub async fn hand_over(&self, patience: Duration) -> Result<(), HandoverError> {
+    pub async fn hand_over(
+        &self,
+        patience: Duration,
+        stop_serving: impl Future<Output = ()>,
+    ) -> Result<(), HandoverError> {
         let is_final = self.accounting.update_profile(|profile| profile.is_leaving = true).await.is_leaving;
+        let unreplicated = || self.accounting.metrics().local.load(Relaxed);
+        let unreplicated_before = unreplicated();
+        let through = self.accounting.latest();
+        let confirmed = self.wait_for_successor(through, if is_final { Duration::ZERO } else { patience }).await;
+        stop_serving.await;
         self.accounting.flush().await;
-        match self.wait_for_successor(self.accounting.latest(), patience).await {
-            Ok(()) if is_final => self.resign(None, patience).await,
-            Ok(()) => {
-                let mut row = self.roster.get(&self.me);
-                if let Some(Expectation::Running { has_handed_over, .. }) = &mut row {
-                    *has_handed_over = true;
-                }
-                self.resign(row, patience).await
-            }
-            // The operator was told that the disk is no longer needed.
-            Err(HandoverError::Alone) if is_final => Err(HandoverError::Pending),
-            Err(error) => Err(error),
+        if is_final {
+            // The operator was told that the disk is no longer needed, so even being alone deserves a warning.
+            self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)?;
+            return self.resign(None, self.accounting.latest(), patience).await;
         }
+        confirmed?;
+        // The later announces need no comparison, which takes seconds, if another node stored each before its reply.
+        if unreplicated() > unreplicated_before {
+            return Err(HandoverError::Pending);
+        }
+        let mut row = self.roster.get(&self.me);
+        if let Some(Expectation::Running { has_handed_over, .. }) = &mut row {
+            *has_handed_over = true;
+        }
+        self.resign(row, through, RESIGN_TIMEOUT).await
     }
 
-    /// Sets or deletes this node's `row` in the roster, ends all writes, and waits for a node that stays to have those too.
-    async fn resign(&self, row: Option<Expectation>, patience: Duration) -> Result<(), HandoverError> {
+    /// Sets or deletes this node's `row` in the roster, ends all writes, and waits for a node that stays to have those and
+    /// the announces up to `through`.
+    async fn resign(
+        &self,
+        row: Option<Expectation>,
+        through: LedgerTime,
+        patience: Duration,
+    ) -> Result<(), HandoverError> {
         let tables = self.tables.clone();
         let roster = self.roster.clone();
         let me = self.me.clone();
@@ -269,7 +288,7 @@ impl Private {
         let Ok(Ok(())) = timeout(patience, self.tables.volume().run(close)).await else {
             return Err(HandoverError::Pending);
         };
-        self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)
+        self.wait_for_successor(through, patience).await.map_err(|_| HandoverError::Pending)
     }
 
     async fn wait_for_successor(&self, through: LedgerTime, patience: Duration) -> Result<(), HandoverError> {

@@ -11,6 +11,7 @@ use tidings_admin::ClusterView;
 use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_common::record_log::LogError;
+use tidings_common::task::BoxFuture;
 use tidings_node::backup::Kept;
 use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
 use tidings_node::server::{Node, StartError};
@@ -120,8 +121,8 @@ impl PrivateMode for Private {
         node.workers.spawn("private-lifecycle", (self, current), |(private, it)| private.run_lifecycle(it));
     }
 
-    async fn after_serving(&self) {
-        if self.hand_over(HANDOVER_TIMEOUT).await == Err(HandoverError::Pending) {
+    async fn shut_down(&self, stop_serving: BoxFuture<'_, ()>) {
+        if self.hand_over(HANDOVER_TIMEOUT, stop_serving).await == Err(HandoverError::Pending) {
             tracing::warn!(
                 event = "handover_incomplete",
                 "no other node has confirmed that it has all users and totals; keep this node's data directory"

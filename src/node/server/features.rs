@@ -14,6 +14,7 @@ use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Services;
 use tidings_common::clock::Clock;
+use tidings_common::task::BoxFuture;
 use tidings_config::Settings;
 use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::UpgradeHandler;
@@ -134,8 +135,8 @@ pub trait PrivateMode: Authorizer + Users + Any {
     /// Runs once the node has joined its cluster, if it has one, and before it serves clients.
     async fn before_serving(self: Arc<Self>, node: NodeParts<'_>);
 
-    /// Runs once the frontends of a stopping node have drained, while it still has its links.
-    async fn after_serving(&self);
+    /// Hands over the users and totals of a stopping node, and runs `stop_serving` as late as it can.
+    async fn shut_down(&self, stop_serving: BoxFuture<'_, ()>);
 
     /// Completes if the ledger has crashed, without which the node must stop.
     async fn failed(&self);

@@ -331,8 +331,8 @@ impl Node {
         self.depart(Departure::Stop).await;
     }
 
-    /// Shuts down: turns unready, has other nodes take over, drains the frontends, hands over the records, and completes
-    /// the snapshot.
+    /// Shuts down: turns unready, hands over the records while it still serves, drains the frontends, flushes the last
+    /// changes, and completes the snapshot.
     pub async fn depart(self, departure: Departure) {
         self.enrollment.stop().await;
         if departure != Departure::Isolated {
@@ -342,22 +342,25 @@ impl Node {
             // First, so that the remaining clients are still served from this node's partitions.
             tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
         }
+        let mut unconfirmed = 0;
         if let Some(cluster) = &self.cluster {
-            if departure == Departure::Leave {
-                cluster.leave().await;
-            }
-            cluster.withdraw().await;
+            unconfirmed += cluster.withdraw(departure, self.snapshots.is_some()).await;
         }
-        self.background.stop().await;
-        self.threads.stop_frontends().await;
-        tracing::debug!(event = "frontends_stopped", "frontends stopped");
-        if let Some(private) = &self.private {
-            private.after_serving().await;
+        let stop_serving = async {
+            self.background.stop().await;
+            self.threads.stop_frontends().await;
+            tracing::debug!(event = "frontends_stopped", "frontends stopped");
+            if let Some(cluster) = &self.cluster {
+                unconfirmed += cluster.flush().await;
+            }
+        };
+        match &self.private {
+            Some(private) => private.shut_down(stop_serving.boxed()).await,
+            None => stop_serving.await,
         }
         self.accounting.stop().await;
 
         if let Some(cluster) = self.cluster {
-            let unconfirmed = cluster.hand_over(departure).await;
             report_handover(unconfirmed, self.snapshots.is_some(), departure);
             cluster.stop().await;
         }

@@ -170,6 +170,8 @@ impl Threads {
 
     /// Stops accepting datagrams and connections, and drains the open connections.
     pub(crate) async fn stop_frontends(&self) {
+        // First, so that UDP clients do not wait for a slow connection.
+        self.http_frontends.stop().await;
         if let Some(scaler) = &self.scaler {
             scaler.release_sockets();
         }
@@ -178,7 +180,6 @@ impl Threads {
         for outbox in self.outboxes() {
             outbox.flush();
         }
-        self.http_frontends.stop().await;
     }
 
     /// Stops the threads, dropping all their tasks, and waits for them to exit.

@@ -194,7 +194,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let serving = tokio::spawn(frontend.serve(stopped));
 
     let mut withdrawal = None;
-    let departure = loop {
+    let (departure, unconfirmed) = loop {
         tokio::select! {
             biased;
             command = received.recv() => match command {
@@ -203,10 +203,13 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
                     fail_owner(&core, tracker.as_deref(), owner).await;
                     custody::excuse_loss(&world, node);
                 }
-                Some(Command::Depart(departure)) => withdrawal = Some(withdraw(&cluster, departure).boxed()),
+                Some(Command::Depart(departure)) => {
+                    let withdrawn = cluster.withdraw(departure, world.plan.disks.contains(&node));
+                    withdrawal = Some(withdrawn.map(move |unconfirmed| (departure, unconfirmed)).boxed());
+                }
                 None => return Ok(()),
             },
-            Some(departure) = OptionFuture::from(withdrawal.as_mut()) => break departure,
+            Some(withdrawn) = OptionFuture::from(withdrawal.as_mut()) => break withdrawn,
         }
     };
     drop(withdrawal);
@@ -214,16 +217,8 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
     let _ = stop.send(());
     websockets.stop().await;
     let _ = serving.await;
-    exit(&world, node, &core, cluster, departure).await;
+    exit(&world, node, &core, cluster, departure, unconfirmed).await;
     Ok(())
-}
-
-async fn withdraw(cluster: &Cluster, departure: Departure) -> Departure {
-    if departure == Departure::Leave {
-        cluster.leave().await;
-    }
-    cluster.withdraw().await;
-    departure
 }
 
 /// Ticks the owners, which makes them send their deltas, unless the process is paused.
@@ -256,8 +251,8 @@ fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<Owner
 }
 
 /// Ends the process of a node whose frontends have stopped.
-async fn exit(world: &World, node: usize, core: &Core, cluster: Cluster, departure: Departure) {
-    let unconfirmed = cluster.hand_over(departure).await;
+async fn exit(world: &World, node: usize, core: &Core, cluster: Cluster, departure: Departure, mut unconfirmed: u64) {
+    unconfirmed += cluster.flush().await;
     cluster.stop().await;
     world.checked(EXITS);
     survival::check_exit(world, node, unconfirmed);

@@ -117,6 +117,11 @@ impl Forwarding {
     }
 
     fn cached_reply(&self, request: &AnnounceRequest, now: Duration) -> Option<CachedReply> {
+        // A stopping node no longer holds its partitions, but its copies are better than any earlier reply.
+        let table = &self.cluster.routes.load().table;
+        if table.is_stopping() && table.is_assigned_here(self.router.owners.partition(request.hash)) {
+            return None;
+        }
         let Announce { peer, num_want, .. } = request.announce;
         let family = peer.family();
         let audience = self.router.local_networks.audience(peer.ip());

@@ -31,7 +31,8 @@ use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
 use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::partition::{
-    Gossip, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes, SharedStatus,
+    Gossip, HandoverRound, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes,
+    SharedStatus,
 };
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
@@ -52,6 +53,9 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
 /// stop for a crash. No record depends on this delay.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum wait of each step after the frontends have stopped, before the allowance for distant links.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Interval between the ticks of a partition manager that has nothing to reconcile.
 const STEADY_TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -338,8 +342,8 @@ impl Cluster {
     }
 
     /// Ends this node's membership, and waits for other nodes to pull its partitions. It takes at most half of
-    /// `cluster.leave_timeout`, and leaves the other half to [`Self::hand_over`].
-    pub async fn leave(&self) {
+    /// `cluster.leave_timeout`, and leaves the other half to the handover.
+    async fn leave(&self) {
         let (done, left) = oneshot::channel();
         let span = tracing::info_span!(target: names::TARGET, names::span::LEAVE);
         let left = timeout(self.leave_timeout / 2, left).instrument(span);
@@ -350,17 +354,16 @@ impl Cluster {
         }
     }
 
-    /// Has the other holders take over this node's partitions. The node can still serve clients, by forwarding.
-    pub async fn withdraw(&self) {
+    /// Has the other holders take over this node's partitions, and waits up to `cluster.leave_timeout` for them to confirm
+    /// all records. Returns the number that none has. Meanwhile, the node serves its clients by forwarding.
+    pub async fn withdraw(&self, departure: Departure, has_snapshot: bool) -> u64 {
+        if departure == Departure::Leave {
+            self.leave().await;
+        }
         let _ = self.manager.cast(ManagerMessage::Stop);
         if !self.links.all().is_empty() {
             tokio::time::sleep(GOSSIP_DELAY).await;
         }
-    }
-
-    /// Waits up to `cluster.leave_timeout` for other nodes to confirm all records, and returns the number that none has.
-    /// Call it after [`Self::withdraw`], once the frontends have stopped.
-    pub async fn hand_over(&self, departure: Departure) -> u64 {
         let is_revoked = self.keys.as_ref().is_some_and(|keys| keys.is_revoked.load(Relaxed));
         let limit = match departure {
             _ if is_revoked => Duration::ZERO,
@@ -368,30 +371,35 @@ impl Cluster {
             Departure::Leave => self.leave_timeout / 2,
             Departure::Stop => self.leave_timeout,
         };
-        let (done, unconfirmed) = oneshot::channel();
-        let _ = self.manager.cast(ManagerMessage::HandOver(limit, done));
-        // A manager that has crashed cannot count the records, but has had none confirmed.
-        let unconfirmed = unconfirmed.await.unwrap_or(1);
-        self.flush().await;
-        unconfirmed
+        let returns_with_snapshot = has_snapshot && departure == Departure::Stop;
+        self.hand_over(HandoverRound::First { returns_with_snapshot }, limit).await
     }
 
-    /// Waits up to two seconds, or longer on distant links, for queued deltas to be delivered. That saves the other
-    /// replicas a repair.
-    async fn flush(&self) {
-        const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+    /// Hands over what this node has stored since [`Self::withdraw`], and returns the number of records that no node has
+    /// confirmed. Call it once the frontends have stopped.
+    ///
+    /// It first lets forwarded requests finish, and delivers the queued deltas, which saves the replicas a repair.
+    pub async fn flush(&self) -> u64 {
         // Owners queue changes for their region at each tick, those for other regions at every fifth.
         const BATCHING_DELAY: Duration = Duration::from_millis(150);
         let is_flushed = || {
             let routes = self.routes.load();
             let staying = routes.table.indexes().filter(|node| !routes.table.node(*node).is_stopping);
-            let mut remotes = staying.filter_map(|node| routes.remote(node));
-            remotes.all(|remote| remote.queue.is_empty() || !remote.link.is_routable())
+            let mut remotes = staying.filter_map(|node| routes.remote(node)).filter(|it| it.link.is_routable());
+            remotes.all(|remote| remote.queue.is_empty() && remote.link.status().request.in_flight == 0)
         };
         tokio::time::sleep(BATCHING_DELAY).await;
         let limit = self.links.all().iter().map(|link| link.timeout(FLUSH_TIMEOUT)).max().unwrap_or_default();
         let flushed = timeout(limit, poll_until(is_flushed)).await.is_ok();
         tracing::debug!(event = "changes_flushed", flushed, "finished flushing deltas");
+        self.hand_over(HandoverRound::Last, limit).await
+    }
+
+    async fn hand_over(&self, round: HandoverRound, limit: Duration) -> u64 {
+        let (done, unconfirmed) = oneshot::channel();
+        let _ = self.manager.cast(ManagerMessage::HandOver(round, limit, done));
+        // A manager that has crashed cannot count the records, but has had none confirmed.
+        unconfirmed.await.unwrap_or(1)
     }
 
     pub async fn stop(self) {

@@ -227,7 +227,7 @@ impl Simulation {
         match &self.hosts[node].process {
             Some(process) if is_handed_over && !leave.has_stopped_serving => {
                 let private = process.private.clone();
-                leave.task = process.runtime.spawn(async move { private.hand_over(HANDOVER_TIMEOUT).await });
+                leave.task = process.runtime.spawn(async move { private.hand_over(HANDOVER_TIMEOUT, async {}).await });
                 leave.has_stopped_serving = true;
                 return;
             }

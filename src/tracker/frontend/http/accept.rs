@@ -26,8 +26,8 @@ use crate::net::bind::TCP_BACKLOG;
 use crate::net::{Sampling, yield_once};
 use crate::outcomes::{Outcomes, Request};
 
-/// Grace period for in-flight requests at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Grace period for in-flight requests at shutdown. New clients wait meanwhile, and one stalled client uses all of it.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum connections accepted in a row. Their announces then reach an owner together, while its code is in the cache.
 const ACCEPT_BATCH: usize = 16;
 

@@ -8,7 +8,7 @@
 //! * A digest counts only from a node that holds the partition, and this node has released it before it asks. Two nodes
 //!   therefore never take each other's digest for a confirmation.
 //! * A record that arrives during a handover, new or not, stops the drop, and is handed over in the next round.
-//! * A stopping node confirms nothing.
+//! * A stopping node confirms nothing and drops nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,16 @@ pub(super) const MAX_HANDOVERS: usize = 32;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Swarms dropped per owner visit.
 const DROP_STEP: usize = 256;
+
+/// One of the two rounds in which a stopping node hands over its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverRound {
+    /// All records, while the node still serves. It waits for nodes that are down only if it will not return with a
+    /// snapshot.
+    First { returns_with_snapshot: bool },
+    /// The records that the node has stored since, once it no longer serves.
+    Last,
+}
 
 /// Returns the reachable nodes that may confirm an unassigned partition: its assigned holders or, if this region has no
 /// assigned nodes, the holders in other regions.
@@ -89,38 +99,58 @@ pub(super) async fn hand_over_and_drop(arguments: &ManagerArguments, partition: 
             "the nodes that take over a partition have no room for some of its peers, which are lost"
         ),
     }
-    drop_partition(owners, partition).await;
+    drop_partition(arguments, partition).await;
 }
 
-/// Hands over all records of a stopping node, and returns the number that no node has confirmed.
+/// Hands over the records of a stopping node, and returns the number that no node has confirmed.
 ///
 /// It waits up to `timeout` for nodes that do not answer, but not for those that are stopping or not running.
-pub(super) async fn hand_over_all(arguments: &ManagerArguments, timeout: Duration) -> u64 {
+pub(super) async fn hand_over_all(arguments: &ManagerArguments, round: HandoverRound, timeout: Duration) -> u64 {
     if faults::LEAVE_AT_ONCE.is_on() {
         return 0;
     }
     let deadline = Instant::now() + timeout;
-    let hand_over = |partition| async move {
-        match timeout_at(deadline, offer_until_confirmed(arguments, partition)).await {
-            Ok(Some(refused)) => refused,
-            // Records that cannot even be counted must not pass for confirmed.
-            Ok(None) | Err(_) => count_records(&arguments.owners, partition, Window::ALL).await.unwrap_or(1),
-        }
-    };
-    let unconfirmed = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(MAX_HANDOVERS);
+    let hand_over = |partition| offer_until_confirmed(arguments, partition, round, deadline);
+    // The last round has few records, and clients wait for each of its round trips.
+    let at_a_time = if round == HandoverRound::Last { usize::MAX } else { MAX_HANDOVERS };
+    let unconfirmed = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(at_a_time);
     unconfirmed.collect::<Vec<u64>>().await.into_iter().sum()
 }
 
-/// Repeats [`offer`] for a whole partition, for as long as a successor may yet answer.
-async fn offer_until_confirmed(arguments: &ManagerArguments, partition: Partition) -> Option<u64> {
+/// Repeats [`offer`] for as long as a successor may yet answer. Returns the number of records that stay unconfirmed.
+async fn offer_until_confirmed(
+    arguments: &ManagerArguments,
+    partition: Partition,
+    round: HandoverRound,
+    deadline: Instant,
+) -> u64 {
+    let owners = &arguments.owners;
+    // The announces that are still in the owner's mailbox belong to this round.
+    owners.visit(partition, |_, _| ()).await;
+    let mut window = match round {
+        HandoverRound::First { .. } => Window::ALL,
+        HandoverRound::Last if owners.unconfirmed.contains(partition) => owners.unconfirmed.take(partition),
+        HandoverRound::Last => return 0,
+    };
     loop {
-        let successors = successors_at_exit(&arguments.routes.load(), partition);
-        let refused = offer(arguments, partition, Window::ALL, &successors).await;
-        if refused.is_some() || successors.iter().all(|link| link.connect_failure() == Some(ConnectFailure::Refused)) {
+        window.from = window.from.min(owners.unconfirmed.take(partition).from);
+        let routes = arguments.routes.load_full();
+        let successors = successors_at_exit(&routes, partition);
+        if let Ok(Some(refused)) = timeout_at(deadline, offer(arguments, partition, window, &successors)).await {
             return refused;
+        }
+        if Instant::now() >= deadline || !successors.iter().any(|link| is_worth_waiting_for(link, &routes, round)) {
+            // Records that cannot even be counted must not pass for confirmed.
+            return count_records(owners, partition, window).await.unwrap_or(1);
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+fn is_worth_waiting_for(link: &Link, routes: &Routes, round: HandoverRound) -> bool {
+    let is_alive = routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.node(node).alive);
+    let waits_for_dead = round == HandoverRound::First { returns_with_snapshot: false };
+    (is_alive || waits_for_dead) && link.connect_failure() != Some(ConnectFailure::Refused)
 }
 
 /// Offers the records in `window` to one successor after another, until one has them all.
@@ -187,12 +217,15 @@ async fn count_records(owners: &Owners, partition: Partition, window: Window) ->
 }
 
 /// Drops the records of a partition in steps, until an unconfirmed one arrives.
-async fn drop_partition(owners: &Owners, partition: Partition) {
+async fn drop_partition(arguments: &ManagerArguments, partition: Partition) {
+    let owners = &arguments.owners;
     loop {
+        let routes = arguments.routes.clone();
         let unconfirmed = owners.unconfirmed.clone();
         let step = owners.visit(partition, move |partitions, _| {
             let is_empty = map_stores!(&*partitions, |store| store.partition_len(partition) == 0);
-            if unconfirmed.contains(partition) || !is_empty.contains(&false) {
+            // The handover of a stopping node takes the marks of records that it has yet to send.
+            if unconfirmed.contains(partition) || routes.load().table.is_stopping() || !is_empty.contains(&false) {
                 return false;
             }
             partitions.log.invalidate();

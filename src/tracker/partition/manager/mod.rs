@@ -40,6 +40,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::comparisons::Comparisons;
+pub use self::handover::HandoverRound;
 use self::holdings::Holdings;
 use self::outliers::{Detector, Reading};
 use self::pull_job::PullJob;
@@ -130,8 +131,8 @@ pub enum ManagerMessage {
     Leave(oneshot::Sender<()>),
     /// The process is stopping, so other holders must serve its partitions.
     Stop,
-    /// After [`Self::Stop`], hands over all records within this time. Yields the number that no node has confirmed.
-    HandOver(Duration, oneshot::Sender<u64>),
+    /// After [`Self::Stop`], hands over records within this time. Yields the number that no node has confirmed.
+    HandOver(HandoverRound, Duration, oneshot::Sender<u64>),
 }
 
 pub struct PartitionManager;
@@ -239,10 +240,10 @@ impl Actor for PartitionManager {
                 state.arguments.gossip.set_stopping();
                 state.advertise();
             }
-            ManagerMessage::HandOver(timeout, done) => {
+            ManagerMessage::HandOver(round, timeout, done) => {
                 let arguments = state.arguments.clone();
                 // The caller may be gone.
-                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, timeout).await) });
+                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, round, timeout).await) });
             }
         }
         Ok(())
