@@ -362,6 +362,9 @@ impl Node {
 
         if let Some(cluster) = self.cluster {
             report_handover(unconfirmed, self.snapshots.is_some(), departure);
+            if departure == Departure::Stop && !cluster.view().links.all().iter().any(|link| link.is_routable()) {
+                cluster::discovery::mark_stopped_alone(&self.context.settings, &*self.context.clock);
+            }
             cluster.stop().await;
         }
         if let Some(snapshots) = self.snapshots {
@@ -524,7 +527,7 @@ async fn join(
         background::spawn_heap(&workers, core, private.clone());
     }
     if let Some(cluster) = cluster {
-        match cluster.wait_until_joined().await {
+        match cluster.wait_until_joined(settings).await {
             Err(ClusterError::Refused(conflict)) if claim.may_yield(&conflict, tables) => {}
             result => result?,
         }

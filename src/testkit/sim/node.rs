@@ -186,7 +186,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         let status = cluster.view().status;
         state.running = Some(Running { commands, routes: routes.clone(), owners: owners.clone(), status });
     }
-    cluster.wait_until_joined().await?;
+    cluster.wait_until_joined(&settings).await?;
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
     let websockets = webtorrent::serve(&world, node, &core, &settings, tracker.clone().zip(access));

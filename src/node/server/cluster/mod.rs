@@ -1,6 +1,7 @@
 //! The cluster components of a node: membership, links, RPC services and the partition manager.
 
 mod connectivity;
+pub(super) mod discovery;
 mod error;
 mod identity;
 mod keys;
@@ -229,16 +230,16 @@ impl Cluster {
     }
 
     /// Waits until another member is discovered and every partition has a reachable holder, so that clients do not get
-    /// empty swarms. Each step times out after three seconds, or later if holders exist but none is reachable.
+    /// empty swarms. Each step times out within three seconds, or later if holders exist but none is reachable.
     ///
     /// # Errors
     /// If this node conflicts with the cluster and must not serve.
-    pub async fn wait_until_joined(&self) -> Result<(), ClusterError> {
+    pub async fn wait_until_joined(&self, settings: &Settings) -> Result<(), ClusterError> {
         // The first node of a cluster finds no other.
         let members = || self.status.now.load().members.len();
         let is_single = |conflict: &Conflict| conflict.involves_single_node();
         let decided = || members() > 1 || self.blocking_conflict().is_some_and(|conflict| !is_single(&conflict));
-        let in_time = timeout(JOIN_TIMEOUT, poll_until(decided)).await.is_ok();
+        let in_time = timeout(discovery::timeout(settings, &*self.clock), poll_until(decided)).await.is_ok();
         // Either the liveness of the nodes seen so far is unknown, or only one conflicts and compatible nodes may yet
         // appear.
         let has_seen_others = || self.membership.as_ref().is_some_and(|membership| membership.status().observed > 0);
