@@ -442,9 +442,7 @@ async fn bind_sockets(
     }
     let bound = retry.attempt(async || {
         let mut sockets = Sockets::bind(announce, threads, inherited.try_clone()?)?;
-        if identity.is_some() {
-            sockets.enable_timestamps()?;
-        }
+        sockets.enable_timestamps()?;
         if let Some(path) = &announce.http_socket {
             sockets.bind_unix(path)?;
         }

@@ -197,8 +197,7 @@ impl Sockets {
         }
     }
 
-    /// Has the kernel note when datagrams arrive. That costs a clock reading for every packet on the host, and matters
-    /// only in a cluster, where a client may announce to another node while its earlier announce waits here.
+    /// Has the kernel note when datagrams arrive, which reveals overload and orders the announces that have waited.
     pub(crate) fn enable_timestamps(&self) -> io::Result<()> {
         for socket in self.per_thread.iter().flat_map(|thread| &thread.udp) {
             tidings_tracker::net::enable_timestamps(socket.as_fd())?;

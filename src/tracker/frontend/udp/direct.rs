@@ -14,13 +14,14 @@ use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, Countdown};
+use tidings_telemetry::trace::{BatchTimes, Countdown, Transport};
 use tokio::io::Interest;
 use tokio::time::sleep;
 
 use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
+use super::overload::{self, Overload};
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::outbox::{Outbox, OutboxWriter};
@@ -69,6 +70,7 @@ pub struct UdpFrontend {
     /// Samples requests for client statistics.
     sampler: Sampler,
     repeats: Repeats,
+    overload: Overload,
 }
 
 impl UdpFrontend {
@@ -92,6 +94,7 @@ impl UdpFrontend {
             countdown: context.traces.countdown(),
             sampler: Sampler::default(),
             repeats: Repeats::new(),
+            overload: Overload::None,
             context,
             sockets,
             index,
@@ -149,6 +152,7 @@ impl UdpFrontend {
                     if count < MAX_BATCH {
                         full_rounds = 0;
                         backlog.end();
+                        self.overload = Overload::None;
                         self.let_datagrams_gather(now.uptime).await;
                     } else {
                         backlog.report(&self.context.access, now.uptime);
@@ -164,6 +168,7 @@ impl UdpFrontend {
                     rounds = 0;
                     full_rounds = 0;
                     backlog.end();
+                    self.overload = Overload::None;
                     failures = 0;
                     let ready = match self.polled.register(socket) {
                         Some(polled) => polled.readable().await.is_ok(),
@@ -211,6 +216,7 @@ impl UdpFrontend {
         let is_drained = count < self.receiver.capacity();
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
+        self.overload.observe(self.receiver.waited(0), now.uptime);
         let mut start = 0;
         while start < count {
             let (end, waited) = self.arrived_together(start..count);
@@ -223,7 +229,8 @@ impl UdpFrontend {
     /// kernel. The wait is long only after a pause of this node or under overload.
     fn arrived_together(&self, datagrams: Range<usize>) -> (usize, Duration) {
         let first = self.receiver.waited(datagrams.start);
-        if first < ARRIVAL_RESOLUTION {
+        // Only in a cluster can a client announce elsewhere while its earlier announce waits here.
+        if first < ARRIVAL_RESOLUTION || self.context.router.cluster().is_none() {
             return (datagrams.end, Duration::ZERO);
         }
         let is_later = |at: &usize| self.receiver.waited(*at) < first - ARRIVAL_RESOLUTION;
@@ -234,6 +241,7 @@ impl UdpFrontend {
     /// Handles datagrams that have arrived together, and have `waited` until `now`.
     fn handle_datagrams(&mut self, datagrams: Range<usize>, now: Now, waited: Duration) {
         let mut connects = 0;
+        let mut shed = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
@@ -252,8 +260,14 @@ impl UdpFrontend {
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();
         for (position, at) in datagrams.enumerate() {
-            let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
             let is_sampled = sample.next_if_eq(&position).is_some();
+            if self.overload == Overload::Shedding
+                && overload::is_late(self.receiver.datagram(at).0, self.receiver.waited(at))
+            {
+                shed += 1;
+                continue;
+            }
+            let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
             if is_sampled {
                 let (data, from) = self.receiver.datagram(at);
                 if let Some(remote) = from.remote() {
@@ -265,6 +279,13 @@ impl UdpFrontend {
         if connects > 0 {
             context.count(self.family, Action::Connect, Reason::Served, connects);
         }
+        context.outcomes.refuse_unknown(
+            Transport::Udp,
+            Some(self.family),
+            Action::Other,
+            Reason::ReceiveQueueFull,
+            shed,
+        );
         writer.promise_flush();
         drop(writer);
 

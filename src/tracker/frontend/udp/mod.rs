@@ -5,6 +5,7 @@ mod connection_id;
 mod context;
 mod direct;
 mod handler;
+mod overload;
 mod proxied;
 mod repeats;
 
