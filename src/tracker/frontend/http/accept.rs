@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Protocols;
-use super::connections::{Client, caller};
+use super::connections::{Client, PROXIES, caller};
 use super::listener::Listener;
 use super::metrics::HttpMetrics;
 use super::short_path::{Head, MAX_REQUEST_BYTES, ShortConnection};
@@ -30,6 +30,8 @@ use crate::outcomes::{Outcomes, Request};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum connections accepted in a row. Their announces then reach an owner together, while its code is in the cache.
 const ACCEPT_BATCH: usize = 16;
+/// Longest wait between two batches, so that busy connections from many networks cannot shut out new ones.
+const MAX_ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
 /// The connections of one listener.
 struct Server<S> {
@@ -82,6 +84,9 @@ pub(super) async fn run<L: Listener>(mut listener: L, protocols: Protocols, shut
         server.sampling.count((server.accepted - before) as usize, context.outcomes.now());
         server.start_batch();
         yield_once().await;
+        // Under overload, accepting would take the time that the open connections need. Waiting for a turn among them
+        // leaves the excess to the kernel, which drops it for free.
+        let _ = tokio::time::timeout(MAX_ACCEPT_DELAY, server.protocols.turns.run(|| PROXIES, pin!(async {}))).await;
     }
     // Closing the listener would reset the connections that it has kept waiting.
     for _ in 0..TCP_BACKLOG {

@@ -31,7 +31,7 @@ const BASE_BYTES: usize = 4 << 10;
 /// Change of a connection's memory that the pool learns of.
 const GRANULE_BYTES: usize = 4 << 10;
 /// Holds the connections of all trusted proxies, as long as they serve no single client. No address has these numbers.
-const PROXIES: Host = Host { prefix: u64::MAX, id: u64::MAX };
+pub(super) const PROXIES: Host = Host { prefix: u64::MAX, id: u64::MAX };
 /// A prefix with more connections than this, a sixteenth of the default limit, is itself the cause of an eviction.
 const FAIR_CONNECTIONS: usize = 1024;
 /// Shortest time between two searches for the connections of blocked clients.
