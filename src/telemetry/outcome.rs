@@ -185,7 +185,7 @@ reasons! {
     NoCertificate, "no_certificate", Failed, Fault, "the node has no TLS certificate yet: tls.shared is set, but none has been shared with it";
     AcceptFailed, "accept_failed", Failed, Fault, "the node could not accept a connection, usually because it has reached its limit on open files (LimitNOFILE)";
     ListenQueueFull, "listen_queue_full", Failed, Fault, "the kernel dropped a connection attempt because the listen queue was full: the node lacks CPU time, or net.core.somaxconn is low";
-    ReceiveQueueFull, "receive_queue_full", Failed, Fault, "the kernel dropped a datagram because the socket's receive queue was full: the node lacks CPU time, or net.core.rmem_max is low";
+    ReceiveQueueFull, "receive_queue_full", Failed, Fault, "a datagram was dropped because the socket's receive queue was full or no longer drained: the node lacks CPU time, or net.core.rmem_max is low";
     SendDenied, "send_denied", Failed, Fault, "the kernel refused to send a UDP reply, because of a firewall rule or a full conntrack table";
     SendUnroutable, "send_unroutable", Failed, Fault, "the kernel had no route or source address for a UDP reply";
     SendFailed, "send_failed", Failed, Fault, "the kernel could not send a UDP reply: the send buffer was full, or the reply was too large";

@@ -272,9 +272,30 @@ fn trap_25_seeder_receives_leechers_and_then_ten_seeders() {
 }
 
 #[test]
+fn leecher_that_starts_without_a_seeder_gets_the_short_interval_once() {
+    let mut settings = settings();
+    settings.announce.http_listen = vec![local(0)];
+    let node = Node::start(settings);
+    for (announce, expected) in [
+        (leecher(1), 90..=150),
+        (Announce { event: 0, ..leecher(1) }, 1620..=1980),
+        (leecher(2), 90..=150),
+        (Announce { left: 0, ..leecher(3) }, 1620..=1980),
+        (leecher(4), 1620..=1980),
+    ] {
+        assert!(expected.contains(&node.v4().announce(&announce).interval.into()));
+        let reply = http::get(node.http(), &announce.target());
+        assert!(expected.contains(&reply.int("interval")));
+        assert_eq!(reply.int("min interval"), reply.int("interval").min(900));
+        assert!(reply.header("x-tidings-stale").is_none() && !reply.contains(b"warning"));
+    }
+}
+
+#[test]
 fn trap_27_udp_interval_jitter_is_bounded() {
     let node = Node::start(settings());
     let client = node.v4();
+    client.announce(&Announce { left: 0, ..leecher(2) });
     let intervals: HashSet<u32> = (0..200).map(|_| client.announce(&leecher(1)).interval).collect();
     assert!(intervals.len() > 20, "too little jitter");
     assert!(intervals.iter().all(|interval| (1620..=1980).contains(interval) && (300..=10_800).contains(interval)));

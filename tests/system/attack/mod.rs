@@ -2,6 +2,7 @@
 
 mod clients;
 mod flood;
+mod overload;
 pub mod throttle;
 
 use std::sync::atomic::AtomicU64;

@@ -1,11 +1,14 @@
 //! A paused or starting node answers the announces that have waited for it, but they do not override newer ones.
 
+use std::io::Write;
 use std::net::{IpAddr, TcpStream};
 use std::thread::sleep;
 use std::time::Duration;
 
 use tidings_testkit::cluster::Cluster;
-use tidings_testkit::udp_client::{Announce, COMPLETED, Client, Reply, STOPPED, leecher};
+use tidings_testkit::http;
+use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::{Announce, COMPLETED, CONNECT, CONNECT_MAGIC, Client, Reply, STOPPED, head, leecher};
 use tidings_testkit::wait::assert_converges;
 
 /// Long enough for a client to time out.
@@ -88,4 +91,25 @@ fn udp_announce_queued_during_startup_cannot_override_newer() {
     for client in [starting, other] {
         assert_eq!(client.announce(&leecher(2_000)).peers, []);
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn wait_does_not_count_against_the_rate_limit() {
+    // A long backlog shrinks the default burst to a few seconds.
+    let mut cluster = Cluster::start(&["eu-1"], &["rate_limit.exempt_networks=[]", "rate_limit.burst=1s"]);
+    let target = cluster.announce("eu-1");
+    let host = Client::from_address(target, [127, 8, 0, 1]);
+    let other = Client::from_address(target, [127, 9, 0, 1]);
+    cluster.pause("eu-1");
+    // Behind these, the datagram is read after the HTTP request. Only root is sure to get a buffer that holds them.
+    for transaction in 0..2_000 {
+        other.socket.send(&head(CONNECT_MAGIC, CONNECT, transaction)).unwrap();
+    }
+    send(&host, &leecher(1));
+    let mut stream = Route::to(target).source([127, 8, 0, 1]).tcp().unwrap();
+    stream.write_all(http::request(&leecher(1).target(), "").as_bytes()).unwrap();
+    sleep(PAUSE_DURATION);
+    cluster.resume("eu-1");
+    assert_answered(&host);
 }

@@ -24,6 +24,7 @@ mod propagation;
 mod readiness;
 mod rebalancing;
 mod regions;
+mod restarts;
 mod revocation;
 mod sick_nodes;
 mod small_hosts;

@@ -60,3 +60,34 @@ pub(super) fn is_late(datagram: &[u8], waited: Duration) -> bool {
         _ => waited > TARGET,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the arrival of the first datagram that finds the socket shedding. `delay` maps an arrival to its wait.
+    /// All are in milliseconds.
+    fn sheds_from(delay: impl Fn(u64) -> u64) -> Option<u64> {
+        let mut overload = Overload::None;
+        (0..20_000).step_by(10).find(|&arrival| {
+            overload.observe(Duration::from_millis(delay(arrival)), Duration::from_millis(arrival + delay(arrival)));
+            overload == Overload::Shedding
+        })
+    }
+
+    #[test]
+    fn growing_or_full_queue_is_shed() {
+        assert_eq!(sheds_from(|arrival| 3 * arrival), Some(1_540));
+        assert_eq!(sheds_from(|arrival| 4_000 - arrival % 30), Some(1_500));
+    }
+
+    #[test]
+    fn burst_is_served_however_long_that_takes() {
+        assert_eq!(sheds_from(|arrival| (10 * arrival.min(900)).saturating_sub(arrival / 2)), None);
+    }
+
+    #[test]
+    fn backlog_of_a_pause_is_served() {
+        assert_eq!(sheds_from(|arrival| 5_000_u64.saturating_sub(arrival / 4)), None);
+    }
+}
