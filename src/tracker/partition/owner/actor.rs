@@ -296,10 +296,9 @@ impl OwnerState {
         let waits_for_replica =
             self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
         for (at, (request, &random)) in requests.iter_mut().zip(&randoms).enumerate() {
-            let is_stale = request.source == Source::Stale;
             let jitter = self.random.next_u32();
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
-            let is_plain = !request.trace.is_traced() && !waits_for_replica && !is_stale;
+            let is_plain = !request.trace.is_traced() && !waits_for_replica && request.source != Source::Stale;
             if is_plain
                 && let AnnounceReplyTo::Udp(client) = &request.reply_to
                 && let Some(writer) = &mut out.udp
