@@ -39,13 +39,14 @@ pub fn read(addrs: &[SocketAddr]) -> io::Result<KernelQueues> {
     Ok(sum)
 }
 
-/// Returns how many datagrams have found a receive queue full, at any socket of this network namespace.
+/// Returns how many datagrams have found a receive queue full or were shed, at any socket of this network namespace.
 pub(crate) fn receive_overflows() -> Option<u64> {
-    let ipv4 = counter(&std::fs::read_to_string("/proc/self/net/snmp").ok()?, "Udp:", "RcvbufErrors")?;
+    let snmp = std::fs::read_to_string("/proc/self/net/snmp").ok()?;
     // The file is missing if IPv6 is disabled.
     let snmp6 = std::fs::read_to_string("/proc/self/net/snmp6").unwrap_or_default();
-    let ipv6 = snmp6.lines().find_map(|line| line.strip_prefix("Udp6RcvbufErrors")?.trim().parse::<u64>().ok());
-    Some(ipv4 + ipv6.unwrap_or_default())
+    let ipv6 = |name| snmp6.lines().find_map(|line| line.strip_prefix("Udp6")?.strip_prefix(name)?.trim().parse().ok());
+    let total = |name| Some(counter(&snmp, "Udp:", name)? + ipv6(name).unwrap_or(0_u64));
+    total("InErrors")?.checked_sub(total("InCsumErrors")?)
 }
 
 /// Returns how many connection attempts have found a listen queue full, at any socket of this network namespace.

@@ -1,11 +1,10 @@
 //! An overloaded node answers promptly or not at all.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::traffic;
-use tidings_testkit::udp_client::{Announce, Client, STOPPED, leecher};
+use tidings_testkit::udp_client::{Client, be32, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::throttle::{serving_cpu_time, throttle};
@@ -43,14 +42,17 @@ fn burst_is_served_and_standing_queue_is_shed() {
     };
     traffic::beside(Duration::from_millis(2), [overload], || {
         wait_until("the node drops requests", || count("receive_queue_full") > 0);
-        sleep(Duration::from_secs(8));
-        // Stops are never shed, so each shows the length of the queue.
-        let mut delays = [(); 9].map(|()| {
-            let sent = Instant::now();
-            observer.announce(&Announce { event: STOPPED, ..leecher(2) });
-            sent.elapsed()
+        // Most announces are dropped, so each carries the time at which it was sent as its transaction ID.
+        observer.socket.set_nonblocking(true).unwrap();
+        let millis = || start.elapsed().as_millis() as u32;
+        let mut prompt_in_a_row = 0;
+        wait_until("replies are prompt", || {
+            observer.socket.send(&leecher(2).bytes(observer.id, millis())).unwrap();
+            let mut reply = [0; 8];
+            while observer.socket.recv(&mut reply).is_ok() {
+                prompt_in_a_row = if millis() - be32(&reply[4..]) < 1_000 { prompt_in_a_row + 1 } else { 0 };
+            }
+            prompt_in_a_row >= 20
         });
-        delays.sort();
-        assert!(delays[delays.len() / 2] < Duration::from_secs(1), "{delays:?}");
     });
 }

@@ -14,14 +14,14 @@ use tidings_protocol::{Family, InfoHash, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, Countdown, Transport};
+use tidings_telemetry::trace::{BatchTimes, Countdown};
 use tokio::io::Interest;
 use tokio::time::sleep;
 
 use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
-use super::overload::{self, Overload};
+use super::overload::Overload;
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::outbox::{Outbox, OutboxWriter};
@@ -121,6 +121,8 @@ impl UdpFrontend {
         self.outbox.flush();
         let sockets = self.sockets.clone();
         let socket = &sockets[self.index];
+        // The service manager may have kept the socket of an overloaded process.
+        self.overload.intake().apply(socket);
         // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
@@ -152,7 +154,6 @@ impl UdpFrontend {
                     if count < MAX_BATCH {
                         full_rounds = 0;
                         backlog.end();
-                        self.overload = Overload::None;
                         self.let_datagrams_gather(now.uptime).await;
                     } else {
                         backlog.report(&self.context.access, now.uptime);
@@ -168,7 +169,6 @@ impl UdpFrontend {
                     rounds = 0;
                     full_rounds = 0;
                     backlog.end();
-                    self.overload = Overload::None;
                     failures = 0;
                     let ready = match self.polled.register(socket) {
                         Some(polled) => polled.readable().await.is_ok(),
@@ -216,7 +216,11 @@ impl UdpFrontend {
         let is_drained = count < self.receiver.capacity();
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
-        self.overload.observe(self.receiver.waited(0), now.uptime);
+        let intake = self.overload.intake();
+        self.overload.observe(if is_drained { Duration::ZERO } else { self.receiver.waited(0) }, now.uptime);
+        if self.overload.intake() != intake {
+            self.overload.intake().apply(&self.sockets[self.index]);
+        }
         let mut start = 0;
         while start < count {
             let (end, waited) = self.arrived_together(start..count);
@@ -241,7 +245,6 @@ impl UdpFrontend {
     /// Handles datagrams that have arrived together, and have `waited` until `now`.
     fn handle_datagrams(&mut self, datagrams: Range<usize>, now: Now, waited: Duration) {
         let mut connects = 0;
-        let mut shed = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
@@ -260,15 +263,8 @@ impl UdpFrontend {
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();
         for (position, at) in datagrams.enumerate() {
-            let is_sampled = sample.next_if_eq(&position).is_some();
-            if self.overload == Overload::Shedding
-                && overload::is_late(self.receiver.datagram(at).0, self.receiver.waited(at))
-            {
-                shed += 1;
-                continue;
-            }
             let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
-            if is_sampled {
+            if sample.next_if_eq(&position).is_some() {
                 let (data, from) = self.receiver.datagram(at);
                 if let Some(remote) = from.remote() {
                     handler.count_client(data, remote.ip(), action);
@@ -279,13 +275,6 @@ impl UdpFrontend {
         if connects > 0 {
             context.count(self.family, Action::Connect, Reason::Served, connects);
         }
-        context.outcomes.refuse_unknown(
-            Transport::Udp,
-            Some(self.family),
-            Action::Other,
-            Reason::ReceiveQueueFull,
-            shed,
-        );
         writer.promise_flush();
         drop(writer);
 

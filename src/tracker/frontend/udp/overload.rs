@@ -1,27 +1,31 @@
 //! Load shedding for a socket whose queue no longer drains.
 //!
-//! Like CoDel (RFC 8289), it judges the queue by how long its datagrams have waited, and leaves a burst alone. Clients
-//! do not slow down after a loss as TCP does, so it then drops all that are late (Maurer, "Fail at Scale", 2015).
+//! Like CoDel (RFC 8289), it judges the queue by how long its datagrams have waited, and leaves a burst alone. The
+//! kernel does the dropping, because under a flood even reading and discarding would take all of the thread's time. A
+//! datagram that has been queued is therefore always answered.
 //!
 //! Intervals are measured between arrivals. A burst or a pause raises the delay once, and it falls from then on,
 //! however long the node needs to catch up. Only overload keeps it up in one interval after another.
 
 use std::time::Duration;
 
-use tidings_protocol::Event;
-use tidings_protocol::udp::{self, Request};
+use crate::net::bind::{Intake, UDP_RECEIVE_BUFFER};
 
-/// The delay to which shedding reduces the queue.
-const TARGET: Duration = Duration::from_millis(100);
-/// Announces may wait longer, so that clients are turned away at their connect, before any work is spent on them.
-const ANNOUNCE_TARGET: Duration = Duration::from_millis(250);
+/// A shorter delay is no sign of overload.
+const LATE: Duration = Duration::from_millis(100);
+/// The delay for which the receive buffer is sized during overload.
+const TARGET: Duration = Duration::from_millis(150);
+/// Time without a late datagram after which the overload is over.
+const RECOVERY: Duration = Duration::from_secs(2);
+/// In bytes. It holds a full batch.
+const MIN_BUFFER: i32 = 96 << 10;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Consecutive intervals without a falling delay that make a standing queue. A burst can straddle two.
 const STANDING_INTERVALS: u32 = 3;
 /// A smaller fall within an interval is noise, as in a queue that is full.
 const MIN_FALL: Duration = Duration::from_millis(50);
 
-/// The state of a socket's queue since it was last empty.
+/// The state of a socket's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overload {
     None,
@@ -32,7 +36,12 @@ pub(super) enum Overload {
         waited: Duration,
         intervals: u32,
     },
-    Shedding,
+    /// The receive buffer was `resized`, and the `last_late` datagram was read, at these uptimes.
+    Shedding {
+        intake: Intake,
+        resized: Duration,
+        last_late: Duration,
+    },
 }
 
 impl Overload {
@@ -41,24 +50,35 @@ impl Overload {
         let arrival = now.saturating_sub(delay);
         let suspected = |intervals| Self::Suspected { arrived: arrival, waited: delay, intervals };
         *self = match *self {
-            Self::Shedding => return,
-            _ if delay < TARGET => Self::None,
+            Self::Shedding { last_late, .. } if now > last_late + RECOVERY => Self::None,
+            Self::Shedding { mut intake, mut resized, last_late } => {
+                // Earlier datagrams do not show the effect of the present size.
+                if arrival > resized + TARGET {
+                    intake.buffer = resize(intake.buffer, delay);
+                    resized = now;
+                }
+                intake.halves_connects = delay >= LATE;
+                Self::Shedding { intake, resized, last_late: if delay >= LATE { now } else { last_late } }
+            }
+            _ if delay < LATE => Self::None,
             Self::None => suspected(0),
             Self::Suspected { arrived, .. } if arrival < arrived + INTERVAL => return,
             Self::Suspected { waited, .. } if delay + MIN_FALL < waited => suspected(0),
             Self::Suspected { intervals, .. } if intervals + 1 < STANDING_INTERVALS => suspected(intervals + 1),
-            Self::Suspected { .. } => Self::Shedding,
+            Self::Suspected { .. } => Self::Shedding { intake: Intake::FULL, resized: Duration::ZERO, last_late: now },
         };
+    }
+
+    /// Returns what the kernel should queue.
+    pub(super) fn intake(&self) -> Intake {
+        if let Self::Shedding { intake, .. } = *self { intake } else { Intake::FULL }
     }
 }
 
-/// Whether an overloaded node drops a datagram that has `waited` this long.
-pub(super) fn is_late(datagram: &[u8], waited: Duration) -> bool {
-    match udp::parse_request(datagram) {
-        // Clients do not repeat a stop.
-        Ok(Request::Announce(announce)) => waited > ANNOUNCE_TARGET && announce.event != Event::Stopped,
-        _ => waited > TARGET,
-    }
+/// Returns the next size of a receive buffer in which datagrams wait for `delay`, which is in proportion to the size.
+fn resize(buffer: i32, delay: Duration) -> i32 {
+    let factor = TARGET.div_duration_f64(delay).min(1.5);
+    ((f64::from(buffer) * factor) as i32).clamp(MIN_BUFFER, UDP_RECEIVE_BUFFER)
 }
 
 #[cfg(test)]
@@ -71,7 +91,7 @@ mod tests {
         let mut overload = Overload::None;
         (0..20_000).step_by(10).find(|&arrival| {
             overload.observe(Duration::from_millis(delay(arrival)), Duration::from_millis(arrival + delay(arrival)));
-            overload == Overload::Shedding
+            matches!(overload, Overload::Shedding { .. })
         })
     }
 
@@ -79,6 +99,20 @@ mod tests {
     fn growing_or_full_queue_is_shed() {
         assert_eq!(sheds_from(|arrival| 3 * arrival), Some(1_540));
         assert_eq!(sheds_from(|arrival| 4_000 - arrival % 30), Some(1_500));
+    }
+
+    #[test]
+    fn buffer_shrinks_to_the_target_delay_until_the_overload_ends() {
+        let delay = |overload: Overload| Duration::from_micros(overload.intake().buffer as u64);
+        let mut overload = Overload::None;
+        for millis in 10_000..20_000 {
+            overload.observe(delay(overload), Duration::from_millis(millis));
+        }
+        assert!(delay(overload).abs_diff(TARGET) < Duration::from_millis(1) && overload.intake().halves_connects);
+        overload.observe(Duration::ZERO, Duration::from_secs(20));
+        assert!(!overload.intake().halves_connects);
+        overload.observe(Duration::ZERO, Duration::from_secs(22));
+        assert_eq!(overload.intake(), Intake::FULL);
     }
 
     #[test]
