@@ -246,21 +246,28 @@ impl Private {
         stop_serving: impl Future<Output = ()>,
     ) -> Result<(), HandoverError> {
         let is_final = self.accounting.update_profile(|profile| profile.is_leaving = true).await.is_leaving;
-        let unreplicated = || self.accounting.metrics().local.load(Relaxed);
-        let unreplicated_before = unreplicated();
-        let through = self.accounting.latest();
-        let confirmed = self.wait_for_successor(through, if is_final { Duration::ZERO } else { patience }).await;
-        stop_serving.await;
-        self.accounting.flush().await;
+        let finish = async {
+            stop_serving.await;
+            self.accounting.flush().await;
+        };
         if is_final {
+            finish.await;
             // The operator was told that the disk is no longer needed, so even being alone deserves a warning.
             self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)?;
             return self.resign(None, self.accounting.latest(), patience).await;
         }
-        confirmed?;
-        // The later announces need no comparison, which takes seconds, if another node stored each before its reply.
-        if unreplicated() > unreplicated_before {
-            return Err(HandoverError::Pending);
+        let unreplicated = || self.accounting.metrics().local.load(Relaxed);
+        let unreplicated_before = unreplicated();
+        let through = self.accounting.latest();
+        let confirmed = self.wait_for_successor(through, patience).await;
+        finish.await;
+        if let Err(HandoverError::Pending) = confirmed {
+            return confirmed;
+        }
+        // The later announces need no comparison, which takes seconds, if a node that stays stored each before its reply.
+        let others_stay = self.accounting.replicas().iter().all(|replica| !replica.profile.is_leaving);
+        if confirmed.is_err() || !others_stay || unreplicated() > unreplicated_before {
+            self.wait_for_successor(self.accounting.latest(), RESIGN_TIMEOUT).await?;
         }
         let mut row = self.roster.get(&self.me);
         if let Some(Expectation::Running { has_handed_over, .. }) = &mut row {
