@@ -36,7 +36,8 @@ fn take_stopped_alone(settings: &Settings) -> Option<u64> {
 /// Returns the time after which a starting node that has heard of no other begins to serve.
 pub(super) fn timeout(settings: &Settings, clock: &dyn Clock) -> Duration {
     if take_stopped_alone(settings).is_some_and(|at| clock.now().wall_millis.abs_diff(at) < MAX_RESTART_MILLIS) {
-        Duration::ZERO
+        // The restart may have cured a cut, during which the others revoked credentials.
+        if settings.private.enabled { SEED_TIMEOUT } else { Duration::ZERO }
     } else if settings.cluster.seeds.is_empty() || settings.private.enabled {
         // The former has to be found by the others, and the latter would miss their revocations.
         JOIN_TIMEOUT
