@@ -356,7 +356,7 @@ impl Cluster {
     }
 
     /// Has the other holders take over this node's partitions, and waits up to `cluster.leave_timeout` for them to confirm
-    /// all records. Returns the number that none has. Meanwhile, the node serves its clients by forwarding.
+    /// all records. Returns the number that they refuse. Meanwhile, the node serves its clients by forwarding.
     pub async fn withdraw(&self, departure: Departure, has_snapshot: bool) -> u64 {
         if departure == Departure::Leave {
             self.leave().await;
@@ -376,7 +376,7 @@ impl Cluster {
         self.hand_over(HandoverRound::First { returns_with_snapshot }, limit).await
     }
 
-    /// Hands over what this node has stored since [`Self::withdraw`], and returns the number of records that no node has
+    /// Hands over what is left after [`Self::withdraw`], and returns the number of records that no node has
     /// confirmed. Call it once the frontends have stopped.
     ///
     /// It first lets forwarded requests finish, and delivers the queued deltas, which saves the replicas a repair.

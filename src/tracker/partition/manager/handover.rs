@@ -45,7 +45,7 @@ pub enum HandoverRound {
     /// All records, while the node still serves. It waits for nodes that are down only if it will not return with a
     /// snapshot.
     First { returns_with_snapshot: bool },
-    /// The records that the node has stored since, once it no longer serves.
+    /// The records that no node has answered for, and those stored since, once the node no longer serves.
     Last,
 }
 
@@ -117,7 +117,7 @@ pub(super) async fn hand_over_all(arguments: &ManagerArguments, round: HandoverR
     unconfirmed.collect::<Vec<u64>>().await.into_iter().sum()
 }
 
-/// Repeats [`offer`] for as long as a successor may yet answer. Returns the number of records that stay unconfirmed.
+/// Repeats [`offer`] for as long as a successor may yet answer. Returns the number of records that it gives up.
 async fn offer_until_confirmed(
     arguments: &ManagerArguments,
     partition: Partition,
@@ -140,11 +140,16 @@ async fn offer_until_confirmed(
             return refused;
         }
         if Instant::now() >= deadline || !successors.iter().any(|link| is_worth_waiting_for(link, &routes, round)) {
-            // Records that cannot even be counted must not pass for confirmed.
-            return count_records(owners, partition, window).await.unwrap_or(1);
+            break;
         }
         sleep(RETRY_DELAY).await;
     }
+    if round != HandoverRound::Last {
+        owners.unconfirmed.add_since(partition, window.from);
+        return 0;
+    }
+    // Records that cannot even be counted must not pass for confirmed.
+    count_records(owners, partition, window).await.unwrap_or(1)
 }
 
 fn is_worth_waiting_for(link: &Link, routes: &Routes, round: HandoverRound) -> bool {
