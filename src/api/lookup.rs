@@ -238,7 +238,7 @@ pub struct AnswerInterval {
     pub min_seconds: u32,
     /// The greatest value with jitter.
     pub max_seconds: u32,
-    /// `normal`, `emergency` or `retry`.
+    /// `normal`, `emergency`, `retry` or `no_seeder`.
     pub reason: String,
     /// What the reason means, as a clause.
     pub explanation: String,

@@ -442,7 +442,6 @@ async fn bind_sockets(
     }
     let bound = retry.attempt(async || {
         let mut sockets = Sockets::bind(announce, threads, inherited.try_clone()?)?;
-        sockets.enable_timestamps()?;
         if let Some(path) = &announce.http_socket {
             sockets.bind_unix(path)?;
         }

@@ -10,7 +10,7 @@ use tidings_admin::Addrs;
 use tidings_config as config;
 use tidings_tracker::frontend::http::HttpListener;
 use tidings_tracker::net::inherited::InheritedSockets;
-use tidings_tracker::net::{bind, families};
+use tidings_tracker::net::{bind, enable_timestamps, families};
 
 /// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -122,6 +122,8 @@ impl Sockets {
                         .take_at(Type::DGRAM, bound)
                         .map_or_else(|| (binder.udp)(bound, true), |socket| Ok(socket.into()));
                     let socket = socket.map_err(|error| failed("UDP", addr, key, error))?;
+                    // Arrival times reveal overload, and order the announces that have waited.
+                    enable_timestamps(socket.as_fd()).map_err(|error| failed("UDP", addr, key, error))?;
                     if is_proxied { &mut thread.proxied } else { &mut thread.udp }.push(socket);
                 }
             }
@@ -195,14 +197,6 @@ impl Sockets {
             Some(first) if bound.is_empty() => Err(first),
             _ => Ok(bound),
         }
-    }
-
-    /// Has the kernel note when datagrams arrive, which reveals overload and orders the announces that have waited.
-    pub(crate) fn enable_timestamps(&self) -> io::Result<()> {
-        for socket in self.per_thread.iter().flat_map(|thread| &thread.udp) {
-            tidings_tracker::net::enable_timestamps(socket.as_fd())?;
-        }
-        Ok(())
     }
 
     /// Returns the sockets that the next process can inherit.

@@ -130,7 +130,7 @@ pub mod key {
     pub const LARGEST_PREFIX_PEERS: &str = "tidings.swarm.largest_prefix.peers";
     /// The interval in the reply, in seconds.
     pub const INTERVAL: &str = "tidings.interval";
-    /// Why the interval has its value: `normal`, `emergency` or `retry`.
+    /// Why the interval has its value: `normal`, `emergency`, `retry` or `no_seeder`.
     pub const INTERVAL_REASON: &str = "tidings.interval.reason";
     pub const PARTITION: &str = "tidings.partition";
     /// ID of the node that owns the partition, as seen by the node that has received the announce.

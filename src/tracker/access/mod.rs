@@ -256,6 +256,12 @@ impl Access {
         self.rates.pressure.raise(fill, uptime);
     }
 
+    /// Reports that a socket has not been empty since the uptime `began`. Half a second counts as a full queue.
+    pub(crate) fn report_backlog(&self, began: Duration, uptime: Duration) {
+        const MAX_BACKLOG: Duration = Duration::from_millis(500);
+        self.report_fill(uptime.saturating_sub(began).div_duration_f32(MAX_BACKLOG), uptime);
+    }
+
     pub fn stats(&self) -> &ClientStats {
         &self.stats
     }

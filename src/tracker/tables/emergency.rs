@@ -14,7 +14,7 @@ use crate::metadata::{
 /// Maximum duration of emergency mode.
 pub const MAX_EMERGENCY: Duration = Duration::from_secs(24 * 3600);
 
-/// A single row: the end of emergency mode in milliseconds since the Unix epoch. Empty after a manual stop.
+/// A single row: the end of emergency mode in milliseconds since the Unix epoch. Empty after a stop.
 struct EmergencySchema;
 
 impl Schema for EmergencySchema {
@@ -42,7 +42,6 @@ pub struct EmergencyStatus {
 }
 
 /// Starts and stops emergency mode.
-#[derive(Clone)]
 pub struct EmergencyTable {
     table: Arc<Table<EmergencySchema>>,
     access: Arc<Access>,
@@ -97,17 +96,13 @@ impl EmergencyTable {
     }
 }
 
-/// Whether a change's time shows that the writer's clock was ahead, or that this node's is behind.
-fn is_in_future(changed_at: u64, now: Now) -> bool {
-    changed_at > now.wall_millis + MAX_SKEW.as_millis() as u64
-}
-
 /// Returns the past or future end of emergency mode on this node, in milliseconds since the Unix epoch.
 fn effective_end(snapshot: &TableSnapshot<EmergencySchema>, now: Now) -> u64 {
     let changed_at = snapshot.history().next().map_or(0, ChangeHeader::wall_millis);
+    let is_in_future = changed_at > now.wall_millis + MAX_SKEW.as_millis() as u64;
     match snapshot.index().get(&()) {
         // A clock that has not been set yet must not restart an old emergency.
-        Some(&end) if !is_in_future(changed_at, now) => end.min(now.wall_millis + MAX_EMERGENCY.as_millis() as u64),
+        Some(&end) if !is_in_future => end.min(now.wall_millis + MAX_EMERGENCY.as_millis() as u64),
         // The node that stopped it may have a clock that is ahead.
         _ => changed_at.min(now.wall_millis),
     }

@@ -45,7 +45,7 @@ const MAX_WRITE_BUFFER_BYTES: usize = 128 << 10;
 const MESSAGES_PER_TURN: usize = 16;
 /// Silence after which a lost connection may be the work of an idle timeout.
 const CUT_AFTER: Duration = Duration::from_secs(3);
-/// Time for the last messages and the closing handshake.
+/// Time for the last messages and the closing handshake. A stopping node allows less.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(MAX_MESSAGE_BYTES <= MAX_BUFFERED_INPUT_BYTES, "a client must pay for its whole message");

@@ -55,7 +55,6 @@ fn start_cluster(schedule: &Schedule) -> Cluster {
     let paths = PATHS.map(|(a, b, millis)| (a, b, Wan::round_trip_millis(millis).loss_percent(0.1)));
     let settings = [
         "cluster.ack=replica",
-        // The cut would start emergency mode, which extends the TTL beyond the end of the run.
         // At full scale, the intervals are the defaults. The TTL is shorter, so that peers expire within the hour.
         &format!("announce.interval={}s", schedule.interval.as_secs()),
         &format!("announce.min_interval={}s", schedule.interval.as_secs() / 2),

@@ -56,24 +56,13 @@ pub struct StableMembership {
 struct TrackedMember {
     region: Region,
     weight: u16,
-    state: Presence,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Presence {
-    Alive,
-    /// Counts for placement until this uptime.
-    Dead {
-        until: Duration,
-    },
+    /// The uptime until which a dead member counts for placement; `None` while it is alive.
+    dead_until: Option<Duration>,
 }
 
 impl TrackedMember {
     fn counts(&self, uptime: Duration) -> bool {
-        match self.state {
-            Presence::Alive => true,
-            Presence::Dead { until } => uptime < until,
-        }
+        self.dead_until.is_none_or(|until| uptime < until)
     }
 }
 
@@ -93,25 +82,22 @@ impl StableMembership {
     }
 
     fn record(&mut self, uptime: Duration, members: &Members) {
-        let dead = Presence::Dead { until: uptime + self.rebalance_delay };
+        let deadline = uptime + self.rebalance_delay;
         for member in &members.0 {
             // Gateway nodes are never assigned partitions.
             if member.leaving || member.weight == 0 {
                 self.known.remove(&member.id);
                 continue;
             }
-            let state = match self.known.get(&member.id).map(|known| known.state) {
-                _ if member.alive => Presence::Alive,
-                None | Some(Presence::Alive) => dead,
-                Some(state) => state,
-            };
-            let known = TrackedMember { region: member.region.clone(), weight: member.weight, state };
+            let earlier = self.known.get(&member.id).and_then(|known| known.dead_until);
+            let dead_until = if member.alive { None } else { Some(earlier.unwrap_or(deadline)) };
+            let known = TrackedMember { region: member.region.clone(), weight: member.weight, dead_until };
             self.known.insert(member.id.clone(), known);
         }
         self.known.retain(|id, known| {
             let listed = members.get(id).is_some();
-            if !listed && known.state == Presence::Alive {
-                known.state = dead;
+            if !listed {
+                known.dead_until.get_or_insert(deadline);
             }
             // A removed member is remembered for another delay, so that it does not count as newly dead if it is listed again.
             listed || known.counts(uptime.saturating_sub(self.rebalance_delay))

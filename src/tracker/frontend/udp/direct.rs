@@ -18,7 +18,6 @@ use tidings_telemetry::trace::{BatchTimes, Countdown};
 use tokio::io::Interest;
 use tokio::time::sleep;
 
-use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
 use super::overload::Overload;
@@ -127,7 +126,7 @@ impl UdpFrontend {
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
         let mut full_rounds = 0;
-        let mut backlog = Backlog::default();
+        let mut backlog_began = None;
         let mut failures = 0;
         loop {
             let received = match self.polled.get() {
@@ -153,10 +152,10 @@ impl UdpFrontend {
                     }
                     if count < MAX_BATCH {
                         full_rounds = 0;
-                        backlog.end();
+                        backlog_began = None;
                         self.let_datagrams_gather(now.uptime).await;
                     } else {
-                        backlog.report(&self.context.access, now.uptime);
+                        self.context.access.report_backlog(*backlog_began.get_or_insert(now.uptime), now.uptime);
                         full_rounds = (full_rounds + 1) % BACKLOG_BATCHES;
                         if full_rounds == 0 {
                             (self.on_backlog)();
@@ -168,7 +167,7 @@ impl UdpFrontend {
                     self.outbox.flush();
                     rounds = 0;
                     full_rounds = 0;
-                    backlog.end();
+                    backlog_began = None;
                     failures = 0;
                     let ready = match self.polled.register(socket) {
                         Some(polled) => polled.readable().await.is_ok(),

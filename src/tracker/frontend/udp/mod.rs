@@ -1,6 +1,5 @@
 //! UDP frontends (BEP 15). Direct and proxied sockets share one protocol handler and differ only in their I/O.
 
-mod backlog;
 mod connection_id;
 mod context;
 mod direct;

@@ -19,7 +19,6 @@ use tokio::net::UdpSocket;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-use super::backlog::Backlog;
 use super::context::UdpContext;
 use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, is_proxied};
 use super::repeats::Repeats;
@@ -49,12 +48,12 @@ impl ProxiedFrontend {
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
         let mut sampler = Sampler::default();
         let mut repeats = Repeats::new();
-        let mut backlog = Backlog::default();
+        let mut backlog_began = None;
         loop {
             consume_budget().await;
             let received = match socket.try_recv_from(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    backlog.end();
+                    backlog_began = None;
                     socket.recv_from(&mut buffer).await
                 }
                 received => received,
@@ -73,7 +72,7 @@ impl ProxiedFrontend {
                 continue;
             };
             repeats.count(1, now.uptime);
-            backlog.report(&self.context.access, now.uptime);
+            self.context.access.report_backlog(*backlog_began.get_or_insert(now.uptime), now.uptime);
             let disposition = {
                 let handler = Handler::new(&self.context, now, Duration::ZERO, self.context.reply_bytes - HEADER_LEN);
                 let disposition = handler.handle(datagram, client.ip(), None);
