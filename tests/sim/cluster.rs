@@ -203,7 +203,8 @@ fn regression_seeds_uphold_invariants() {
     run_all(&seeds, Plan::new);
     // 659: A repaired completed count took another round to reach the rest of the region.
     // 976: Deltas from another region waited for a stopping node.
-    run_all(&[659, 976], Plan::with_restarts);
+    // 334, 546: An announce that was late already got a longer timeout at each holder.
+    run_all(&[334, 546, 659, 976], Plan::with_restarts);
 }
 
 #[test]

@@ -23,9 +23,6 @@ use super::{ClusterRouting, Router};
 use crate::net::outbox::Outbox;
 use crate::partition::{AnnounceRequest, CachedReply, Routes};
 
-/// The most that a late announce adds to `cluster.request_timeout`.
-const MAX_PATIENCE: Duration = Duration::from_secs(2);
-
 /// An in-flight batch of forwarded announces.
 pub(super) struct Forwarding {
     pub(super) router: Router,
@@ -61,13 +58,8 @@ impl Forwarding {
     }
 
     /// Returns the time budget of the first attempt.
-    ///
-    /// Announces that have waited here get as long again at each holder. The holders of an overloaded node are
-    /// usually overloaded too, and a retry would add to their load.
     pub(super) fn budget(&self) -> Budget {
-        let now = self.cluster.clock.uptime();
-        let patience = now.saturating_sub(self.times.received).min(MAX_PATIENCE);
-        Budget::new(self.cluster.request_timeout + patience, now)
+        Budget::new(self.cluster.request_timeout, self.cluster.clock.uptime())
     }
 
     /// Sends announces to the remote node that was chosen for them.
