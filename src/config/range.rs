@@ -105,7 +105,7 @@ pub(super) static RANGES: &[Range] = &[
     range!(node.startup_timeout, Seconds, 0, 3600),
     range!(node.shutdown_delay, Seconds, 0, 3600),
     range!(announce.interval, WholeSeconds, 1, 28_000),
-    range!(announce.min_interval, WholeSeconds, 1, 28_000),
+    range!(announce.min_interval, WholeSeconds, 0, 28_000),
     range!(announce.max_numwant, Count, 1, 10_000),
     // The store keeps ages in 15 bits; the longest interval plus jitter must fit.
     range!(announce.peer_ttl, WholeSeconds, 1, 32_000),

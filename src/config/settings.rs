@@ -148,7 +148,7 @@ pub struct Announce {
     /// Announce interval sent to clients, with up to 10% jitter. Clients expect 5m to 3h.
     #[serde(with = "humantime_serde")]
     pub interval: Duration,
-    /// Minimum announce interval sent to clients. Must not exceed `interval`.
+    /// Minimum announce interval sent to clients; `"0s"` means half of `interval`, which it must not exceed.
     #[serde(with = "humantime_serde")]
     pub min_interval: Duration,
     /// Maximum number of peers per reply. With UDP enabled, 20 bytes plus 6 per peer must fit in
@@ -224,7 +224,7 @@ impl Default for Announce {
             udp_proxy_listen: Vec::new(),
             http_listen: default_listen(),
             interval: Duration::from_mins(30),
-            min_interval: Duration::from_mins(15),
+            min_interval: Duration::ZERO,
             max_numwant: 200,
             peer_ttl: Duration::from_mins(60),
             threads: 0,
@@ -258,7 +258,7 @@ impl Announce {
 
     /// Returns `min_interval` in seconds, as sent to clients.
     pub fn min_interval_secs(&self) -> u32 {
-        saturating_secs(self.min_interval)
+        if self.min_interval.is_zero() { self.interval_secs().div_ceil(2) } else { saturating_secs(self.min_interval) }
     }
 
     /// Returns `webtorrent_interval` in seconds, as sent to clients.
@@ -459,7 +459,7 @@ pub(super) fn private_networks() -> Vec<IpNet> {
 pub struct Acl {
     /// Torrent filter: `"off"` serves all torrents, `"allow"` only listed ones, `"deny"` all except listed ones.
     pub mode: AccessMode,
-    /// Torrent list for `mode`: one info hash (40 hex digits) per line.
+    /// Torrent list for `mode`: one info hash or magnet link per line.
     ///
     /// Example: `"/etc/tidings/info-hashes.txt"`
     #[serde(with = "off")]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
 use std::{fs, io};
 
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
@@ -62,6 +63,9 @@ impl Facts {
     /// Returns the facts about all `settings`, as their [`Rule`]s say. `secret` is the cluster's placement key.
     pub fn of_settings(settings: &Settings, secret: &[u8; 16]) -> Self {
         let mut facts = Self::default();
+        // A derived value agrees with the same one written out.
+        let mut settings = settings.clone();
+        settings.announce.min_interval = Duration::from_secs(settings.announce.min_interval_secs().into());
         for (name, value) in settings.entries() {
             let is_unused_adapter = name.starts_with("unit3d.") && settings.unit3d.database_url_file.is_none();
             let is_unused_storage = STORAGE.contains(&name.as_str()) && settings.cluster.weight == 0;
@@ -71,7 +75,7 @@ impl Facts {
             match Rule::of(&name) {
                 Rule::Value(scope) => facts.add_value(&name, scope, &value, FingerprintKey::new(secret)),
                 Rule::Presence(scope) => facts.add(&name, scope, presence(&value)),
-                Rule::Content => facts.add(&name, Scope::Cluster, presence(&value)),
+                Rule::Content | Rule::List => facts.add(&name, Scope::Cluster, presence(&value)),
                 Rule::Listener => facts.add_listener(&name, &value),
                 Rule::Exempt => {}
             }
