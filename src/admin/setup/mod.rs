@@ -9,6 +9,7 @@ mod certificate;
 mod comparison;
 mod facts;
 mod files;
+mod inheritance;
 mod past;
 mod rules;
 mod values;
@@ -24,8 +25,9 @@ pub use self::certificate::Chain;
 pub use self::comparison::{Difference, NodeFacts, compare};
 pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey, add_host_facts};
 pub use self::files::{Applied, FileSet, LoadedFiles, SettingsFile};
+pub use self::inheritance::Inheritance;
 pub use self::past::{Past, acl_change};
-pub use self::rules::{RULES, Rule, Scope};
+pub use self::rules::{Rule, Scope};
 pub use self::values::with_values;
 pub use self::warnings::{Warnings, exposed_secrets};
 

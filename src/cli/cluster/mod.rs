@@ -17,12 +17,13 @@ use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use rcgen::KeyPair;
 use serde_json::json;
+use tidings_admin::setup::Inheritance;
 use tidings_cluster::key_dir::{CA, READ_TOKEN};
 use tidings_common::format::{self, FormatError};
 use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::volume::Directory;
 use tidings_config::Settings;
-use tidings_node::enrollment::{self, CLUSTER_WIDE_SETTINGS, ClientError, JoinToken};
+use tidings_node::enrollment::{self, ClientError, JoinToken};
 use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json, utc};
@@ -390,7 +391,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         assignments.extend([assignment("cluster.authority_dir", OFF), assignment("cluster.join_listen", OFF)]);
     }
     // Invalid arguments must not use up the node ID.
-    node.setup(file, "localhost", assignments.clone())?.check_writable()?;
+    let draft = node.setup(file, "localhost", assignments.clone())?;
+    draft.check_writable()?;
     node.check_reachable_from(&token.address)?;
     let requirement = with_label(&data_dir, |data| data.requirement(origin))?;
 
@@ -411,8 +413,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
             Err(error) => return Err(Failure::Settings(error.into())),
         }
     };
-    let is_shared = |it: &String| it.split_once('=').is_some_and(|(name, _)| CLUSTER_WIDE_SETTINGS.contains(&name));
-    assignments.extend(enrollment.settings.into_iter().filter(is_shared));
+    let inheritance = Inheritance::new(&enrollment.settings, &draft.settings);
+    assignments.extend(inheritance.assignments);
     assignments.push(assignment("cluster.seeds", enrollment.seeds));
     let host = node.advertise_host(Some(local_ip))?;
     let setup = node.setup(file, &host, assignments)?;
@@ -426,7 +428,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
     let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };
-    Ok(format!("{}{nat_hint}{START_HINT}\n", setup.summary()))
+    let advice: String = inheritance.advice.iter().flat_map(|line| [line, "\n"]).collect();
+    Ok(format!("{}{nat_hint}{advice}{START_HINT}\n", setup.summary()))
 }
 
 /// Runs `action` on the label of a data directory, as the directory's owner.

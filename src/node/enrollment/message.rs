@@ -43,7 +43,7 @@ pub struct Enrollment {
     pub label: Label,
     /// Gossip addresses of current members.
     pub seeds: Vec<String>,
-    /// The issuer's [`CLUSTER_WIDE_SETTINGS`](super::CLUSTER_WIDE_SETTINGS), as `section.key=value`.
+    /// The issuer's settings that nodes compare, as `section.key=value`.
     pub settings: Vec<String>,
 }
 

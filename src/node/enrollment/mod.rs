@@ -23,23 +23,6 @@ use tidings_admin::Context;
 use tidings_tracker::workers::Workers;
 use tokio::net::TcpListener;
 
-/// Settings that a joining node copies from the issuer.
-pub const CLUSTER_WIDE_SETTINGS: [&str; 13] = [
-    "announce.interval",
-    "announce.min_interval",
-    "announce.peer_ttl",
-    "cluster.ack",
-    "cluster.certificate_validity",
-    "cluster.name",
-    "cluster.partitions",
-    "cluster.replicas_per_region",
-    "private.download_factor",
-    "private.enabled",
-    "private.max_token_lifetime",
-    "private.token_key_rotation",
-    "private.upload_factor",
-];
-
 /// Starts the workers that the node's settings ask for. `listener` is bound to `cluster.join_listen`.
 pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers {
     let workers = context.workers.group();

@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use tidings_admin::setup::Inheritance;
 use tidings_cluster::NodeVerifier;
 use tidings_common::identity::Label;
 use tidings_config::Settings;
@@ -23,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request, VERSION};
-use super::{CLUSTER_WIDE_SETTINGS, seeds};
+use super::seeds;
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
 /// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
@@ -81,7 +82,8 @@ impl Issuer {
         }
         match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
             Ok(credentials) => {
-                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings: self.shared_settings() })
+                let settings = Inheritance::offer(&self.settings);
+                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings })
             }
             Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
             Err(error) => {
@@ -120,11 +122,6 @@ impl Issuer {
 
     fn seeds(&self) -> Vec<String> {
         seeds::live_members(&self.settings, &self.status).iter().map(SocketAddr::to_string).collect()
-    }
-
-    fn shared_settings(&self) -> Vec<String> {
-        let assignment = |name: &&str| Some(format!("{name}={}", self.settings.get(name)?));
-        CLUSTER_WIDE_SETTINGS.iter().filter_map(assignment).collect()
     }
 }
 

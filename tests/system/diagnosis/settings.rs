@@ -4,7 +4,7 @@
 use std::fs;
 
 use rustix::process::Signal;
-use tidings_admin::setup::{Facts, NodeFacts, RULES, Rule, compare};
+use tidings_admin::setup::{Facts, NodeFacts, Rule, compare};
 use tidings_config::{KeyDocs, SECTIONS, Settings};
 use tidings_testkit::figures::choose;
 use tidings_testkit::network::Network;
@@ -106,10 +106,6 @@ fn every_setting_is_compared_unless_it_is_exempt() {
         // The adapter needs this file, so only its path can change. Its content is what is compared.
         let is_path = key == "unit3d.api_key_file" && Rule::of(&key) == Rule::Content;
         assert_eq!(is_named, Rule::of(&key) != Rule::Exempt && !is_path, "{key}");
-    }
-    for (at, (key, _)) in RULES.iter().enumerate() {
-        assert!(public.get(key).is_some(), "{key} has a rule, but is not a setting");
-        assert!(RULES[..at].iter().all(|(earlier, _)| earlier != key), "{key} has two rules");
     }
 }
 

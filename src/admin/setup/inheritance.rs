@@ -1,0 +1,83 @@
+//! What a joining host takes over from the settings of the issuer.
+
+use tidings_config::Settings;
+use toml::Value;
+
+use super::facts::is_set;
+use super::rules::{Rule, Scope};
+
+/// The changes that make a host behave like its cluster.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Inheritance {
+    /// Settings to write, as `section.key=value`.
+    pub assignments: Vec<String>,
+    /// What cannot be copied, as sentences for the operator.
+    pub advice: Vec<String>,
+}
+
+impl Inheritance {
+    /// Returns the settings that an issuer sends to a joining host, as `section.key=value`.
+    pub fn offer(issuer: &Settings) -> Vec<String> {
+        let compared = issuer.entries().into_iter().filter(|(name, _)| Rule::of(name) != Rule::Exempt);
+        compared.map(|(name, value)| format!("{name}={value}")).collect()
+    }
+
+    /// Compares the issuer's [offer](Self::offer) with the settings that the `host` has so far.
+    pub fn new(offer: &[String], host: &Settings) -> Self {
+        let mut inheritance = Self::default();
+        let entries = host.entries();
+        let defaults = Settings::default().entries();
+        for assignment in offer {
+            let Some((name, text)) = assignment.split_once('=') else { continue };
+            let (Ok(theirs), Some(ours)) = (text.parse::<Value>(), entries.get(name)) else { continue };
+            match Rule::of(name) {
+                _ if theirs == *ours => {}
+                Rule::Value(Scope::Cluster) => inheritance.assignments.push(assignment.clone()),
+                // The cluster has turned this protocol off.
+                Rule::Listener if !is_set(&theirs) => inheritance.assignments.push(assignment.clone()),
+                Rule::Value(Scope::Limit { .. }) | Rule::Exempt => {}
+                // The operator has chosen this host's own value.
+                _ if *ours != defaults[name] => {}
+                // Without the path, the node would serve what the list forbids.
+                Rule::List => {
+                    inheritance.assignments.push(assignment.clone());
+                    let advice = format!("Copy {text} ({name}) from the issuer. The node does not start without it.");
+                    inheritance.advice.push(advice);
+                }
+                _ => {
+                    inheritance.advice.push(format!("The issuer sets {name}, which cannot be copied to another host."))
+                }
+            }
+        }
+        inheritance
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inherit(issuer: &str, host: &str) -> Inheritance {
+        let load = |flags: &str| {
+            let flags: Vec<_> = flags.split_whitespace().map(String::from).collect();
+            tidings_config::load(None, [], &flags).unwrap()
+        };
+        Inheritance::new(&Inheritance::offer(&load(issuer)), &load(host))
+    }
+
+    #[test]
+    fn copies_only_differences_that_belong_to_the_cluster() {
+        assert_eq!(inherit("node.id=a limits.max_peers=5000", "announce.threads=1"), Inheritance::default());
+        let copied = inherit("announce.interval=10m announce.udp_listen=[]", "announce.full_scrape=true").assignments;
+        assert_eq!(copied, ["announce.full_scrape=false", "announce.interval=\"10m\"", "announce.udp_listen=[]"]);
+    }
+
+    #[test]
+    fn names_files_and_requires_access_lists() {
+        let Inheritance { assignments, advice } =
+            inherit("acl.blocked_networks_file=b tls.cert_file=c tls.key_file=k", "");
+        assert_eq!(assignments, ["acl.blocked_networks_file=\"b\""]);
+        assert!(advice[0].starts_with("Copy \"b\"") && advice[1].contains("tls.cert_file"), "{advice:?}");
+        assert_eq!(inherit("acl.blocked_networks_file=b", "acl.blocked_networks_file=own"), Inheritance::default());
+    }
+}
