@@ -77,6 +77,9 @@ pub struct AclReport {
     pub digest: String,
     /// One summary per list.
     pub lists: Vec<AclSummary>,
+    /// Whether `allowed-torrents` has entries, although `acl.mode` is not `"allow"` on this node.
+    #[serde(default)]
+    pub ignores_allow_list: bool,
 }
 
 /// Size of an access control list.

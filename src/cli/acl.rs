@@ -7,12 +7,14 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
-use tidings_api::{AclAction, AclName, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
+use tidings_api::{AclAction, AclName, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
+use tidings_protocol::{InfoHash, Torrent};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, utc};
-use tidings_tracker::access::{first_field, read_list, read_networks, without_comment};
+use tidings_tracker::access::{read_list, read_networks, read_torrents, without_comment};
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
 use tidings_tracker::tables::acl::normalize_entry;
+use walkdir::WalkDir;
 
 use super::admin::{AdminArgs, Note};
 
@@ -25,6 +27,7 @@ All commands require the API token (admin.token_file); see `tidings cluster leav
 
 Examples:
   tidings acl show
+  tidings acl import allowed-torrents /srv/torrents --replace
   tidings acl add denied-torrents 0123456789abcdef0123456789abcdef01234567 --reason \"notice 4711\"
   tidings acl add blocked-clients -XX0012- --reason \"corrupts pieces\"
   tidings acl import blocked-networks blocklist.p2p --replace --reason \"December update\"
@@ -58,9 +61,10 @@ enum Action {
     Add(EditArgs),
     /// Remove entries from a list
     Remove(EditArgs),
-    /// Add the entries of a file to a list
+    /// Add the entries of a file or folder to a list
     ///
     /// The file has one entry per line and may be gzipped; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
+    /// Torrents may also be given as a torrent file, a magnet link, or a folder, which is searched for *.torrent files.
     /// An interrupted import is safe to repeat.
     Import(Import),
 }
@@ -68,6 +72,7 @@ enum Action {
 #[derive(Debug, clap::Args)]
 struct EditArgs {
     list: AclName,
+    /// A torrent may be given as its file, a magnet link or an info hash
     #[arg(required = true, value_name = "ENTRY")]
     entries: Vec<String>,
     #[command(flatten)]
@@ -163,13 +168,21 @@ fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
 
 impl EditArgs {
     fn run(self, node: &AdminArgs, action: AclAction) -> Result<(), Failure> {
-        let Self { list, entries, options } = self;
+        let Self { list, entries: arguments, options } = self;
+        let mut entries = Vec::new();
         // Report invalid entries as usage errors, without contacting the node.
-        for entry in &entries {
-            normalize_entry(list, entry).map_err(|error| Failure::Settings(anyhow!(error)))?;
+        for argument in &arguments {
+            if matches!(list, AclName::AllowedTorrents | AclName::DeniedTorrents) {
+                entries.extend(Torrent::resolve(argument)?.info_hashes().map(|hash| hash.to_string()));
+            } else {
+                entries.push(normalize_entry(list, argument).map_err(|error| Failure::Settings(anyhow!(error)))?);
+            }
         }
         report(&send(node, list, &options.request(action, entries, None))?, action, options.json)?;
-        warn_if_volatile(node);
+        if arguments.iter().filter_map(|text| Torrent::parse(text)).any(|torrent| torrent.hybrid_info_hash.is_none()) {
+            eprintln!("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
+        }
+        warn_if_ineffective(node, list);
         Ok(())
     }
 }
@@ -177,7 +190,7 @@ impl EditArgs {
 impl Import {
     fn run(self, node: &AdminArgs) -> Result<(), Failure> {
         let Self { list, file, replace, allow_empty, options } = self;
-        let entries = read(list, &file)?;
+        let entries = read(list, &file).map_err(Failure::Settings)?;
         if entries.is_empty() && !allow_empty {
             let hint = if replace { "; to empty the list, add --allow-empty" } else { "" };
             return Err(Failure::Settings(anyhow!("{} has no entries{hint}", file.display())));
@@ -207,7 +220,7 @@ impl Import {
             total = AclResponse { changed: total.changed + done.changed, ..done };
         }
         report(&AclResponse { replacement: None, ..total }, last_action, options.json)?;
-        warn_if_volatile(node);
+        warn_if_ineffective(node, list);
         Ok(())
     }
 }
@@ -219,24 +232,46 @@ impl ChangeOptions {
     }
 }
 
-fn read(list: AclName, file: &Path) -> Result<Vec<String>, Failure> {
-    let failed = |error| Failure::Settings(anyhow::Error::new(error));
-    if list == AclName::BlockedNetworks {
-        return read_networks(file, "the file")
-            .map(|nets| nets.iter().map(ToString::to_string).collect())
-            .map_err(failed);
-    }
+fn read(list: AclName, file: &Path) -> anyhow::Result<Vec<String>> {
     let mut texts = Vec::new();
-    let expected = if list == AclName::BlockedClients { "a peer id prefix" } else { "an info hash" };
-    read_list(file, "the file", expected, |line| {
-        // A user agent prefix may contain spaces.
-        let entry = if list == AclName::BlockedClients { without_comment(line) } else { first_field(line) };
-        let text = std::str::from_utf8(entry).ok().filter(|text| normalize_entry(list, text).is_ok());
-        texts.extend(text.map(str::to_owned));
-        text.is_some()
-    })
-    .map_err(failed)?;
+    match list {
+        AclName::AllowedTorrents | AclName::DeniedTorrents => {
+            texts.extend(find_torrents(file)?.iter().map(|hash| hex::encode(hash.0)));
+        }
+        AclName::BlockedNetworks => texts.extend(read_networks(file, "the file")?.iter().map(ToString::to_string)),
+        AclName::BlockedClients => read_list(file, "the file", "a peer id prefix", |line| {
+            // A user agent prefix may contain spaces.
+            let text = str::from_utf8(without_comment(line)).ok().filter(|text| normalize_entry(list, text).is_ok());
+            texts.extend(text.map(str::to_owned));
+            text.is_some()
+        })?,
+    }
     Ok(texts)
+}
+
+/// Returns the hashes in a magnet link, a list, a torrent file, or a folder and its subfolders.
+fn find_torrents(source: &Path) -> anyhow::Result<Vec<InfoHash>> {
+    if let Some(torrent) = source.to_str().and_then(Torrent::parse).filter(|_| !source.exists()) {
+        return Ok(torrent.info_hashes().collect());
+    }
+    if !source.is_dir() && !is_torrent_file(source) {
+        return Ok(read_torrents(source, "the file")?);
+    }
+    // Editors, rsync and macOS leave hidden files beside the real ones.
+    let is_visible =
+        |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().as_encoded_bytes().starts_with(b".");
+    let mut hashes = Vec::new();
+    for entry in WalkDir::new(source).follow_links(true).into_iter().filter_entry(is_visible) {
+        let path = entry?.into_path();
+        if is_torrent_file(&path) {
+            hashes.extend(Torrent::read(&path)?.info_hashes());
+        }
+    }
+    Ok(hashes)
+}
+
+pub(crate) fn is_torrent_file(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("torrent")) && !path.is_dir()
 }
 
 fn send(node: &AdminArgs, list: AclName, request: &AclRequest) -> Result<AclResponse, Failure> {
@@ -244,7 +279,12 @@ fn send(node: &AdminArgs, list: AclName, request: &AclRequest) -> Result<AclResp
 }
 
 /// The change has been applied, so a failure of this query is not an error.
-fn warn_if_volatile(node: &AdminArgs) {
+fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
+    if list == AclName::AllowedTorrents
+        && let Ok(AclReport { ignores_allow_list: true, .. }) = node.call(async |client| client.acls().await)
+    {
+        eprintln!("warning: {list} has no effect until you set acl.mode = \"allow\" and restart the nodes");
+    }
     let report = node.call(async |client| client.get::<NodeReport>("/api/v1/node").await);
     if let Ok(NodeReport { id, snapshots: None, .. }) = report {
         eprintln!("warning: {id} has no node.data_dir; the lists are lost if all nodes without one restart together");

@@ -1,8 +1,10 @@
 //! Arguments and output of `tidings lookup`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tidings_api::{TraceReport, trace_tree};
+use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::lookup::{self, Watch};
 use tidings_tools::output::{Reader, counted, print, print_json, print_part};
@@ -10,6 +12,7 @@ use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::waterfall;
 
+use crate::acl::is_torrent_file;
 use crate::admin::AdminArgs;
 
 const HELP: &str = "\
@@ -34,7 +37,7 @@ Exit codes: 0 success; 1 node unreachable; 2 invalid usage, subject, settings or
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// An info hash, a magnet link, a client's IP address, or a user's name or ID
+    /// An info hash, a magnet link, a torrent file, a client's IP address, or a user's name or ID
     subject: String,
     /// A client or user if the subject is a torrent, or the reverse
     other: Option<String>,
@@ -52,7 +55,16 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        for subject in [&mut self.subject].into_iter().chain(&mut self.other) {
+            let path = Path::new(subject);
+            let torrent = if is_torrent_file(path) { Some(Torrent::read(path)?) } else { Torrent::parse(subject) };
+            let Some(torrent) = torrent else { continue };
+            *subject = torrent.info_hash.to_string();
+            if let Some(second) = torrent.hybrid_info_hash {
+                eprintln!("note: this hybrid torrent has a second swarm; see `tidings lookup {second}`");
+            }
+        }
         let node = self.node.node()?;
         block_on(self.show(&node))?
     }

@@ -10,8 +10,9 @@
 //! | [`answered_by`] | Tidings extension that identifies the responding node |
 //! | [`client`] | Async UDP, HTTP and HTTPS clients |
 //!
-//! Only [`client`] performs I/O. Parsers accept untrusted input without panicking and borrow from it; writers append to
-//! a buffer that the caller supplies. Request parsers tolerate the quirks of real clients; response parsers are strict.
+//! Only [`client`] and [`Torrent::read`] perform I/O. Parsers accept untrusted input without panicking and borrow from
+//! it; writers append to a buffer that the caller supplies.
+//! Request parsers tolerate the quirks of real clients; response parsers are strict.
 //!
 //! # Example
 //!
@@ -49,6 +50,7 @@ mod info_hash;
 mod message;
 mod peer_addr;
 mod private_addr;
+mod torrent;
 
 pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source};
 pub use external::ExternalAddrs;
@@ -57,6 +59,7 @@ pub use info_hash::{InfoHash, InfoHashError};
 pub use message::TrackerMessage;
 pub use peer_addr::{Family, PeerAddr};
 pub use private_addr::{is_private, is_private_peer};
+pub use torrent::{Torrent, TorrentError};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

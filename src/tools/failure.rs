@@ -51,3 +51,9 @@ impl Failure {
         }
     }
 }
+
+impl From<tidings_protocol::TorrentError> for Failure {
+    fn from(error: tidings_protocol::TorrentError) -> Self {
+        Self::Settings(error.into())
+    }
+}

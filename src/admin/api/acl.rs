@@ -31,7 +31,8 @@ pub(super) async fn list_acls(_: Authorized, state: SharedState) -> Response {
     blocking(move || {
         let tables = &state.context.tables;
         let lists = AclName::ALL.map(|name| tables.acls.get(name).summary()).into();
-        Ok(AclReport { digest: format!("{:016x}", tables.metadata.digest()), lists })
+        let ignores_allow_list = state.context.http.access.lists().ignores_allow_list();
+        Ok(AclReport { digest: format!("{:016x}", tables.metadata.digest()), lists, ignores_allow_list })
     })
     .await
 }

@@ -29,7 +29,7 @@ pub(crate) use client_stats::{ClientStats, software};
 pub use emergency::Emergency;
 pub use interval::{AnnounceIntervals, IntervalReason, ReplyKind};
 use ipnet::IpNet;
-pub use list_file::{ListError, first_field, read_list, without_comment};
+pub use list_file::{ListError, read_list, without_comment};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 pub use pool::{Charge, Pool};
@@ -43,7 +43,7 @@ use tidings_config::Settings;
 use tidings_protocol::{Host, InfoHash, LocalNetworks};
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tokio::sync::watch;
-pub use torrents::TorrentList;
+pub use torrents::{TorrentList, read_torrents};
 
 /// Access rules and rate limiter state, shared by all threads.
 pub struct Access {
@@ -107,13 +107,23 @@ impl AccessLists {
         !self.replicated.denied.contains(info_hash) && is_allowed()
     }
 
+    /// Whether `allowed-torrents` has entries that `acl.mode` gives no effect.
+    pub fn ignores_allow_list(&self) -> bool {
+        !self.is_closed() && !self.replicated.allowed.is_empty()
+    }
+
+    /// Whether only listed torrents are served.
+    pub fn is_closed(&self) -> bool {
+        matches!(self.files.torrents, TorrentList::Allow(_))
+    }
+
     /// Names the list that keeps a torrent from being served.
     pub fn denied_by(&self, info_hash: &InfoHash) -> Option<&'static str> {
         if self.permits(info_hash) {
             None
         } else if self.replicated.denied.contains(info_hash) {
             Some("it is in denied-torrents")
-        } else if matches!(self.files.torrents, TorrentList::Allow(_)) {
+        } else if self.is_closed() {
             Some("acl.mode is \"allow\", and it is neither in acl.torrents_file nor in allowed-torrents")
         } else {
             Some("it is in acl.torrents_file")

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tidings_config::{AccessMode, Acl};
-use tidings_protocol::InfoHash;
+use tidings_protocol::{InfoHash, Torrent};
 
 use super::info_hashes::InfoHashes;
 use super::list_file::{ListError, first_field, read_list};
@@ -21,7 +21,7 @@ pub enum TorrentList {
 }
 
 impl TorrentList {
-    /// Loads the configured file, which has one hexadecimal info hash per line, optionally followed by a name.
+    /// Loads the configured file with [`read_torrents`].
     ///
     /// # Errors
     /// Fails if the file is unreadable or has an invalid line.
@@ -53,13 +53,27 @@ impl TorrentList {
 }
 
 fn load(path: &Path) -> Result<InfoHashes, ListError> {
-    let mut hashes: Vec<InfoHash> = Vec::new();
-    read_list(path, "acl.torrents_file", "an info hash of 40 hexadecimal digits", |line| {
-        let hash = std::str::from_utf8(first_field(line)).ok().and_then(|text| text.parse::<InfoHash>().ok());
-        hashes.extend(hash);
-        hash.is_some()
+    Ok(read_torrents(path, "acl.torrents_file")?.into_iter().collect())
+}
+
+/// Reads a file with one info hash or magnet link per line, optionally followed by a name. `key` names it in errors.
+///
+/// # Errors
+/// Fails if the file is unreadable or has an invalid line.
+pub fn read_torrents(path: &Path, key: &'static str) -> Result<Vec<InfoHash>, ListError> {
+    let mut hashes = Vec::new();
+    read_list(path, key, "an info hash or a magnet link", |line| {
+        // The name in a link may contain a comma.
+        let entry = if line.starts_with(b"magnet:") {
+            line.split(u8::is_ascii_whitespace).next()
+        } else {
+            Some(first_field(line))
+        };
+        let Some(torrent) = entry.and_then(|entry| Torrent::parse(str::from_utf8(entry).ok()?)) else { return false };
+        hashes.extend(torrent.info_hashes());
+        true
     })?;
-    Ok(hashes.into_iter().collect())
+    Ok(hashes)
 }
 
 #[cfg(test)]

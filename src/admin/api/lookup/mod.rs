@@ -10,10 +10,9 @@ use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use data_encoding::BASE32;
 use serde::Deserialize;
 use tidings_api::{Answer, Holder, LookupReport, SubjectKind, Verdict};
-use tidings_protocol::{Counts, InfoHash};
+use tidings_protocol::{Counts, InfoHash, Torrent};
 use tidings_tracker::outcomes::Subject;
 
 pub(crate) use self::local::LocalLookup;
@@ -99,7 +98,7 @@ impl NamedSubject {
 
     pub(super) fn parse(context: &Context, untrimmed: &str) -> Result<Self, LookupError> {
         let text = untrimmed.trim();
-        if let Some(info_hash) = info_hash(text) {
+        if let Some(Torrent { info_hash, .. }) = Torrent::parse(text) {
             return Ok(Self::torrent(info_hash));
         }
         if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -117,19 +116,6 @@ impl NamedSubject {
         let (id, name) = users.find(text).ok_or(LookupError::UnknownUser)?;
         Ok(Self { subject: Subject::User(id), kind: SubjectKind::User, name })
     }
-}
-
-/// Parses 40 hex digits, alone or in a magnet link, which may have base32 instead (BEP 9). Trackers know a v2 hash by
-/// its first 40 digits (BEP 52).
-fn info_hash(text: &str) -> Option<InfoHash> {
-    let in_magnet = |prefix| text.strip_prefix("magnet:")?.split_once(prefix)?.1.split('&').next();
-    if let Some(base32) = in_magnet("urn:btih:").filter(|digits| digits.len() == 32) {
-        let bytes = BASE32.decode(base32.to_ascii_uppercase().as_bytes()).ok()?;
-        return bytes.try_into().ok().map(InfoHash);
-    }
-    let hex = in_magnet("urn:btih:").or_else(|| in_magnet("urn:btmh:1220")).unwrap_or(text);
-    let is_v2 = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (if is_v2 { &hex[..40] } else { hex }).parse().ok()
 }
 
 /// Parses an info hash as WebTorrent clients send it: 20 characters, each with one byte as its code point.
@@ -308,25 +294,6 @@ mod tests {
         assert_eq!(webtorrent_hash(&"ÿ".repeat(20)), Some(InfoHash([0xff; 20])));
         for text in ["a".repeat(19), "a".repeat(21), "ÿ".repeat(10), "Ā".repeat(20)] {
             assert_eq!(webtorrent_hash(&text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn finds_the_info_hash_in_what_users_paste() {
-        let hex = "5eed".repeat(10);
-        let v2 = format!("{hex}{}", "ab".repeat(12));
-        for text in [
-            hex.to_uppercase(),
-            v2.clone(),
-            format!("magnet:?xt=urn:btih:{hex}&dn=name"),
-            "magnet:?xt=urn:btih:L3WV53K65VPO2XXNL3WV53K65VPO2XXN".into(),
-            "magnet:?xt=urn:btih:l3wv53k65vpo2xxnl3wv53k65vpo2xxn&dn=name".into(),
-            format!("magnet:?dn=name&xt=urn:btmh:1220{v2}"),
-        ] {
-            assert_eq!(info_hash(&text).map(|it| it.to_string()), Some(hex.clone()), "{text}");
-        }
-        for text in ["", "magnet:?dn=name", &hex[1..], &"é".repeat(32)] {
-            assert_eq!(info_hash(text), None, "{text}");
         }
     }
 }
