@@ -106,6 +106,7 @@ kinds! {
     RequestsFailing, "requests_failing", Error, Requests;
     StaleReplies, "stale_replies", Error, Copies;
     ClientsAffected, "clients_affected", Warning, Unrelated;
+    AllowList, "allow_list", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;
     SiteDepreferenced, "site_depreferenced", Warning, Requests;

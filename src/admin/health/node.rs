@@ -59,6 +59,12 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     if let Some(problem) = context.outcomes.traces().export_problem() {
         raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
     }
+    let lists = context.http.access.lists();
+    if lists.ignores_allow_list() {
+        raised.own(Kind::AllowList, format!("{me} ignores allowed-torrents, because acl.mode is not \"allow\""));
+    } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {
+        raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));
+    }
     let emergency = context.http.access.emergency().remaining(now);
     if !emergency.is_zero() {
         let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));

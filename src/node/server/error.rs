@@ -130,6 +130,8 @@ impl From<KeyDirError> for StartError {
 /// A failed reload, which has changed nothing. Each message includes the path of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
+    #[error("{} has no entries; to empty the allow list, restart the node", .0.display())]
+    EmptyAllowList(std::path::PathBuf),
     #[error(transparent)]
     AccessList(#[from] ListError),
     #[error(transparent)]

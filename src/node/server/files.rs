@@ -87,9 +87,13 @@ impl Reloaded {
         let has_secret_file = settings.cluster.secret_file.is_some() || settings.cluster.keys_dir.is_some();
         let secret = has_secret_file.then(|| Secret::load(settings)).transpose()?;
         let keys = cluster.and_then(Cluster::keys);
+        let lists = FileLists::load(settings)?;
+        if lists.allows_nothing() && !frontends.http.access.lists().files.allows_nothing() {
+            return Err(ReloadError::EmptyAllowList(settings.acl.torrents_file.clone().unwrap_or_default()));
+        }
         Ok(Self {
             on_reload,
-            lists: FileLists::load(settings)?,
+            lists,
             certificate: frontends.http.tls.as_ref().map(|tls| tls.load_again()).transpose()?.flatten(),
             secret,
             cluster_keys: keys.map(|keys| keys.load_again(clock)).transpose()?,

@@ -69,7 +69,7 @@ pub struct FileLists {
 /// The local and the cluster-wide access lists.
 #[derive(Clone, Debug, Default)]
 pub struct AccessLists {
-    files: Arc<FileLists>,
+    pub files: Arc<FileLists>,
     replicated: Arc<ReplicatedLists>,
 }
 
@@ -84,6 +84,11 @@ impl FileLists {
             None => Networks::default(),
         };
         Ok(Self { torrents: TorrentList::load(&settings.acl)?, blocked })
+    }
+
+    /// Whether an allow list is in use, and its file has no entries.
+    pub fn allows_nothing(&self) -> bool {
+        matches!(&self.torrents, TorrentList::Allow(hashes) if hashes.is_empty())
     }
 
     /// Whether neither list is in use.
@@ -115,6 +120,11 @@ impl AccessLists {
     /// Whether only listed torrents are served.
     pub fn is_closed(&self) -> bool {
         matches!(self.files.torrents, TorrentList::Allow(_))
+    }
+
+    /// Whether only listed torrents are served, and none is listed.
+    pub fn allows_nothing(&self) -> bool {
+        self.files.allows_nothing() && self.replicated.allowed.is_empty()
     }
 
     /// Names the list that keeps a torrent from being served.

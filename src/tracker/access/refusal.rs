@@ -151,6 +151,7 @@ impl Refusal {
                 | Self::Disabled
                 | Self::SeedOnly
                 | Self::UnknownTorrent
+                | Self::DeniedTorrent
         )
     }
 

@@ -29,7 +29,7 @@ const MAX_LISTED: usize = 3;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suspect {
     class: Class,
-    reason: Reason,
+    pub(super) reason: Reason,
     /// Without what a few hosts have in excess of the others.
     frequency: Frequency,
     /// The node's requests of all classes.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use tidings_telemetry::outcome::Reason;
 use tokio::time::sleep;
 
 pub(crate) use self::counts::CountsReport;
@@ -59,7 +60,11 @@ pub async fn compare(context: Arc<Context>) {
         history.push(Step::new(totals.since(&before), &context.outcomes.hosts));
         before = totals;
 
-        let suspects = harm::suspects(&history);
+        let mut suspects = harm::suspects(&history);
+        if context.http.access.lists().is_closed() {
+            // Refusing strangers is what an allow list is for.
+            suspects.retain(|suspect| suspect.reason != Reason::DeniedTorrent);
+        }
         // A node without a frequent reason sends nothing.
         let others = if suspects.is_empty() { Vec::new() } else { references(&context).await };
         let harm = harm::find(me, suspects, &history, &others);
