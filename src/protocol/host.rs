@@ -1,10 +1,10 @@
 //! The units among which a tracker shares its resources: hosts, and the prefixes that contain them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use crate::{ExternalAddrs, Family, is_private};
+use crate::{ExternalAddrs, Family, is_private, is_private_peer};
 
 /// How many hosts' shares one prefix may take. Many honest hosts can share a prefix, but one attacker can own all of it.
 pub const HOSTS_PER_PREFIX: u32 = 16;
@@ -20,10 +20,29 @@ pub struct LocalNetworks {
 /// Where a client is, which decides the addresses that it is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Audience {
-    /// In a [local network](LocalNetworks). Gets all peers, under their own addresses.
+    /// On the tracker's own host. Gets all peers, under their own addresses.
+    Loopback,
+    /// In a [local network](LocalNetworks). Gets the same, except for loopback addresses.
     Local,
     /// Anywhere else. Gets peers with private addresses only under the [external](ExternalAddrs) one.
     Internet,
+}
+
+impl Audience {
+    /// Whether such a client can connect to a peer in compact form (6 or 18 bytes; BEP 23, BEP 7).
+    #[inline]
+    pub fn reaches(self, peer: &[u8]) -> bool {
+        match self {
+            Self::Loopback => true,
+            Self::Local => !matches!(peer, [127, _, _, _, _, _]) && !peer.starts_with(&Ipv6Addr::LOCALHOST.octets()),
+            Self::Internet => !is_private_peer(peer),
+        }
+    }
+
+    /// Returns those of the compact `peers` that such a client can connect to.
+    pub fn reachable(self, peers: &[u8], family: Family) -> Vec<u8> {
+        peers.chunks_exact(family.stride()).filter(|peer| self.reaches(peer)).flatten().copied().collect()
+    }
 }
 
 /// The machine or household behind an address, and its wider prefix.
@@ -65,6 +84,9 @@ impl LocalNetworks {
     /// Returns where the client at `ip` is.
     #[inline]
     pub fn audience(&self, ip: IpAddr) -> Audience {
+        if ip.to_canonical().is_loopback() {
+            return Audience::Loopback;
+        }
         if self.contains(ip) { Audience::Local } else { Audience::Internet }
     }
 

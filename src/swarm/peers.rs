@@ -6,7 +6,7 @@ use std::hint::black_box;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use tidings_protocol::{Counts, LocalNetworks, is_private_peer};
+use tidings_protocol::{Audience, Counts, LocalNetworks};
 
 use super::hash::KeyedHash;
 use super::large_swarm::{LargeSwarm, for_uploaders, push, start};
@@ -311,8 +311,8 @@ pub(crate) struct PeerSelection<F: AddressFamily> {
     pub ttl: u16,
     /// Source of the random start offsets.
     pub random: u64,
-    /// The requester is on the internet, from where private addresses cannot be reached.
-    pub is_public: bool,
+    /// Where the requester is, which decides the addresses that it can reach.
+    pub audience: Audience,
 }
 
 impl<F: AddressFamily> PeerSelection<F> {
@@ -329,6 +329,6 @@ impl<F: AddressFamily> PeerSelection<F> {
 
     #[inline]
     pub(crate) fn is_unreachable(&self, record: &Record<F>) -> bool {
-        self.is_public & is_private_peer(F::compact(&record.key))
+        !self.audience.reaches(F::compact(&record.key))
     }
 }

@@ -107,6 +107,7 @@ kinds! {
     StaleReplies, "stale_replies", Error, Copies;
     ClientsAffected, "clients_affected", Warning, Unrelated;
     AllowList, "allow_list", Warning, Unrelated;
+    LoopbackSeeder, "loopback_seeder", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;
     SiteDepreferenced, "site_depreferenced", Warning, Requests;

@@ -65,6 +65,12 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {
         raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));
     }
+    let hidden_at = context.router.owners().load().iter().filter_map(|it| *it.status().loopback_seeder_at.lock()).max();
+    if hidden_at.is_some_and(|at| now < at + context.settings.announce.interval) {
+        let cause = "a seeder announces over loopback, so other hosts cannot reach it: set announce.external_ipv4 or \
+                     announce.external_ipv6 to the address of its host";
+        raised.about(Kind::LoopbackSeeder, "cluster", cause.into());
+    }
     let emergency = context.http.access.emergency().remaining(now);
     if !emergency.is_zero() {
         let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));

@@ -86,7 +86,8 @@ impl Withheld {
             Self::Blocked => "the peer's network is blocked, or its user is banned",
             Self::Uploader => "a seeder or partial seed gets only a few others, and none in private mode",
             Self::PrivateAddress => {
-                "a client on the internet cannot reach a private address; if the port is forwarded, set \
+                "a client on the internet cannot reach a private address, nor one on another host a loopback address; \
+                 for a peer on the tracker's host, or if the port is forwarded, set \
                  announce.external_ipv4 or announce.external_ipv6, and if the client can reach it, add the client to \
                  announce.local_networks; if it is a proxy's address, set announce.trusted_proxies"
             }

@@ -10,10 +10,10 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tidings_protocol::{InfoHash, health_check, is_private_peer};
+use tidings_protocol::{Audience, InfoHash, health_check, is_private_peer};
 
-use super::Store;
-use crate::peers::PeerSelection;
+use super::{AppliedAnnounce, Store};
+use crate::peers::{MAX_SMALL, PeerSelection};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
@@ -72,6 +72,16 @@ impl<F: AddressFamily> Store<F> {
         self.filtering.is_pass_due = true;
     }
 
+    /// Whether the announcing peer is a leecher that cannot reach one of few seeders, because that has a loopback address.
+    #[inline]
+    pub fn hides_loopback_seeder(&self, outcome: &AppliedAnnounce<F>) -> bool {
+        let Some(at) = outcome.at.filter(|_| outcome.role == Role::Leecher) else { return false };
+        let peers = &self.swarms[at].peers;
+        let uploaders = peers.as_large().map_or(peers.records(), |large| large.live().1);
+        let is_hidden = |record: &Record<F>| F::is_loopback(&record.key) && record.role() == Role::Seeder;
+        !F::is_loopback(&outcome.key) && uploaders.len() <= MAX_SMALL && uploaders.iter().any(is_hidden)
+    }
+
     /// Applies the filter to about `budget` more records. Returns true once it has been applied to all.
     pub fn refilter(&mut self, budget: usize) -> bool {
         let mut checked = 0;
@@ -125,11 +135,11 @@ impl<F: AddressFamily> Store<F> {
     #[inline]
     pub(super) fn add_external(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>, start: usize) {
         let external = self.quota.local_networks().external();
-        if !selection.is_public || external.get(F::FAMILY).is_none() {
+        if selection.audience != Audience::Internet || external.get(F::FAMILY).is_none() {
             return;
         }
         let end = out.len();
-        let with_private = PeerSelection { is_public: false, ..*selection };
+        let with_private = PeerSelection { audience: Audience::Loopback, ..*selection };
         self.swarms[at].peers.select_reply(&with_private, self.quota.local_networks(), out);
         let selected = out[end..].chunks_exact(F::FAMILY.stride());
         let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();

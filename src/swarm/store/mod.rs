@@ -278,9 +278,8 @@ impl<F: AddressFamily> Store<F> {
         if let Some(at) = self.find(key.hash, &key.info_hash) {
             // No peer has port 0.
             let requester = F::Key::default();
-            let is_public = audience == Audience::Internet;
             let candidates = Candidates::preferred_by(role);
-            let selection = PeerSelection { requester, candidates, want, now, ttl: self.ttl, random, is_public };
+            let selection = PeerSelection { requester, candidates, want, now, ttl: self.ttl, random, audience };
             self.append_peers(at, &selection, &mut out);
         }
         out
@@ -288,9 +287,9 @@ impl<F: AddressFamily> Store<F> {
 
     #[inline]
     fn selection(&self, Requester { key, role, want, random }: Requester<F>, now: Second) -> PeerSelection<F> {
-        let is_public = self.quota.local_networks().audience(F::peer(key).ip()) == Audience::Internet;
+        let audience = self.quota.local_networks().audience(F::peer(key).ip());
         let candidates = Candidates::preferred_by(role);
-        PeerSelection { requester: key, candidates, want, now, ttl: self.ttl, random, is_public }
+        PeerSelection { requester: key, candidates, want, now, ttl: self.ttl, random, audience }
     }
 
     /// Appends the peers of a reply from the swarm at `at`. Returns whether expired records may have hidden live ones.

@@ -194,8 +194,15 @@ fn selection_scan_is_bounded() {
     for seed in 0..500 {
         let requester = key::<V4>(100_000);
         let random = random(seed);
-        let selection =
-            PeerSelection { requester, candidates: Candidates::All, want: 50, now, ttl: TTL, random, is_public: false };
+        let selection = PeerSelection {
+            requester,
+            candidates: Candidates::All,
+            want: 50,
+            now,
+            ttl: TTL,
+            random,
+            audience: tidings_protocol::Audience::Local,
+        };
         let mut out = Vec::new();
         assert!(peers.select(&selection, &mut out), "the selection reports truncation");
         found += out.len() / 6;

@@ -121,6 +121,8 @@ impl Forwarding {
         // The cached reply may have been for a local client.
         if audience == Audience::Internet {
             peers = self.router.local_networks.external().for_internet(&peers, family, num_want.into());
+        } else {
+            peers = audience.reachable(&peers, family);
         }
         Some(CachedReply { counts, peers })
     }

@@ -10,7 +10,7 @@ use tidings_cluster::link::{Class, Link};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_config::Replicate;
-use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash, Source};
+use tidings_protocol::{Announce, Audience, Counts, Event, Family, InfoHash, Source};
 use tidings_swarm::{Role, Second, SwarmKey};
 use tokio::sync::oneshot;
 
@@ -253,7 +253,9 @@ impl Router {
         let is_public = audience == Audience::Internet;
         let request = TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, is_public };
         match link.call(Class::Request, &request, link.timeout(cluster.request_timeout)).await {
-            Ok(TrackerReply::Swarm { peers }) => Some(peers.into_vec()),
+            Ok(TrackerReply::Swarm { peers }) if is_public => Some(peers.into_vec()),
+            // The request does not tell the other audiences apart.
+            Ok(TrackerReply::Swarm { peers }) => Some(audience.reachable(&peers, Family::V4)),
             _ => None,
         }
     }

@@ -61,7 +61,7 @@ impl Service for TrackerService {
             TrackerRequest::Announces(packed) => self.announces(cluster, &packed, reply),
             TrackerRequest::Scrape { info_hashes } => self.scrape(&info_hashes, reply),
             TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, is_public } => {
-                let audience = if is_public { Audience::Internet } else { Audience::Local };
+                let audience = if is_public { Audience::Internet } else { Audience::Loopback };
                 self.respond(reply, move |router| async move {
                     let info_hash = InfoHash(info_hash.into_array());
                     let peers = router.local_ipv4_peers(info_hash, uploader, audience, num_want).await?;

@@ -17,7 +17,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that other nodes get to hide the peers of a banned user.
 const BAN_DELAY: Duration = Duration::from_secs(10);
 
-const AUDIENCES: [Audience; 2] = [Audience::Local, Audience::Internet];
+const AUDIENCES: [Audience; 3] = [Audience::Loopback, Audience::Local, Audience::Internet];
 
 /// A bounded cache of the last reply per swarm and audience. Evicts the oldest entry.
 pub struct StaleCache {
@@ -120,7 +120,7 @@ impl StaleCache {
     }
 
     /// Returns a torrent's cached counts, and up to `num_want` unblocked peers in compact form. They come from a reply
-    /// to the other audience if there is none to this one.
+    /// to another audience if there is none to this one.
     pub fn get(
         &self,
         hash: u64,

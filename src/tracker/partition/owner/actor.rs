@@ -465,6 +465,9 @@ impl OwnerState {
         let counts = if has_other_family { self.partitions.counts(&request.key()) } else { outcome.counts };
         head(counts, out);
         F::store_mut(&mut self.partitions).select(&outcome, announce.num_want.into(), second, random, out);
+        if F::store(&self.partitions).hides_loopback_seeder(&outcome) && !health_check::is_probe(&announce.info_hash) {
+            *self.status.loopback_seeder_at.lock() = Some(now.uptime);
+        }
         if let Some(record) = outcome.change {
             self.publish(request, record, outcome.counts.completed, now);
         }

@@ -44,6 +44,8 @@ pub struct OwnerStatus {
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
+    /// The uptime at which a leecher last went without a seeder that has a loopback address.
+    pub loopback_seeder_at: Mutex<Option<Duration>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
 }
