@@ -29,6 +29,7 @@ struct Statistics {
     peers: u64,
     seeders: u64,
     leechers: u64,
+    downloads: u64,
     announces_per_second: f64,
     /// Longest uptime of any node.
     uptime_seconds: u64,
@@ -68,7 +69,7 @@ pub fn statistics(context: &Arc<Context>) -> impl Fn() -> BoxFuture<'static, Arc
 impl Statistics {
     fn new(report: &NodesReport, replicas: u64) -> Self {
         let reports = || report.nodes.iter().filter_map(|node| node.report.as_ref());
-        let ClusterTotals { torrents, peers, seeders, webtorrent } = ClusterTotals::new(report, replicas);
+        let ClusterTotals { torrents, peers, seeders, downloads, webtorrent } = ClusterTotals::new(report, replicas);
         let mut announces: BTreeMap<&str, u64> = BTreeMap::new();
         for program in reports().flat_map(|report| &report.programs) {
             *announces.entry(&program.program).or_default() += program.announces;
@@ -84,6 +85,7 @@ impl Statistics {
             peers,
             seeders,
             leechers: peers - seeders,
+            downloads,
             webtorrent: webtorrent.as_ref().map(WebTorrentStatistics::new),
         }
     }
@@ -94,6 +96,7 @@ impl Statistics {
             ("Peers", self.peers.to_string()),
             ("Seeders", self.seeders.to_string()),
             ("Leechers", self.leechers.to_string()),
+            ("Downloads", self.downloads.to_string()),
             ("Announces a second", self.announces_per_second.to_string()),
             ("Up for", humantime::format_duration(Duration::from_secs(self.uptime_seconds)).to_string()),
         ];
@@ -165,6 +168,7 @@ mod tests {
                 torrents: swarms,
                 peers: 10 * swarms,
                 seeders: 4 * swarms,
+                downloads: held,
                 held,
                 uptime_seconds: swarms,
                 load: LoadSummary { announces_per_second: 10.0, ..LoadSummary::default() },
@@ -188,6 +192,7 @@ mod tests {
             peers: 1500,
             seeders: 600,
             leechers: 900,
+            downloads: 12,
             announces_per_second: 50.0,
             uptime_seconds: 140,
             programs: [("eu".into(), 0.8), ("us".into(), 0.2)].into(),

@@ -97,6 +97,8 @@ pub struct NodeSummary {
     /// WebTorrent, which the four numbers above leave out; absent if it is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webtorrent: Option<WebTorrentSummary>,
+    /// Sum of the completed counts in the partitions that the node owns in its region.
+    pub downloads: u64,
     /// The conditions that the node has raised, errors first.
     pub conditions: Vec<Condition>,
     /// Requests of the last minute that were not served, by reason, most frequent first.

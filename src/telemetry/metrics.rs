@@ -117,6 +117,11 @@ pub const WEBTORRENT_SWARMS: Metric =
 pub const WEBTORRENT_PEERS: Metric =
     gauge("tidings_webtorrent_peers", &[], "WebRTC peers on this node's sockets, once for each of their sockets.");
 
+pub const DOWNLOADS: Metric = gauge(
+    "tidings_downloads",
+    &[],
+    "Completed downloads of the listed or active torrents that this node owns. The sum over one region is the total.",
+);
 pub const SWARMS: Metric =
     gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");
 pub const SWARMS_LIMIT: Metric =

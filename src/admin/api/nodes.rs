@@ -59,6 +59,7 @@ pub(crate) struct ClusterTotals {
     pub torrents: u64,
     pub peers: u64,
     pub seeders: u64,
+    pub downloads: u64,
     /// The part of WebTorrent in the numbers above; `None` if it is off.
     pub webtorrent: Option<WebTorrentSummary>,
 }
@@ -81,6 +82,7 @@ impl ClusterTotals {
             let copies = replicas.min(holders().count() as u64).max(1);
             let sum = |count: fn(&NodeSummary) -> u64| holders().map(count).sum::<u64>() / copies;
             totals.torrents = totals.torrents.max(sum(|report| report.torrents));
+            totals.downloads = totals.downloads.max(holders().map(|report| report.downloads).sum());
             let peers = sum(|report| report.peers);
             if peers >= totals.peers {
                 totals.peers = peers;

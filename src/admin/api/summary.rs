@@ -46,6 +46,7 @@ pub(crate) fn local(context: &Context) -> NodeSummary {
         swarms: sum(|totals| totals.swarms),
         torrents: context.router.owners().load().iter().map(|it| it.status().torrents.load(Relaxed) as u64).sum(),
         seeders: sum(|totals| totals.seeders),
+        downloads: context.router.downloads(),
         webtorrent: webtorrent::local(context),
         conditions: health::conditions(context),
         unserved: context.load.load(MINUTE).requests.unserved().into_iter().map(unserved).collect(),

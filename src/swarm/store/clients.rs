@@ -11,7 +11,7 @@ use tidings_protocol::Counts;
 use super::{Store, Swarm};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::{Role, Stamp};
-use crate::{SwarmKey, mix};
+use crate::{Partition, SwarmKey, mix};
 
 /// Maximum number of public peers in each family that are matched by port. It bounds the work of an announce.
 pub(crate) const MAX_MATCHED: usize = 32;
@@ -19,10 +19,10 @@ pub(crate) const MAX_MATCHED: usize = 32;
 const MAX_MATCHED_OF_USERS: usize = 500;
 
 impl<F: AddressFamily> Store<F> {
-    /// Whether there is a swarm with this key, if only of tombstones.
+    /// Whether there is a swarm with this key, if only of tombstones, or a kept count.
     #[inline]
     pub fn contains(&self, key: &SwarmKey) -> bool {
-        self.get(key).is_some()
+        self.get(key).is_some() || self.kept_count(key.hash, &key.info_hash).is_some()
     }
 
     /// Counts the clients of a torrent in this store and in `other`, which has the other address family.
@@ -35,7 +35,9 @@ impl<F: AddressFamily> Store<F> {
         let theirs = other.get(key);
         let our_counts = ours.map(Swarm::counts).unwrap_or_default();
         let their_counts = theirs.map(Swarm::counts).unwrap_or_default();
-        let at_least = our_counts.max_each(&their_counts);
+        let mut at_least = our_counts.max_each(&their_counts);
+        let kept = self.kept_count(key.hash, &key.info_hash).max(other.kept_count(key.hash, &key.info_hash));
+        at_least.completed = at_least.completed.max(kept.unwrap_or(0));
         let sizes = [our_counts, their_counts].map(|counts| counts.seeders as usize + counts.leechers as usize);
         let (Some(ours), Some(theirs)) = (ours, theirs) else { return at_least };
         if sizes.contains(&0) {
@@ -49,6 +51,23 @@ impl<F: AddressFamily> Store<F> {
             _ => return at_least,
         };
         Counts { completed: at_least.completed, ..clients }
+    }
+
+    /// Calls `changed` with each change, since the last call, of a completed count as [`Store::count_clients`] gives it.
+    pub fn take_download_changes<G: AddressFamily>(
+        &mut self,
+        other: &mut Store<G>,
+        mut changed: impl FnMut(Partition, i64),
+    ) {
+        let ours = std::mem::take(&mut self.earlier_counts);
+        let theirs = std::mem::take(&mut other.earlier_counts);
+        for info_hash in ours.keys().chain(theirs.keys().filter(|info_hash| !ours.contains_key(*info_hash))) {
+            let hash = self.hash(info_hash);
+            let our_count = self.counts(hash, info_hash).completed;
+            let their_count = other.counts(hash, info_hash).completed;
+            let before = ours.get(info_hash).unwrap_or(&our_count).max(theirs.get(info_hash).unwrap_or(&their_count));
+            changed(self.partitions().partition(hash), i64::from(our_count.max(their_count)) - i64::from(*before));
+        }
     }
 
     #[inline]

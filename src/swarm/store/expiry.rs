@@ -49,7 +49,7 @@ impl<F: AddressFamily> Store<F> {
         };
         match age {
             Some(age) => self.oldest[at] = now.minus(age),
-            None => self.remove(at),
+            None => self.retire(at),
         }
     }
 

@@ -5,6 +5,7 @@ mod clients;
 mod expiry;
 mod explain;
 mod filter;
+mod kept_counts;
 mod partitions;
 mod replicated;
 mod search;
@@ -15,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 pub use allowances::PREFIX_FACTOR;
 pub use explain::{Concentration, Explanation, PeerCount, Requester, Withheld};
+use foldhash::HashMap;
 pub use replicated::Merged;
 pub use search::{FoundPeer, PeersOf, SearchCursor};
 use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
@@ -27,9 +29,11 @@ pub(crate) use self::clients::MAX_MATCHED;
 use self::expiry::SweepCursor;
 use self::filter::Filtering;
 pub use self::filter::PeerFilter;
+use self::kept_counts::KeptCounts;
+pub use self::kept_counts::Listing;
 use super::digest::Digest;
 use super::hash::KeyedHash;
-use super::index::Index;
+use super::index::{Index, MAX_POSITIONS};
 use super::peers::{Candidates, PeerSelection, Peers};
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
@@ -100,6 +104,9 @@ pub struct Store<F: AddressFamily> {
     totals: Totals,
     sweep: SweepCursor,
     filtering: Filtering,
+    kept: KeptCounts,
+    /// The completed counts that have changed since [`Store::take_download_changes`], with their values at that time.
+    earlier_counts: HashMap<InfoHash, u32>,
     keeps_all_stops: bool,
     keeps_in_region: bool,
 }
@@ -121,6 +128,8 @@ impl<F: AddressFamily> Store<F> {
             totals: Totals::default(),
             sweep: SweepCursor::default(),
             filtering: Filtering::default(),
+            kept: KeptCounts::default(),
+            earlier_counts: HashMap::default(),
             keeps_all_stops: false,
             keeps_in_region: false,
         }
@@ -159,7 +168,7 @@ impl<F: AddressFamily> Store<F> {
     }
 
     pub fn totals(&self) -> Totals {
-        Totals { swarms: self.swarms.len(), ..self.totals }
+        Totals { swarms: self.swarms.len(), kept_counts: self.kept.counts.len(), ..self.totals }
     }
 
     /// Loads a swarm into the CPU cache. Call it for a whole batch first, so that the cache misses overlap.
@@ -208,7 +217,7 @@ impl<F: AddressFamily> Store<F> {
             let is_own_stamp = |stamp: Stamp| stamp.time() == time && stamp.announced_role() == role;
             let is_duplicate = newer != rival && newer.is_some_and(is_own_stamp);
             return AppliedAnnounce {
-                counts: at.map(|at| self.counts_at(at)).unwrap_or_default(),
+                counts: self.counts(hash, &announce.info_hash),
                 change: None,
                 stamp: if is_duplicate { newer } else { None },
                 superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
@@ -303,7 +312,10 @@ impl<F: AddressFamily> Store<F> {
 
     /// Returns a swarm's counts in this family, or zeros for an unknown swarm. Clients get [`Store::count_clients`].
     pub fn counts(&self, hash: u64, info_hash: &InfoHash) -> Counts {
-        self.find(hash, info_hash).map(|at| self.counts_at(at)).unwrap_or_default()
+        match self.find(hash, info_hash) {
+            Some(at) => self.counts_at(at),
+            None => Counts { completed: self.kept_count(hash, info_hash).unwrap_or(0), ..Counts::default() },
+        }
     }
 
     /// Returns a swarm's records, including tombstones and expired records that have not been swept.
@@ -331,28 +343,40 @@ impl<F: AddressFamily> Store<F> {
         Some((swarm.info_hash, swarm.counts(), swarm.peers.records()))
     }
 
+    /// Returns up to `limit` info hashes of swarms and kept counts from below the cursor `end`, and the next cursor. Start
+    /// with `usize::MAX`, and stop at 0. Like [`Store::swarm`], this may repeat a torrent.
+    pub fn list(&self, end: usize, limit: usize) -> (Vec<InfoHash>, usize) {
+        // The cursors up to `MAX_POSITIONS` belong to the kept counts.
+        if end > MAX_POSITIONS {
+            let end = (end - MAX_POSITIONS).min(self.swarms.len());
+            let start = end.saturating_sub(limit);
+            return ((start..end).map(|at| self.swarms[at].info_hash).collect(), MAX_POSITIONS + start);
+        }
+        let end = end.min(self.kept.counts.len());
+        let start = end.saturating_sub(limit);
+        ((start..end).map(|at| self.kept.counts[at].0).collect(), start)
+    }
+
     /// Removes all records, counts them as expired and releases their quota. Returns their number.
     pub fn clear(&mut self) -> usize {
-        let Totals { leechers, partial_seeds, seeders, stopped, refused, refused_hosts, expired, .. } = self.totals;
+        let Totals { leechers, partial_seeds, seeders, stopped, .. } = self.totals;
         let records = leechers + partial_seeds + seeders + stopped;
-        // Dropping `old` releases the quota. Swapping only the data preserves the settings.
-        let mut old = Self::new(self.hash, self.partitions(), self.ttl, self.quota.clone());
-        std::mem::swap(&mut self.swarms, &mut old.swarms);
-        std::mem::swap(&mut self.indexes, &mut old.indexes);
-        self.oldest = Slab::default();
-        self.digests.fill(Digest::default());
+        for at in (0..self.swarms.len()).rev() {
+            while !self.release_records(self.hash(&self.swarms[at].info_hash), at) {}
+            self.retire(at);
+        }
         self.sweep = SweepCursor::default();
-        let expired = expired + records as u64;
-        self.totals = Totals { refused, refused_hosts, expired, ..Totals::default() };
+        self.totals.expired += records as u64;
         records
     }
 
     /// Estimates heap usage, excluding allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         let swarms: usize = self.swarms.iter().map(|swarm| swarm.peers.heap_bytes()).sum();
-        let indexes: usize = self.indexes.iter().map(Index::heap_bytes).sum();
+        let indexes: usize = self.indexes.iter().chain(&self.kept.indexes).map(Index::heap_bytes).sum();
         swarms
             + indexes
+            + self.kept.counts.len() * size_of::<(InfoHash, u32)>()
             + size_of_val(&*self.indexes)
             + self.swarms.len() * (size_of::<Swarm<F>>() + size_of::<Second>())
     }
@@ -377,9 +401,17 @@ impl<F: AddressFamily> Store<F> {
     fn update_completed(&mut self, hash: u64, at: usize, update: impl FnOnce(u32) -> u32) {
         let old = self.swarms[at].completed;
         self.swarms[at].completed = update(old);
+        self.note_completed(hash, self.swarms[at].info_hash, old, self.swarms[at].completed);
+    }
+
+    fn note_completed(&mut self, hash: u64, info_hash: InfoHash, old: u32, new: u32) {
+        if old == new {
+            return;
+        }
+        self.earlier_counts.entry(info_hash).or_insert(old);
         let partition = self.partition(hash);
         if let Some(digest) = self.digests.get_mut(partition) {
-            digest.update_completed::<F>(hash, old, self.swarms[at].completed);
+            digest.update_completed::<F>(hash, old, new);
         }
     }
 
@@ -419,7 +451,16 @@ impl<F: AddressFamily> Store<F> {
         let swarms = &self.swarms;
         let hash_key = &self.hash;
         self.indexes[partition].insert(hash, at, |at| hash_key.info_hash(&swarms[at].info_hash));
+        let kept = self.take_kept(hash, &info_hash);
+        self.update_completed(hash, at, |_| kept);
         at
+    }
+
+    /// Removes an empty swarm, but keeps its count if the torrent is listed.
+    fn retire(&mut self, at: usize) {
+        let Swarm { info_hash, completed, .. } = self.swarms[at];
+        self.remove(at);
+        self.merge_completed(&info_hash, completed);
     }
 
     /// Removes an empty swarm.

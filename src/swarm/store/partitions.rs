@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use tidings_protocol::InfoHash;
 
 use super::Store;
-use crate::index::scan_order;
+use crate::index::{Index, scan_order};
 use crate::record::{AddressFamily, Record};
 use crate::{Digest, Partition};
 
@@ -13,9 +13,14 @@ use crate::{Digest, Partition};
 const MAX_DROPPED_PER_STEP: usize = 8192;
 
 impl<F: AddressFamily> Store<F> {
-    /// Returns the number of swarms in a partition.
+    /// Returns the number of swarms and kept counts in a partition.
     pub fn partition_len(&self, partition: Partition) -> usize {
-        self.indexes.get(partition.index()).map_or(0, |index| index.len())
+        self.indexes.get(partition.index()).map_or(0, Index::len) + self.kept_len(partition)
+    }
+
+    /// Returns the number of listed torrents in a partition that have a completed count, but no swarm.
+    pub fn kept_len(&self, partition: Partition) -> usize {
+        self.kept.indexes.get(partition.index()).map_or(0, Index::len)
     }
 
     /// Returns the digest of a partition, or `None` unless digests are [enabled](Store::enable_digests).
@@ -41,6 +46,10 @@ impl<F: AddressFamily> Store<F> {
             let hash_of = |at: usize| self.hash.info_hash(&self.swarms[at].info_hash);
             index.range(range, stripes, &hash_of, &mut |at, hash| swarms.push((hash, self.swarms[at].info_hash)));
         }
+        if let Some(index) = self.kept.indexes.get(partition.index()) {
+            let hash_of = |at: usize| self.hash.info_hash(&self.kept.counts[at].0);
+            index.range(range, stripes, &hash_of, &mut |at, hash| swarms.push((hash, self.kept.counts[at].0)));
+        }
         swarms.sort_unstable_by_key(|(hash, info_hash)| (scan_order(*hash), *info_hash));
         swarms
     }
@@ -53,7 +62,7 @@ impl<F: AddressFamily> Store<F> {
 
     /// Returns a swarm's completed count and records.
     pub fn swarm_of(&self, hash: u64, info_hash: &InfoHash) -> Option<(u32, &[Record<F>])> {
-        let at = self.find(hash, info_hash)?;
+        let Some(at) = self.find(hash, info_hash) else { return Some((self.kept_count(hash, info_hash)?, &[])) };
         Some((self.swarms[at].completed, self.swarms[at].peers.records()))
     }
 
@@ -79,12 +88,20 @@ impl<F: AddressFamily> Store<F> {
                 self.remove(at);
             }
         }
+        let mut positions = Vec::new();
+        if let Some(index) = self.kept.indexes.get(partition.index()) {
+            index.any_positions(budget.max(1), &mut positions);
+        }
+        let kept: Vec<InfoHash> = positions.into_iter().map(|at| self.kept.counts[at].0).collect();
+        for info_hash in kept {
+            self.take_kept(self.hash(&info_hash), &info_hash);
+        }
         self.partition_len(partition) == 0
     }
 
     /// Subtracts a swarm's records from the totals, the quota and the digest, ahead of its removal. For a very large
     /// swarm, removes only one step's worth and returns false.
-    fn release_records(&mut self, hash: u64, at: usize) -> bool {
+    pub(super) fn release_records(&mut self, hash: u64, at: usize) -> bool {
         let partition = self.partition(hash);
         let mut release = |record: &Record<F>| {
             *self.totals.role(record.role()) -= 1;

@@ -12,7 +12,8 @@
 //!
 //! A copy's count must not be newer than its records, or the deltas of the missing records would be counted again. One
 //! overcount is unavoidable: a node that lost a flagged record, to a limit or to earlier expiry, counts the peer again
-//! when it next receives it.
+//! when it next receives it. The count of a listed torrent would keep such errors for good, so a delta increments it only
+//! if the receiver has seen the peer downloading. Other completions arrive with the next copy.
 
 use tidings_protocol::InfoHash;
 
@@ -55,7 +56,7 @@ impl<F: AddressFamily> Store<F> {
         known.is_none_or(|known| known.expired(now, self.ttl) || known.merge(*record, now).stamp != known.stamp)
     }
 
-    /// Raises a swarm's completed count to at least `completed`. Ignores unknown swarms.
+    /// Raises a swarm's completed count to at least `completed`. Ignores an unknown swarm, unless it is listed.
     pub fn merge_completed(&mut self, info_hash: &InfoHash, completed: u32) {
         if completed == 0 {
             return;
@@ -63,6 +64,8 @@ impl<F: AddressFamily> Store<F> {
         let hash = self.hash.info_hash(info_hash);
         if let Some(at) = self.find(hash, info_hash) {
             self.update_completed(hash, at, |held| held.max(completed));
+        } else if self.is_listed(info_hash) {
+            self.keep(hash, *info_hash, completed);
         }
     }
 
@@ -110,7 +113,8 @@ impl<F: AddressFamily> Store<F> {
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {
             self.oldest[at] = winner.seen;
         }
-        if completes {
+        let is_download = |live: Record<F>| matches!(live.stamp.announced_role(), Role::Leecher | Role::PartialSeed);
+        if completes && (live.is_some_and(is_download) || !self.is_listed(&info_hash)) {
             self.update_completed(hash, at, |completed| completed.saturating_add(1));
         }
         Merged { kept: true, changed }

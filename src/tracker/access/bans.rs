@@ -1,4 +1,4 @@
-//! The networks and users whose peers this node hides.
+//! The networks and users whose peers this node hides, and the torrents whose counts it keeps.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,6 +18,8 @@ pub struct BanList {
     file: Networks,
     table: NetworkIndex,
     exempt: Networks,
+    /// The access lists, if only listed torrents are served.
+    pub(crate) listing: Option<Arc<AccessLists>>,
     /// Sorted IDs.
     users: Arc<[u32]>,
     /// Counts the changes that have added a user who may have peers.
@@ -31,20 +33,21 @@ impl Bans {
         self.0.load()
     }
 
-    /// Copies the blocked networks from `lists`.
+    /// Copies the blocked networks and the allow list from `lists`.
     pub(super) fn update_networks(&self, lists: &ArcSwap<AccessLists>, exempt: &Networks) {
         self.0.rcu(|old| {
             // Loaded for each attempt, so that the last of two concurrent updates has the latest lists.
             let lists = lists.load();
             let file = &lists.files.blocked;
             let table = &lists.replicated.blocked;
-            if *file == old.file && *table == old.table {
+            if *file == old.file && *table == old.table && !lists.is_closed() {
                 return Arc::clone(old);
             }
             Arc::new(BanList {
                 file: file.clone(),
                 table: table.clone(),
                 exempt: exempt.clone(),
+                listing: lists.is_closed().then(|| Arc::clone(&lists)),
                 ..BanList::clone(old)
             })
         });

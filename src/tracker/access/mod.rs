@@ -40,7 +40,8 @@ pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, Replicate
 pub use share::{Full, Share};
 use tidings_common::faults;
 use tidings_config::Settings;
-use tidings_protocol::{Host, InfoHash, LocalNetworks};
+use tidings_protocol::{Host, InfoHash, LocalNetworks, health_check};
+use tidings_swarm::Listing;
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tokio::sync::watch;
 pub use torrents::{TorrentList, read_torrents};
@@ -105,7 +106,7 @@ impl AccessLists {
             TorrentList::Allow(hashes) => {
                 hashes.contains(info_hash)
                     || self.replicated.allowed.contains(info_hash)
-                    || tidings_protocol::health_check::is_reserved(info_hash)
+                    || health_check::is_reserved(info_hash)
             }
             torrents => torrents.permits(info_hash),
         };
@@ -178,6 +179,13 @@ impl AccessLists {
 
     pub(crate) fn blocks(&self, client: IpAddr) -> bool {
         self.files.blocked.contains(client) || self.replicated.blocked.contains(client)
+    }
+}
+
+impl Listing for AccessLists {
+    fn keeps_count(&self, info_hash: &InfoHash) -> bool {
+        // A list without entries is more likely to be late or lost than to be meant.
+        (self.permits(info_hash) || self.allows_nothing()) && !health_check::is_probe(info_hash)
     }
 }
 

@@ -9,7 +9,6 @@ use tidings_cluster::link::{Class, Link};
 use tidings_cluster::rpc::{ListCursor, TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeIndex, PartitionSet};
 use tidings_protocol::{Counts, Family, InfoHash};
-use tidings_swarm::{AddressFamily, Store};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
@@ -86,7 +85,7 @@ impl FullScrapes {
         Self { router, readers: Arc::new(Semaphore::new(MAX_FULL_SCRAPES)), lists: Default::default() }
     }
 
-    /// Streams all torrents that have peers, sorted by info hash as bencoded dictionaries require (BEP 3).
+    /// Streams all torrents that have peers or downloads, sorted by info hash as bencoded dictionaries require (BEP 3).
     ///
     /// Stops when the receiver is dropped, or with an error after ten minutes.
     ///
@@ -209,8 +208,8 @@ impl Router {
             self.require_holders()?;
             for (info_hashes, counts) in group.chunks(BATCH_SIZE).zip(counts) {
                 let swarms = info_hashes.iter().copied().zip(counts);
-                // Hide swarms that contain only tombstones.
-                let live = swarms.filter(|(_, counts)| counts.seeders + counts.leechers > 0);
+                // Hide swarms that have only tombstones to show.
+                let live = swarms.filter(|(_, counts)| *counts != Counts::default());
                 if batches.send(Ok(live.collect())).await.is_err() {
                     return Ok(());
                 }
@@ -240,14 +239,9 @@ async fn remote_page(link: &Link, family: Family, cursor: ListCursor) -> Result<
 
 /// The info hashes of up to [`BATCH_SIZE`] swarms below the position `end`, and where to continue.
 fn list_batch(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
-    fn of<F: AddressFamily>(store: &Store<F>, end: usize) -> (Vec<InfoHash>, usize) {
-        let end = end.min(store.len());
-        let start = end.saturating_sub(BATCH_SIZE);
-        ((start..end).filter_map(|at| store.swarm(at)).map(|(info_hash, ..)| info_hash).collect(), start)
-    }
     match family {
-        Family::V4 => of(&partitions.v4, end),
-        Family::V6 => of(&partitions.v6, end),
+        Family::V4 => partitions.v4.list(end, BATCH_SIZE),
+        Family::V6 => partitions.v6.list(end, BATCH_SIZE),
     }
 }
 

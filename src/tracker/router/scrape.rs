@@ -222,6 +222,20 @@ async fn scrape_node(link: &Link, swarms: &[ScrapeItem], timeout: Duration) -> O
 }
 
 impl Router {
+    /// Returns the sum of the completed counts in the partitions that this node owns. Those of a region add up to the total.
+    pub fn downloads(&self) -> u64 {
+        let routes = self.routes();
+        let mut total = 0;
+        for owner in self.owners.load().iter() {
+            for (partition, downloads) in owner.status().downloads.lock().iter() {
+                if routes.as_ref().is_none_or(|routes| matches!(routes.next(*partition, &[]), Route::Here(_))) {
+                    total += downloads.unsigned_abs();
+                }
+            }
+        }
+        total
+    }
+
     /// Returns up to `num_want` IPv4 peers in compact form (BEP 23), for a client that announces over IPv6.
     ///
     /// They only supplement the reply, so the result is empty if two holders fail.

@@ -136,12 +136,26 @@ impl<'a> Merger<'a> {
                 changed.push(record);
             }
         }
-        if let Some(held) = self.completed_for_log::<F>(info_hash)
-            && (completed > held || !changed.is_empty())
+        self.merge_count::<F>(info_hash, completed, &changed);
+    }
+
+    /// Merges a swarm's completed count, and logs it together with the `changed` records.
+    fn merge_count<F: StoredFamily>(&mut self, info_hash: &InfoHash, completed: u32, changed: &[Record<F>]) {
+        let before = self.completed_for_log::<F>(info_hash);
+        let store = F::store_mut(self.partitions);
+        store.merge_completed(info_hash, completed);
+        let hash = store.hash(info_hash);
+        if let Some((_, [])) = store.swarm_of(hash, info_hash)
+            && let Some(unconfirmed) = &self.partitions.unconfirmed
         {
-            self.partitions.log.push(info_hash, completed.max(held), &changed, self.now);
+            // No record marks this count.
+            unconfirmed.add(hash, Stamp::from_bits(0));
         }
-        F::store_mut(self.partitions).merge_completed(info_hash, completed);
+        if let Some(held) = self.completed_for_log::<F>(info_hash)
+            && (Some(held) > before || !changed.is_empty())
+        {
+            self.partitions.log.push(info_hash, held, changed, self.now);
+        }
     }
 
     /// Merges an entry of a snapshot. Entries must be replayed in the order in which they were written.
@@ -184,8 +198,10 @@ impl<'a> Merger<'a> {
                 }
             }
         }
-        // Only a handover sends a count. The next snapshot saves it.
-        F::store_mut(self.partitions).merge_completed(&swarm.info_hash, swarm.completed);
+        // Only a handover sends a count.
+        if swarm.completed > 0 {
+            self.merge_count::<F>(&swarm.info_hash, swarm.completed, &[]);
+        }
     }
 
     fn preview<F: StoredFamily>(&mut self, swarm: &SwarmRecords<'_>) {

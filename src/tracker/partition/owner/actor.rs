@@ -238,6 +238,9 @@ impl OwnerState {
         self.sweep.tick(&mut self.partitions, now);
         let is_filtered = hiding::advance(&mut self.partitions);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
+        let count = |partition, change| *self.status.downloads.lock().entry(partition).or_default() += change;
+        self.partitions.v4.take_download_changes(&mut self.partitions.v6, count);
+        self.partitions.user_v4.take_download_changes(&mut self.partitions.user_v6, count);
         // Expiry and hiding advance by the tick.
         if self.has_unpublished_totals() || !is_filtered {
             event_loop.mark_busy();

@@ -1,5 +1,6 @@
 //! Owner handles with load shedding, and the registry that maps partitions to owners.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -46,6 +47,8 @@ pub struct OwnerStatus {
     pub torrents: AtomicUsize,
     /// The uptime at which a leecher last went without a seeder that has a loopback address.
     pub loopback_seeder_at: Mutex<Option<Duration>>,
+    /// The sum of the completed counts in each partition, as of the owner's last tick.
+    pub(crate) downloads: Mutex<BTreeMap<Partition, i64>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
 }

@@ -1,8 +1,8 @@
-//! Hides the peers of blocked networks and banned users in an owner's stores.
+//! Hides the peers of blocked networks and banned users in an owner's stores, and tells them which torrents are listed.
 
 use std::sync::Arc;
 
-use tidings_swarm::PeerFilter;
+use tidings_swarm::{Listing, PeerFilter};
 
 use super::partitions::Partitions;
 use crate::access::{BanList, Bans};
@@ -26,10 +26,14 @@ impl Hiding {
         self.0 = Arc::clone(&list);
         let filter = (!list.is_empty()).then(|| self.0.clone() as Arc<dyn PeerFilter>);
         map_stores!(partitions, |store| store.set_filter(filter.clone()));
+        let listing = list.listing.clone().map(|lists| lists as Arc<dyn Listing>);
+        map_stores!(partitions, |store| store.set_listing(listing.clone()));
     }
 }
 
 /// Applies the list to some more of the peers that were stored before it changed. Returns whether all are done.
 pub(super) fn advance(partitions: &mut Partitions) -> bool {
-    map_stores!(partitions, |store| store.refilter(RECORDS_PER_TICK)).into_iter().all(|is_done| is_done)
+    let done =
+        map_stores!(partitions, |store| store.refilter(RECORDS_PER_TICK) && store.drop_unlisted(RECORDS_PER_TICK));
+    !done.contains(&false)
 }

@@ -38,8 +38,8 @@ impl Coalescer {
         for AgedRecord { stamp, age, key } in swarm.records::<F>() {
             let peer = self.latest.hasher().hash_one((swarm.info_hash.0, key.as_ref(), forward));
             if let Some(latest) = self.latest.get_mut(&peer) {
-                // The receiver counts a completion when it first sees the flag, so the flag must survive.
-                if *latest > stamp && (latest.counted() || !stamp.counted()) {
+                // The receiver counts a completion when it first sees the flag, so both sides of that change must survive.
+                if *latest > stamp && latest.counted() == stamp.counted() {
                     continue;
                 }
                 *latest = stamp.max(*latest);
@@ -73,6 +73,7 @@ mod tests {
             ("superseded", false, delta(1, 1, 6, false), false),
             ("completion carried on", true, delta(1, 1, 6, true), false),
             ("completion not carried on", true, delta(1, 1, 6, false), true),
+            ("before the completion", false, delta(1, 1, 6, true), true),
             ("queued out of order", false, delta(1, 1, 4, false), true),
             ("same stamp", false, delta(1, 1, 5, false), true),
             ("other peer", false, delta(1, 2, 6, false), true),

@@ -106,11 +106,11 @@ impl Comparison {
         self.records.iter().any(|(_, sides)| sides.stable && sides.ours.count() >= sides.theirs.count())
     }
 
-    /// Selects the differing windows in which the local copy has records, and its completed counts if it has more.
+    /// Selects the differing windows in which the local copy has records, and its completed counts if they differ.
     pub(super) fn surplus(&self) -> Selection {
         let windows = self.records.iter().filter(|(_, sides)| sides.ours.count() > 0).map(|(window, _)| *window);
-        let has_more_counts = self.completed.is_some_and(|sides| sides.ours.count() > sides.theirs.count());
-        Selection { buckets: u64::MAX, windows: windows.collect(), completed: has_more_counts.then_some(Window::ALL) }
+        let has_other_counts = self.completed.is_some_and(|sides| sides.ours.count() > 0);
+        Selection { buckets: u64::MAX, windows: windows.collect(), completed: has_other_counts.then_some(Window::ALL) }
     }
 
     /// Returns a lower bound on the number of differing items.
