@@ -28,7 +28,7 @@ pub(super) struct AdminArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Note {
     /// Reason to record with the change
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", default_value = "not given")]
     pub reason: String,
     /// Author to record with the change
     #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde_bytes::ByteArray;
 use tidings_api::{AclAction, AclChange, AclName, AclPage, AclRequest, AclResponse, AclSummary};
-use tidings_protocol::{InfoHash, Torrent};
+use tidings_protocol::InfoHash;
 
 use crate::access::{AGENT_PREFIX, Access, LayeredHashes, NetworkIndex, ReplicatedLists};
 use crate::metadata::{
@@ -95,12 +95,10 @@ trait Entry: Sized {
 }
 
 impl Entry for ByteArray<20> {
-    const EXPECTED: &'static str = "an info hash of 40 or 64 hexadecimal digits";
+    const EXPECTED: &'static str = "an info hash of 40 hexadecimal digits";
 
     fn from_text(text: &str) -> Option<Self> {
-        // One entry cannot stand for both hashes of a hybrid.
-        let torrent = Torrent::parse(text).filter(|torrent| torrent.hybrid_info_hash.is_none())?;
-        Some(Self::new(torrent.info_hash.0))
+        text.parse().ok().map(|InfoHash(bytes)| Self::new(bytes))
     }
 
     fn to_text(&self) -> String {
