@@ -1,9 +1,10 @@
 //! What a joining host takes over from the settings of the issuer.
 
+use std::net::SocketAddr;
+
 use tidings_config::Settings;
 use toml::Value;
 
-use super::facts::is_set;
 use super::rules::{Rule, Scope};
 
 /// The changes that make a host behave like its cluster.
@@ -33,11 +34,11 @@ impl Inheritance {
             match Rule::of(name) {
                 _ if theirs == *ours => {}
                 Rule::Value(Scope::Cluster) => inheritance.assignments.push(assignment.clone()),
-                // The cluster has turned this protocol off.
-                Rule::Listener if !is_set(&theirs) => inheritance.assignments.push(assignment.clone()),
                 Rule::Value(Scope::Limit { .. }) | Rule::Exempt => {}
                 // The operator has chosen this host's own value.
                 _ if *ours != defaults[name] => {}
+                Rule::Value(Scope::Custom) => inheritance.assignments.push(assignment.clone()),
+                Rule::Listener if suits_any_host(&theirs) => inheritance.assignments.push(assignment.clone()),
                 // Without the path, the node would serve what the list forbids.
                 Rule::List => {
                     inheritance.assignments.push(assignment.clone());
@@ -51,6 +52,11 @@ impl Inheritance {
         }
         inheritance
     }
+}
+
+fn suits_any_host(listeners: &Value) -> bool {
+    let addrs: Vec<SocketAddr> = listeners.clone().try_into().unwrap_or_default();
+    addrs.iter().all(|addr| addr.ip().is_unspecified() || addr.ip().is_loopback())
 }
 
 #[cfg(test)]
@@ -70,6 +76,13 @@ mod tests {
         assert_eq!(inherit("node.id=a limits.max_peers=5000", "announce.threads=1"), Inheritance::default());
         let copied = inherit("announce.interval=10m announce.udp_listen=[]", "announce.full_scrape=true").assignments;
         assert_eq!(copied, ["announce.full_scrape=false", "announce.interval=\"10m\"", "announce.udp_listen=[]"]);
+    }
+
+    #[test]
+    fn copies_listeners_unless_they_name_the_issuer() {
+        let inherited = inherit("announce.udp_listen=['192.0.2.1:80'] announce.http_listen=['127.0.0.1:80']", "");
+        assert_eq!(inherited.assignments, ["announce.http_listen=[\"127.0.0.1:80\"]"]);
+        assert!(inherited.advice[0].contains("announce.udp_listen"));
     }
 
     #[test]
