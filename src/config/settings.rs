@@ -148,7 +148,7 @@ pub struct Announce {
     /// Announce interval sent to clients, with up to 10% jitter. Clients expect 5m to 3h.
     #[serde(with = "humantime_serde")]
     pub interval: Duration,
-    /// Minimum announce interval sent to clients; `"0s"` means half of `interval`, which it must not exceed.
+    /// Minimum announce interval sent to clients. Must not exceed `interval`; `"0s"` means half of it.
     #[serde(with = "humantime_serde")]
     pub min_interval: Duration,
     /// Maximum number of peers per reply. With UDP enabled, 20 bytes plus 6 per peer must fit in

@@ -4,7 +4,7 @@
 
 use crate::bencode::Value;
 use crate::query::{AnnounceQuery, ScrapeQuery};
-use crate::{Family, udp};
+use crate::{Family, Torrent, udp};
 
 /// Valid requests round-trip, and error replies are no longer than the request.
 pub fn udp_request(datagram: &[u8]) {
@@ -56,6 +56,8 @@ pub fn http_query(query: &[u8]) {
 
 /// Accepted input is canonical: encoding the value reproduces it.
 pub fn bencode(input: &[u8]) {
+    // These may fail, but must not panic.
+    let _ = Torrent::decode(input).or(Torrent::parse(&String::from_utf8_lossy(input)));
     if let Ok(value) = crate::bencode::parse(input) {
         let mut out = Vec::new();
         write(&mut out, &value);

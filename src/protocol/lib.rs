@@ -10,9 +10,9 @@
 //! | [`answered_by`] | Tidings extension that identifies the responding node |
 //! | [`client`] | Async UDP, HTTP and HTTPS clients |
 //!
-//! Only [`client`] and [`Torrent::read`] perform I/O. Parsers accept untrusted input without panicking and borrow from
-//! it; writers append to a buffer that the caller supplies.
-//! Request parsers tolerate the quirks of real clients; response parsers are strict.
+//! Only [`client`] and [`Torrent`] perform I/O. Parsers accept untrusted input without panicking and borrow from it;
+//! writers append to a buffer that the caller supplies. Request parsers tolerate the quirks of real clients; response
+//! parsers are strict.
 //!
 //! # Example
 //!

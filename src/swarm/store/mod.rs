@@ -310,7 +310,7 @@ impl<F: AddressFamily> Store<F> {
         may_hide_live_peers
     }
 
-    /// Returns a swarm's counts in this family, or zeros for an unknown swarm. Clients get [`Store::count_clients`].
+    /// Returns a torrent's counts in this family, or zeros for an unknown one. Clients get [`Store::count_clients`].
     pub fn counts(&self, hash: u64, info_hash: &InfoHash) -> Counts {
         match self.find(hash, info_hash) {
             Some(at) => self.counts_at(at),

@@ -34,7 +34,7 @@ impl Bans {
     }
 
     /// Copies the blocked networks and the allow list from `lists`.
-    pub(super) fn update_networks(&self, lists: &ArcSwap<AccessLists>, exempt: &Networks) {
+    pub(super) fn update_lists(&self, lists: &ArcSwap<AccessLists>, exempt: &Networks) {
         self.0.rcu(|old| {
             // Loaded for each attempt, so that the last of two concurrent updates has the latest lists.
             let lists = lists.load();

@@ -185,7 +185,8 @@ impl AccessLists {
 impl Listing for AccessLists {
     fn keeps_count(&self, info_hash: &InfoHash) -> bool {
         // A list without entries is more likely to be late or lost than to be meant.
-        (self.permits(info_hash) || self.allows_nothing()) && !health_check::is_probe(info_hash)
+        let is_listed = self.files.torrents.permits(info_hash) || self.replicated.allowed.contains(info_hash);
+        (is_listed || self.allows_nothing()) && !health_check::is_probe(info_hash)
     }
 }
 
@@ -215,7 +216,7 @@ impl Access {
 
     /// Keeps the blocked networks in `bans` up to date.
     pub fn with_bans(self, bans: Arc<Bans>) -> Self {
-        bans.update_networks(&self.lists, &self.exempt);
+        bans.update_lists(&self.lists, &self.exempt);
         Self { bans, ..self }
     }
 
@@ -257,7 +258,7 @@ impl Access {
     }
 
     fn publish_change(&self) {
-        self.bans.update_networks(&self.lists, &self.exempt);
+        self.bans.update_lists(&self.lists, &self.exempt);
         self.changed.send_replace(());
     }
 

@@ -189,8 +189,11 @@ impl Router {
             if page.len() >= PAGE_SIZE {
                 return Ok((page, Some(cursor)));
             }
-            // Descending order, so that concurrent removals skip no swarm (`Store::swarm`).
-            let list = move |partitions: &mut Partitions, _| list_batch(partitions, family, cursor.end);
+            // Descending order, so that concurrent removals skip no swarm (`Store::list`).
+            let list = move |partitions: &mut Partitions, _| match family {
+                Family::V4 => partitions.v4.list(cursor.end, BATCH_SIZE),
+                Family::V6 => partitions.v6.list(cursor.end, BATCH_SIZE),
+            };
             let (found, end) = self.visit_owner(OwnerIndex(cursor.owner), list).await?;
             page.extend(found);
             cursor = match end {
@@ -234,14 +237,6 @@ async fn remote_page(link: &Link, family: Family, cursor: ListCursor) -> Result<
             Ok((info_hashes.as_chunks().0.iter().copied().map(InfoHash).collect(), next))
         }
         _ => Err(Unavailable),
-    }
-}
-
-/// The info hashes of up to [`BATCH_SIZE`] swarms below the position `end`, and where to continue.
-fn list_batch(partitions: &Partitions, family: Family, end: usize) -> (Vec<InfoHash>, usize) {
-    match family {
-        Family::V4 => partitions.v4.list(end, BATCH_SIZE),
-        Family::V6 => partitions.v6.list(end, BATCH_SIZE),
     }
 }
 

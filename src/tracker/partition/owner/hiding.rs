@@ -31,7 +31,7 @@ impl Hiding {
     }
 }
 
-/// Applies the list to some more of the peers that were stored before it changed. Returns whether all are done.
+/// Applies the list to some more of the peers and counts from before it changed. Returns whether all are done.
 pub(super) fn advance(partitions: &mut Partitions) -> bool {
     let done =
         map_stores!(partitions, |store| store.refilter(RECORDS_PER_TICK) && store.drop_unlisted(RECORDS_PER_TICK));
