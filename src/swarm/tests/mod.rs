@@ -7,6 +7,7 @@ mod explain;
 mod fairness;
 mod filter;
 mod hosts;
+mod kept_counts;
 mod merging;
 mod model;
 mod reachable;

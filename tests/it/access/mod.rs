@@ -1,5 +1,6 @@
 //! Rate limits and access lists, tested against a running node.
 
+mod allow_list;
 mod compaction;
 mod import;
 mod memory;

@@ -206,3 +206,29 @@ fn repeating_the_command_corrects_an_address() {
     us.join(&token);
     wait_for_cluster(&[&eu, &us]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn hosts_that_replace_the_first_stay_closed_and_keep_its_counts() {
+    let network = Network::loopback();
+    let [mut first, mut second] = ["eu-1", "eu-2"].map(|id| Host::new(&network, id));
+    let timing = "--set announce.interval=2s --set announce.min_interval=1s --set announce.peer_ttl=4s";
+    let token = first.init(&format!("--set acl.mode=allow --set cluster.replicas_per_region=1 {timing}"));
+    wait_for_cluster(&[&first]);
+    let listed: Vec<_> = (1..=20).map(|byte| [byte; 20]).collect();
+    for hash in &listed {
+        first.succeed(&format!("acl add allowed-torrents {}", hex::encode(hash)));
+        for progress in ["", "&left=0&event=completed"] {
+            http::announce(first.addr(6969), hash, 6881, progress);
+        }
+    }
+    wait_until("the peers expire", || {
+        http::scrape(first.addr(6969), &listed).iter().all(|[seeders, ..]| *seeders == 0)
+    });
+    second.join(&token);
+    wait_for_cluster(&[&first, &second]);
+    assert!(!http::announce(second.addr(6969), &[0; 20], 6881, "").is_served());
+    assert!(!second.read("etc/tidings.toml").contains("partitions"), "a default was written");
+    first.node.take().unwrap().stop(rustix::process::Signal::TERM);
+    wait_until("the counts are handed over", || http::scrape(second.addr(6969), &listed) == [[0, 1, 0]; 20]);
+}

@@ -8,6 +8,7 @@ mod counts;
 mod floating;
 mod magnet;
 mod namespace;
+mod own_files;
 mod paths;
 mod private;
 mod seedbox;
