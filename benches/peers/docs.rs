@@ -16,11 +16,13 @@ const CHART: &str = "docs/results/performance.svg";
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
 /// The columns of the README's table, and the groups of the chart.
-pub const HEADLINES: [(&str, Workload, Metric); 4] = [
+pub const HEADLINES: [(&str, Workload, Metric); 6] = [
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
     ("HTTP announce, µs", Workload::Http, Metric::CpuPerAnnounce),
     ("Memory, MB", Workload::Memory, Metric::MemoryGrowth),
+    ("UDP, bytes", Workload::Traffic, Metric::UdpBytes),
+    ("HTTP, bytes", Workload::Traffic, Metric::HttpBytes),
 ];
 
 /// Updates the table in the README, the results page and its chart.
@@ -50,7 +52,7 @@ pub fn summary(report: &Report) -> String {
         text += &format!("| {subject} | {} |\n", cells.join(" | "));
     }
     text += &format!(
-        "\nUDP: {} clients per second. HTTP: a connection each. Memory: {} peers.\n{}.\n",
+        "\nUDP: {} clients per second. HTTP: a connection each. Memory: {} peers. Bytes: sent per announce.\n{}.\n",
         thousands(paced::HIGH_RATE),
         thousands(memory::PEERS),
         report.environment.summary()
@@ -63,7 +65,7 @@ pub fn table(report: &Report, workload: Workload) -> String {
     let mut text = match workload {
         Workload::Paced => format!("At {} clients per second:\n\n", thousands(paced::HIGH_RATE)),
         Workload::PacedSlow => format!("At {} clients per second:\n\n", thousands(paced::LOW_RATE)),
-        Workload::Saturated | Workload::Http | Workload::Memory => String::new(),
+        Workload::Saturated | Workload::Http | Workload::Memory | Workload::Traffic => String::new(),
     };
     let metrics = workload.metrics();
     text += &header(&Vec::from_iter(metrics.iter().map(|metric| metric.heading())));

@@ -19,6 +19,7 @@ mod saturated;
 mod servers;
 mod subject;
 mod tools;
+mod traffic;
 mod workload;
 
 use std::process::ExitCode;

@@ -24,8 +24,8 @@ impl Trial {
         let mut trials = Vec::new();
         for round in 1..=rounds {
             for &workload in Workload::value_variants() {
-                // Memory use varies too little to need several rounds.
-                if round == 1 || workload != Workload::Memory {
+                // Memory use and traffic vary too little to need several rounds.
+                if round == 1 || !matches!(workload, Workload::Memory | Workload::Traffic) {
                     trials.extend(workload.subjects().iter().map(|&subject| Self { round, workload, subject }));
                 }
             }

@@ -188,11 +188,7 @@ fn aquatic(tools: &Tools) -> Result<Node> {
 /// The workload must have written the whitelist.
 fn opentracker(tools: &Tools, transport: Transport) -> Result<Node> {
     let address = free_address()?;
-    let option = match transport {
-        Transport::Udp => "-P",
-        Transport::Http => "-p",
-    };
-    let args = format!("-i {} {option} {} -d . -w whitelist.txt", address.ip(), address.port());
+    let args = format!("-i {0} -P {1} -p {1} -d . -w whitelist.txt", address.ip(), address.port());
     let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
     let node = Node::spawn(tools, "opentracker", tools.path(Program::Opentracker)?, &args, address)?;
     // It may answer before it has read the whitelist, and does not say when it has.

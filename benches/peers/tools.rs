@@ -13,6 +13,7 @@ use tidings_testkit::binary::directory_of;
 pub enum Program {
     Aquatic,
     AquaticLoadTest,
+    Nft,
     Opentracker,
     Wrk,
 }
@@ -22,6 +23,7 @@ impl Program {
         match self {
             Self::Aquatic => aquatic::install("aquatic_udp"),
             Self::AquaticLoadTest => aquatic::install("aquatic_udp_load_test"),
+            Self::Nft => find("nft"),
             Self::Opentracker => find("opentracker"),
             Self::Wrk => find("wrk"),
         }

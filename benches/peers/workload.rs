@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
-use crate::{http, memory, paced, saturated};
+use crate::{http, memory, paced, saturated, traffic};
 
 /// The peers that every announce asks for. It is also the default of aquatic's load tester.
 pub const PEERS_WANTED: usize = 30;
@@ -29,6 +29,8 @@ pub enum Workload {
     Http,
     /// Resident memory with a million swarms.
     Memory,
+    /// Bytes sent per announce.
+    Traffic,
 }
 
 impl Workload {
@@ -40,6 +42,7 @@ impl Workload {
             Self::Saturated => "saturated",
             Self::Http => "http",
             Self::Memory => "memory",
+            Self::Traffic => "traffic",
         }
     }
 
@@ -50,6 +53,7 @@ impl Workload {
             Self::Saturated => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Aquatic, Subject::Bare],
             Self::Http => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Opentracker],
             Self::Memory => &[Subject::Tidings, Subject::Aquatic],
+            Self::Traffic => &[Subject::Tidings, Subject::Opentracker],
         }
     }
 
@@ -61,6 +65,7 @@ impl Workload {
             Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
             Self::Http => &[CpuPerAnnounce, P99, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
             Self::Memory => &[EmptyMemory, MemoryGrowth],
+            Self::Traffic => &[UdpBytes, HttpBytes],
         }
     }
 
@@ -69,6 +74,7 @@ impl Workload {
         let load = match self {
             Self::Saturated => Some(Program::AquaticLoadTest),
             Self::Http => Some(Program::Wrk),
+            Self::Traffic => Some(Program::Nft),
             Self::Paced | Self::PacedSlow | Self::Memory => None,
         };
         let server = match subject {
@@ -87,6 +93,7 @@ impl Workload {
             Self::Saturated => saturated::measure(tools, subject, bare_peers),
             Self::Http => http::measure(tools, subject),
             Self::Memory => memory::measure(tools, subject),
+            Self::Traffic => traffic::measure(tools, subject),
         }?;
         ensure!(sample.values().all(|value| value.is_finite()), "nothing was measured: {sample:?}");
         Ok(sample)
@@ -108,6 +115,8 @@ pub enum Metric {
     Resets,
     EmptyMemory,
     MemoryGrowth,
+    UdpBytes,
+    HttpBytes,
 }
 
 impl Metric {
@@ -125,13 +134,17 @@ impl Metric {
             Self::Resets => "Resets",
             Self::EmptyMemory => "Empty, MB",
             Self::MemoryGrowth => "Growth, MB",
+            Self::UdpBytes => "UDP, bytes",
+            Self::HttpBytes => "HTTP, bytes",
         }
     }
 
     /// Rounds `value` for display.
     pub fn format(self, value: f64) -> String {
         match self {
-            Self::RepliesPerSecond | Self::Busy | Self::Errors | Self::Resets => thousands(value.round() as u32),
+            Self::RepliesPerSecond | Self::Busy | Self::Errors | Self::Resets | Self::UdpBytes | Self::HttpBytes => {
+                thousands(value.round() as u32)
+            }
             Self::P50 | Self::P99 | Self::Unanswered => format!("{value:.2}"),
             _ => format!("{value:.1}"),
         }
