@@ -12,14 +12,11 @@ use tidings_protocol::LocalNetworks;
 
 use crate::hash::mix;
 use crate::large_swarm::{class, for_leechers, for_uploaders, start};
-use crate::peers::{Candidates, MAX_SMALL, PeerSelection, Peers};
+use crate::peers::{MAX_SMALL, PeerSelection, Peers};
 use crate::quota_key::{QuotaKey, Scope, host};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
-/// Maximum number of uploaders in the reply to an uploader. Each costs bandwidth in most replies, and a client that
-/// lacks the metadata needs to reach only one.
-const MAX_FELLOW_UPLOADERS: usize = 10;
 /// The number of shares in a reply.
 pub(crate) const SHARES: usize = 10;
 /// Places of one user in the reply to another. Its own clients get all of its peers.
@@ -37,25 +34,8 @@ thread_local! {
 }
 
 impl<F: AddressFamily> Peers<F> {
-    /// Appends the peers of a reply. Returns whether expired records may have hidden live ones.
-    ///
-    /// An uploader gets leechers first, and a few uploaders if places are left: aria2 1.37 and rqbit announce `left=0`
-    /// until they have the metadata of a magnet link (trap 25). In private mode it gets none, because a member who may only
-    /// seed could download from them.
-    pub(crate) fn select_reply(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
-        let begin = out.len();
-        let mut may_hide_live_peers = self.select_fairly(selection, local, out);
-        let places_left = selection.want - (out.len() - begin) / F::FAMILY.stride();
-        if selection.candidates == Candidates::Leechers && places_left > 0 && !F::LAYOUT.has_user() {
-            let want = places_left.min(MAX_FELLOW_UPLOADERS);
-            let uploaders = PeerSelection { candidates: Candidates::Uploaders, want, ..*selection };
-            may_hide_live_peers |= self.select_fairly(&uploaders, local, out);
-        }
-        may_hide_live_peers
-    }
-
     /// Like [`Peers::select`], but no quota key gets more than its share while there are other peers.
-    fn select_fairly(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn select_fairly(&self, selection: &PeerSelection<F>, local: &LocalNetworks, out: &mut Vec<u8>) -> bool {
         let begin = out.len();
         let may_hide_live_peers = self.select(selection, out);
         let want = selection.want;
@@ -128,7 +108,7 @@ impl<F: AddressFamily> Peers<F> {
         let (leechers, uploaders) = candidates.filter(live);
         let mut from_uploaders = Walk::new(uploaders, Class::Uploaders, for_uploaders(random), want);
         let mut from_leechers = Walk::new(leechers, Class::Leechers, for_leechers(random), want);
-        search.take(&mut from_uploaders, want.div_ceil(2));
+        search.take(&mut from_uploaders, candidates.uploader_places(want));
         search.take(&mut from_leechers, want);
         search.take(&mut from_uploaders, want);
         search.fill([uploaders, leechers]);

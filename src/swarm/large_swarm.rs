@@ -218,8 +218,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
         }
     }
 
-    /// Appends selected peers to `out`. If both are candidates, half are uploaders and half leechers; either class fills
-    /// any shortfall of the other.
+    /// Appends selected peers to `out`, in the mix that the candidates ask for.
     ///
     /// Examines at most `want` + [`MAX_SKIPPED`] records per class from a random offset, so it can miss live peers when
     /// nearly all have expired. Returns whether that may have happened.
@@ -239,8 +238,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
         let max = want.saturating_add(MAX_SKIPPED);
         let mut from_leechers = Window::new(leechers, for_leechers(random), max);
         let mut from_uploaders = Window::new(uploaders, for_uploaders(random), max);
-        let missing_leechers = want.saturating_sub(leechers.len());
-        take(&mut from_uploaders, want.div_ceil(2).max(missing_leechers));
+        take(&mut from_uploaders, candidates.uploader_places(want));
         take(&mut from_leechers, want);
         take(&mut from_uploaders, want);
         let has_unexamined = leechers.len() > max || uploaders.len() > max;

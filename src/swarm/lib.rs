@@ -13,6 +13,7 @@ mod peers;
 mod quota;
 mod quota_key;
 mod record;
+mod reply_size;
 mod slab;
 mod stamp;
 mod store;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidings_protocol::{Audience, Counts, LocalNetworks};
 
 use super::hash::KeyedHash;
-use super::large_swarm::{LargeSwarm, for_uploaders, push, start};
+use super::large_swarm::{LargeSwarm, MAX_SKIPPED, for_leechers, for_uploaders, push, start};
 use super::quota_key::SwarmHosts;
 use super::record::{AddressFamily, Record, Second};
 use super::scan_order;
@@ -216,18 +216,32 @@ impl<F: AddressFamily> Peers<F> {
         }
         let &PeerSelection { requester, candidates, want, random, .. } = selection;
         // Branchless filter: write every key, but advance only past eligible ones.
-        let mut keys = [requester; MAX_SMALL];
-        let mut count = 0;
+        let mut keys = [[requester; MAX_SMALL]; 2];
+        let mut lengths = [0; 2];
         for record in self.records() {
-            keys[count] = record.key;
-            count += usize::from(selection.admits(record) & candidates.include(record.role()));
+            let class = usize::from(record.role() != Role::Leecher);
+            keys[class][lengths[class]] = record.key;
+            lengths[class] += usize::from(selection.admits(record) & candidates.include(record.role()));
         }
-        // One window covers both classes.
-        let (last, first) = keys[..count].split_at(start(count, for_uploaders(random)));
-        for key in first.iter().chain(last).take(want) {
+        let leechers = rotated(&keys[0][..lengths[0]], for_leechers(random));
+        let uploaders = rotated(&keys[1][..lengths[1]], for_uploaders(random));
+        let reserved = candidates.uploader_places(want);
+        for key in uploaders.clone().take(reserved).chain(leechers).chain(uploaders.skip(reserved)).take(want) {
             out.extend_from_slice(F::compact(key));
         }
         false
+    }
+
+    /// Makes sure that a compact `reply` has a seeder, if there is one. Partial seeds compete for the same places.
+    pub(crate) fn include_seeder(&self, selection: &PeerSelection<F>, reply: &mut [u8]) {
+        let uploaders = self.as_large().map_or(self.records(), |large| large.live().1);
+        let mut examined = rotated(uploaders, for_uploaders(selection.random)).take(MAX_SKIPPED);
+        if let Some(seeder) = examined.find(|record| record.role() == Role::Seeder && selection.admits(record))
+            && !reply.chunks_exact(F::FAMILY.stride()).any(|peer| peer == F::compact(&seeder.key))
+            && let Some(first) = reply.get_mut(..F::FAMILY.stride())
+        {
+            first.copy_from_slice(F::compact(&seeder.key));
+        }
     }
 
     /// Removes a few expired records from the selection windows for `random`, calling `on_remove` for each.
@@ -253,6 +267,12 @@ impl<F: AddressFamily> Peers<F> {
     }
 }
 
+/// Returns all `items`, from a random one on.
+fn rotated<T>(items: &[T], random: u32) -> impl Iterator<Item = &T> + Clone {
+    let (last, first) = items.split_at(start(items.len(), random));
+    first.iter().chain(last)
+}
+
 /// The smallest layout, for one or two records.
 fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
     match *records {
@@ -262,38 +282,47 @@ fn inline<F: AddressFamily>(records: &[Record<F>]) -> Option<Peers<F>> {
     }
 }
 
-/// The peers among which a selection chooses.
+/// The peers among which a selection chooses. If leechers or uploaders are scarce, the others take their places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Candidates {
+    /// Half of the places are for uploaders.
     All,
+    /// A fifth of the places are for uploaders, because aria2 1.37 and others announce `left=0` until they have the
+    /// metadata of a magnet link (trap 25).
+    MostlyLeechers,
+    /// For an uploader in private mode, because a member who may only seed could download from other uploaders.
     Leechers,
-    /// Seeders and partial seeds.
-    Uploaders,
 }
 
 impl Candidates {
-    /// Returns the peers that come first in a reply to a client with `role`.
-    pub(crate) fn preferred_by(role: Role) -> Self {
-        if role == Role::Leecher { Self::All } else { Self::Leechers }
+    /// Returns the candidates for a client with `role`.
+    pub(crate) fn of<F: AddressFamily>(role: Role) -> Self {
+        match role {
+            Role::Leecher => Self::All,
+            _ if F::LAYOUT.has_user() => Self::Leechers,
+            _ => Self::MostlyLeechers,
+        }
     }
 
     /// Whether a peer with `role` is a candidate.
     #[inline]
     pub(crate) fn include(self, role: Role) -> bool {
-        match self {
-            Self::All => role != Role::Stopped,
-            Self::Leechers => role == Role::Leecher,
-            Self::Uploaders => matches!(role, Role::Seeder | Role::PartialSeed),
-        }
+        if self == Self::Leechers { role == Role::Leecher } else { role != Role::Stopped }
     }
 
     /// Takes a swarm's leechers and uploaders, and empties the group that has no candidates.
     #[inline]
     pub(crate) fn filter<'a, T>(self, (leechers, uploaders): (&'a [T], &'a [T])) -> (&'a [T], &'a [T]) {
+        if self == Self::Leechers { (leechers, &[]) } else { (leechers, uploaders) }
+    }
+
+    /// Returns how many of `want` places are for uploaders. They come first, so that a truncated reply keeps them.
+    #[inline]
+    pub(crate) fn uploader_places(self, want: usize) -> usize {
         match self {
-            Self::All => (leechers, uploaders),
-            Self::Leechers => (leechers, &[]),
-            Self::Uploaders => (&[], uploaders),
+            Self::All => want.div_ceil(2),
+            Self::MostlyLeechers => want.div_ceil(5),
+            Self::Leechers => 0,
         }
     }
 }

@@ -17,7 +17,7 @@ use tidings_testkit::http::{self, compact_peers, escaped};
 use tidings_testkit::network::Network;
 use tidings_testkit::process::Process;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::udp_client::{Announce, Client, STOPPED, be32, leecher, next_transaction};
+use tidings_testkit::udp_client::{Announce, Client, STARTED, STOPPED, be32, leecher, next_transaction};
 use tidings_testkit::wait::wait_until;
 
 /// Per transport.
@@ -27,8 +27,8 @@ const FIRST_SEEDER: u16 = 10_000;
 const FIRST_LEECHER: u16 = 20_000;
 /// The numbers of seeders and leechers. In the last swarm, every reply is full.
 const SWARMS: [(u16, u16); 5] = [(1, 0), (0, 1), (3, 4), (30, 2), (10, 220)];
-/// The most seeders that Tidings gives to a seeder.
-const FELLOW_SEEDERS: usize = 10;
+/// The fewest peers to which Tidings shortens a reply.
+const MIN_REPLY_SIZE: usize = 10;
 
 /// The forms of each HTTP parameter. The first is the ordinary one, and an empty one leaves the parameter out.
 const PARAMETERS: [&[&str]; 9] = [
@@ -50,7 +50,7 @@ const PATHS: [&str; 5] = ["/announce", "/announce.php", "/a", "/", "/tracker/ann
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Difference {
     Itself,
-    FewSeeders,
+    FewerPeers,
     NoPort,
     UdpDefault,
     LargeLeft,
@@ -63,7 +63,7 @@ enum Difference {
 /// How the row of each difference begins.
 const ROWS: [(Difference, &str); 9] = [
     (Difference::Itself, "| The announcing peer |"),
-    (Difference::FewSeeders, "| The reply to a seeder"),
+    (Difference::FewerPeers, "| The size of a reply"),
     (Difference::NoPort, "| Port 0"),
     (Difference::UdpDefault, "| A `num_want` of"),
     (Difference::LargeLeft, "| A `left` that is a multiple"),
@@ -131,7 +131,7 @@ impl Case {
             port: vary(&[6881, 0, 1, u16::MAX], random),
         };
         let excuses = [
-            (Difference::FewSeeders, announce.left == 0 || announce.event == 4),
+            (Difference::FewerPeers, announce.left == 0 || announce.event != STARTED),
             (Difference::NoPort, announce.port == 0),
             (Difference::UdpDefault, announce.num_want <= 0),
         ];
@@ -152,7 +152,7 @@ impl Case {
         parameters.retain(|parameter| !parameter.is_empty());
         let has = |form| parameters.contains(&form);
         let excuses = [
-            (Difference::FewSeeders, has("left=0") || has("event=paused")),
+            (Difference::FewerPeers, has("left=0") || !has("event=started")),
             (Difference::NoPort, port == 0),
             (Difference::LargeLeft, has("left=4294967296")),
             (Difference::Malformed, MALFORMED.into_iter().any(has)),
@@ -205,10 +205,9 @@ impl Case {
             differences.push(Difference::Itself);
         }
         if !(others..=theirs.reply.len()).contains(&ours.reply.len()) {
-            let seeders = ours.reply.iter().filter(|port| **port < FIRST_LEECHER).count();
-            let is_at_limit = seeders == FELLOW_SEEDERS && ours.reply.len() < others;
+            let is_at_limit = (MIN_REPLY_SIZE..others).contains(&ours.reply.len());
             let causes: &[_] =
-                if is_at_limit { &[Difference::FewSeeders, Difference::UdpDefault] } else { &[Difference::UdpDefault] };
+                if is_at_limit { &[Difference::FewerPeers, Difference::UdpDefault] } else { &[Difference::UdpDefault] };
             differences.push(excuse(causes, "the numbers of peers differ")?);
         }
         if theirs.swarm != ours.swarm {

@@ -18,11 +18,14 @@ pub enum TrackerRequest {
     /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`].
     Ipv4Peers {
         info_hash: ByteArray<20>,
-        /// The client is a seeder or a partial seed, and gets leechers first.
+        /// The client is a seeder or a partial seed, and gets mostly leechers.
         uploader: bool,
         num_want: u16,
         /// The client is on the internet, and must not get private addresses.
         is_public: bool,
+        /// The event is not `started`, so the client gets fewer peers. Version 1 lacks this field.
+        #[serde(default)]
+        is_follow_up: bool,
     },
     /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
     InfoHashes {

@@ -25,7 +25,9 @@ pub struct Requester<F: AddressFamily> {
     pub key: F::Key,
     /// Never [`Role::Stopped`].
     pub role: Role,
-    /// The maximum number of peers.
+    /// Whether its event is not `started`.
+    pub is_follow_up: bool,
+    /// The number of peers that it asks for.
     pub want: usize,
     /// Source of the random choices.
     pub random: u64,
@@ -42,6 +44,7 @@ pub enum Withheld {
     Share,
     SearchLimit,
     NumWant,
+    ReplySize,
     /// Added by the caller, since a store has one family.
     OtherFamily,
     /// Added by the caller, since only another region has these peers.
@@ -50,7 +53,7 @@ pub enum Withheld {
 
 impl Withheld {
     /// All variants, in declaration order.
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Itself,
         Self::Blocked,
         Self::Uploader,
@@ -59,6 +62,7 @@ impl Withheld {
         Self::Share,
         Self::SearchLimit,
         Self::NumWant,
+        Self::ReplySize,
         Self::OtherFamily,
         Self::Residency,
     ];
@@ -74,6 +78,7 @@ impl Withheld {
             Self::Share => "share",
             Self::SearchLimit => "search_limit",
             Self::NumWant => "num_want",
+            Self::ReplySize => "reply_size",
             Self::OtherFamily => "other_family",
             Self::Residency => "residency",
         }
@@ -84,7 +89,7 @@ impl Withheld {
         match self {
             Self::Itself => "a client is never given its own address and port",
             Self::Blocked => "the peer's network is blocked, or its user is banned",
-            Self::Uploader => "a seeder or partial seed gets only a few others, and none in private mode",
+            Self::Uploader => "in private mode, a seeder or partial seed gets no others",
             Self::PrivateAddress => {
                 "a client on the internet cannot reach a private address, nor one on another host a loopback address; \
                  for a peer on the tracker's host, or if the port is forwarded, set \
@@ -97,6 +102,7 @@ impl Withheld {
             }
             Self::SearchLimit => "the selection gave up among many expired or unreachable peers",
             Self::NumWant => "the reply is full; a client may ask for up to announce.max_numwant peers",
+            Self::ReplySize => "the client has as many peers as it can use; only a leecher that starts gets all",
             Self::OtherFamily => {
                 "the peer announced over the other address family; only HTTP announces over IPv6 get both"
             }
@@ -106,7 +112,7 @@ impl Withheld {
 
     /// Whether the next reply may well have the peer.
     const fn is_by_chance(self) -> bool {
-        matches!(self, Self::Share | Self::SearchLimit | Self::NumWant)
+        matches!(self, Self::Share | Self::SearchLimit | Self::NumWant | Self::ReplySize)
     }
 }
 
@@ -177,7 +183,7 @@ impl<F: AddressFamily> Store<F> {
     pub fn preview(&self, swarm: &SwarmKey, requester: Requester<F>, now: Second, samples: usize) -> Explanation {
         let mut reply = Vec::new();
         if let Some(at) = self.find(swarm.hash, &swarm.info_hash) {
-            self.append_peers(at, &self.selection(requester, now), &mut reply);
+            self.append_peers(at, &self.selection(at, requester, now), &mut reply);
         }
         self.explain(swarm, requester, &reply, now, samples)
     }
@@ -197,13 +203,13 @@ impl<F: AddressFamily> Store<F> {
         let mut explanation = Explanation { returned: reply.len() / F::FAMILY.stride(), ..Explanation::default() };
         let Some(at) = self.find(swarm.hash, &swarm.info_hash) else { return explanation };
         let local = self.quota.local_networks();
-        let selection = self.selection(requester, now);
+        let selection = self.selection(at, requester, now);
         let mut judge = Judge {
             selection,
             external: local.external().get(F::FAMILY),
             unclaimed: reply.chunks_exact(F::FAMILY.stride()).collect(),
             claimed: HashSet::default(),
-            otherwise: self.why_not_chosen(at, &selection, reply),
+            otherwise: self.why_not_chosen(at, requester, now, reply),
         };
         let mut quota_keys: HashMap<QuotaKey, (usize, IpAddr)> = HashMap::default();
         for class in self.classes(at) {
@@ -225,7 +231,7 @@ impl<F: AddressFamily> Store<F> {
                     // The requester and a returned peer represent only themselves.
                     Some(Withheld::Itself) => explanation.withhold(Withheld::Itself, count(1)),
                     Some(reason) => explanation.withhold(reason, count(peers)),
-                    None => explanation.withhold(judge.reason_for_candidate(record), count(peers - 1)),
+                    None => explanation.withhold(judge.otherwise, count(peers - 1)),
                 }
                 for quota_key in QuotaKey::all::<F>(&record.key, local) {
                     // A single sample of a quota key is no sign that it has more peers.
@@ -251,12 +257,17 @@ impl<F: AddressFamily> Store<F> {
     }
 
     /// Returns why `reply` lacks the peers that no predicate excludes.
-    fn why_not_chosen(&self, at: usize, selection: &PeerSelection<F>, reply: &[u8]) -> Withheld {
+    fn why_not_chosen(&self, at: usize, requester: Requester<F>, now: Second, reply: &[u8]) -> Withheld {
+        let selection = self.selection(at, requester, now);
         if reply.len() >= selection.want * F::FAMILY.stride() {
-            return Withheld::NumWant;
+            return if requester.want < self.reply_size(at, requester) {
+                Withheld::NumWant
+            } else {
+                Withheld::ReplySize
+            };
         }
         let mut without_shares = Vec::new();
-        let has_given_up = self.swarms[at].peers.select(selection, &mut without_shares);
+        let has_given_up = self.swarms[at].peers.select(&selection, &mut without_shares);
         if has_given_up && without_shares.len() <= reply.len() { Withheld::SearchLimit } else { Withheld::Share }
     }
 }
@@ -281,24 +292,18 @@ impl<F: AddressFamily> Judge<'_, F> {
         if record.stamp.is_hidden() {
             return Some(Withheld::Blocked);
         }
-        // In private mode, an uploader gets no other uploader.
-        if F::LAYOUT.has_user() && !self.selection.candidates.include(record.role()) {
+        if !self.selection.candidates.include(record.role()) {
             return Some(Withheld::Uploader);
         }
         if !self.selection.is_unreachable(record) {
-            return (!self.claim(&record.key)).then_some(self.reason_for_candidate(record));
+            return (!self.claim(&record.key)).then_some(self.otherwise);
         }
         let translate = |ip| F::key_of(PeerAddr::new(ip, F::peer(record.key).port()), F::client(&record.key));
         let Some(translated) = self.external.and_then(translate) else { return Some(Withheld::PrivateAddress) };
         if self.claimed.contains(F::compact(&translated)) {
             return Some(Withheld::ExternalPort);
         }
-        (!self.claim(&translated)).then_some(self.reason_for_candidate(record))
-    }
-
-    /// Returns the reason for a peer that could have been chosen.
-    fn reason_for_candidate(&self, record: &Record<F>) -> Withheld {
-        if self.selection.candidates.include(record.role()) { self.otherwise } else { Withheld::Uploader }
+        (!self.claim(&translated)).then_some(self.otherwise)
     }
 
     /// Returns whether the reply has an entry for `key` that no other record accounts for.

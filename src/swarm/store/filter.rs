@@ -140,7 +140,7 @@ impl<F: AddressFamily> Store<F> {
         }
         let end = out.len();
         let with_private = PeerSelection { audience: Audience::Loopback, ..*selection };
-        self.swarms[at].peers.select_reply(&with_private, self.quota.local_networks(), out);
+        self.swarms[at].peers.select_fairly(&with_private, self.quota.local_networks(), out);
         let selected = out[end..].chunks_exact(F::FAMILY.stride());
         let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();
         if private.is_empty() {

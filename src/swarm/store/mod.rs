@@ -37,6 +37,7 @@ use super::index::{Index, MAX_POSITIONS};
 use super::peers::{Candidates, PeerSelection, Peers};
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
+use super::reply_size::reply_size;
 use super::slab::Slab;
 use super::stamp::{HlcTime, Role, Stamp};
 use super::{PartitionCount, SwarmKey};
@@ -81,6 +82,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     /// The limit that kept a new peer from being stored.
     pub refused_by: Option<Limit>,
     role: Role,
+    /// Whether the event was not `started`.
+    is_follow_up: bool,
     /// Whether the swarm had a record with this key.
     was_known: bool,
     at: Option<usize>,
@@ -197,6 +200,7 @@ impl<F: AddressFamily> Store<F> {
         time: HlcTime,
     ) -> AppliedAnnounce<F> {
         let role = Role::of(announce);
+        let is_follow_up = announce.event != Event::Started;
         let at = self.find(hash, &announce.info_hash);
         if let Some(at) = at {
             self.refresh(at, now);
@@ -223,6 +227,7 @@ impl<F: AddressFamily> Store<F> {
                 superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
                 refused_by,
                 role,
+                is_follow_up,
                 was_known: known.is_some(),
                 at,
                 key,
@@ -253,19 +258,21 @@ impl<F: AddressFamily> Store<F> {
             superseded_by: None,
             refused_by: None,
             role,
+            is_follow_up,
             was_known: known.is_some(),
             at: Some(at),
             key,
         }
     }
 
-    /// Appends up to `want` peers in compact form for the announcing peer, or none if it has stopped. Their addresses
+    /// Appends up to `want` peers in compact form for the announcing peer, but no more than it can use. Their addresses
     /// suit its [`Audience`]. Removes a few expired records if they may have hidden live ones.
     pub fn select(&mut self, outcome: &AppliedAnnounce<F>, want: usize, now: Second, random: u64, out: &mut Vec<u8>) {
         if let Some(at) = outcome.at
             && outcome.role != Role::Stopped
         {
-            let selection = self.selection(Requester { key: outcome.key, role: outcome.role, want, random }, now);
+            let &AppliedAnnounce { key, role, is_follow_up, .. } = outcome;
+            let selection = self.selection(at, Requester { key, role, is_follow_up, want, random }, now);
             let may_hide_live_peers = self.append_peers(at, &selection, out);
             if may_hide_live_peers {
                 self.expire_where_selected(at, random, now);
@@ -273,39 +280,38 @@ impl<F: AddressFamily> Store<F> {
         }
     }
 
-    /// Returns up to `want` peers in compact form, for a client with `role` that is not in the swarm.
-    pub fn sample(
-        &self,
-        key: &SwarmKey,
-        role: Role,
-        audience: Audience,
-        want: usize,
-        now: Second,
-        random: u64,
-    ) -> Vec<u8> {
+    /// Returns peers in compact form for a client of the other address family, whose `audience` its key cannot tell.
+    pub fn sample(&self, swarm: &SwarmKey, requester: Requester<F>, audience: Audience, now: Second) -> Vec<u8> {
         let mut out = Vec::new();
-        if let Some(at) = self.find(key.hash, &key.info_hash) {
-            // No peer has port 0.
-            let requester = F::Key::default();
-            let candidates = Candidates::preferred_by(role);
-            let selection = PeerSelection { requester, candidates, want, now, ttl: self.ttl, random, audience };
-            self.append_peers(at, &selection, &mut out);
+        if let Some(at) = self.find(swarm.hash, &swarm.info_hash) {
+            self.append_peers(at, &PeerSelection { audience, ..self.selection(at, requester, now) }, &mut out);
         }
         out
     }
 
     #[inline]
-    fn selection(&self, Requester { key, role, want, random }: Requester<F>, now: Second) -> PeerSelection<F> {
+    fn selection(&self, at: usize, requester: Requester<F>, now: Second) -> PeerSelection<F> {
+        let Requester { key, role, want, random, .. } = requester;
         let audience = self.quota.local_networks().audience(F::peer(key).ip());
-        let candidates = Candidates::preferred_by(role);
+        let candidates = Candidates::of::<F>(role);
+        let want = want.min(self.reply_size(at, requester));
         PeerSelection { requester: key, candidates, want, now, ttl: self.ttl, random, audience }
+    }
+
+    /// Returns the most peers that `requester` gets from the swarm at `at`. A private tracker gives all that it asks for.
+    #[inline]
+    fn reply_size(&self, at: usize, Requester { role, is_follow_up, .. }: Requester<F>) -> usize {
+        if F::LAYOUT.has_user() { usize::MAX } else { reply_size(role, is_follow_up, self.counts_at(at)) }
     }
 
     /// Appends the peers of a reply from the swarm at `at`. Returns whether expired records may have hidden live ones.
     #[inline]
     fn append_peers(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        let may_hide_live_peers = self.swarms[at].peers.select_reply(selection, self.quota.local_networks(), out);
+        let may_hide_live_peers = self.swarms[at].peers.select_fairly(selection, self.quota.local_networks(), out);
+        if !F::LAYOUT.has_user() && self.counts_at(at).partial_seeds > 0 {
+            self.swarms[at].peers.include_seeder(selection, &mut out[start..]);
+        }
         self.add_external(at, selection, out, start);
         may_hide_live_peers
     }

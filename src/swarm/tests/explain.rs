@@ -22,7 +22,12 @@ fn join(tracker: &mut Tracker<V4>, number: u32, ip: [u8; 4], port: u16, seeder: 
 
 fn preview(tracker: &Tracker<V4>, ip: [u8; 4], role: Role) -> Explanation {
     let key = V4::key(PeerAddr::new(ip.into(), 1)).unwrap();
-    tracker.store.preview(&swarm(0), Requester { key, role, want: 50, random: 7 }, tracker.now(), 256)
+    tracker.store.preview(
+        &swarm(0),
+        Requester { key, role, is_follow_up: true, want: 50, random: 7 },
+        tracker.now(),
+        256,
+    )
 }
 
 fn reasons(explanation: &Explanation) -> Vec<(Withheld, usize)> {
@@ -74,7 +79,7 @@ fn seeder_lacks_all_but_ten_other_seeders() {
         join(&mut tracker, 0, [11, host, 0, 1], 1, true);
     }
     let explanation = preview(&tracker, STRANGER, Role::Seeder);
-    assert_eq!((explanation.returned, reasons(&explanation)), (10, vec![(Withheld::Uploader, 5)]));
+    assert_eq!((explanation.returned, reasons(&explanation)), (10, vec![(Withheld::ReplySize, 5)]));
 }
 
 #[test]

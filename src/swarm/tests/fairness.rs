@@ -50,7 +50,7 @@ impl<F: AddressFamily> Tracker<F> {
 
     /// Returns the reply to a leecher.
     fn reply(&mut self, requester: F::Key, want: usize) -> Vec<PeerAddr> {
-        let outcome = self.apply(0, requester, Event::None, false);
+        let outcome = self.apply(0, requester, Event::Started, false);
         self.random = random(self.random);
         let mut compact = Vec::new();
         self.store.select(&outcome, want, self.now(), self.random, &mut compact);

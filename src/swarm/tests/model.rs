@@ -102,19 +102,15 @@ impl Model {
         }
     }
 
-    /// Returns the peers that come first in a reply to `requester`, and those of which a few may follow.
-    pub(crate) fn eligible(&self, swarm: u32, requester: u32, role: Role, now: u64) -> [Vec<u32>; 2] {
-        let mut first = Vec::new();
-        let mut then = Vec::new();
-        for (number, known) in self.alive(swarm, now) {
-            match role {
-                _ if number == requester => {}
-                Role::Stopped => {}
-                Role::Seeder | Role::PartialSeed if known.stamp.role() != Role::Leecher => then.push(number),
-                _ => first.push(number),
+    /// Returns the peers that a reply to `requester` may have.
+    pub(crate) fn eligible(&self, swarm: u32, requester: u32, role: Role, now: u64) -> Vec<u32> {
+        let mut eligible = Vec::new();
+        for (number, _) in self.alive(swarm, now) {
+            if number != requester && role != Role::Stopped {
+                eligible.push(number);
             }
         }
-        [first, then]
+        eligible
     }
 }
 

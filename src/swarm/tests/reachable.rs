@@ -56,6 +56,8 @@ fn a_lan_is_one_peer_per_port_and_hides_no_other() {
     assert_eq!(tracker.counts(0).leechers, 110);
 
     let key = SwarmKey { hash: keyed_hash().info_hash(&info_hash(0)), info_hash: info_hash(0) };
-    let sample = tracker.store.sample(&key, Role::Leecher, Audience::Internet, 50, tracker.now(), tracker.random);
+    let requester =
+        Requester { key: Default::default(), role: Role::Leecher, is_follow_up: false, want: 50, random: 7 };
+    let sample = tracker.store.sample(&key, requester, Audience::Internet, tracker.now());
     assert_eq!(addresses(&sample), expected);
 }

@@ -8,7 +8,7 @@ use super::*;
 fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[u32]) {
     let mut seen: HashMap<_, usize> = HashMap::new();
     for _ in 0..rounds {
-        let (_, returned) = tracker.announce(0, 1_000_000, Event::None, true, want);
+        let (_, returned) = tracker.announce(0, 1_000_000, Event::Started, true, want);
         assert_eq!(returned.len(), eligible.len().min(want.into()));
         for key in returned {
             *seen.entry(key).or_default() += 1;
@@ -46,6 +46,7 @@ fn skipped_peers_do_not_bias_small_swarms() {
     let mut tracker = Tracker::new();
     for number in 0..20 {
         tracker.seeder(0, 100 + number);
+        tracker.stop(0, 100 + number);
     }
     for number in 0..10 {
         tracker.leecher(0, number);
@@ -62,6 +63,7 @@ fn leecher_gets_half_uploaders_if_available() {
         (100, 100, 51, 26),
         (0, 100, 50, 50),
         (100, 0, 50, 0),
+        (30, 1, 2, 1),
     ] {
         let mut tracker = Tracker::<V6>::new();
         for number in 0..leechers {
@@ -70,10 +72,46 @@ fn leecher_gets_half_uploaders_if_available() {
         for number in 0..seeders {
             tracker.seeder(0, 1_000 + number);
         }
-        let (_, returned) = tracker.announce(0, 9_000, Event::None, false, want);
+        let (_, returned) = tracker.announce(0, 9_000, Event::Started, false, want);
         assert_eq!(returned.len(), usize::from(want));
         let seeds: Vec<_> = (0..seeders).map(|number| key::<V6>(1_000 + number)).collect();
         assert_eq!(returned.iter().filter(|key| seeds.contains(key)).count(), expected_seeders);
+    }
+}
+
+/// Returns the sizes of the replies to a starting leecher, a leecher, a starting seeder and a seeder that ask for 200.
+fn reply_sizes(leechers: u32, seeders: u32) -> [usize; 4] {
+    let mut tracker = Tracker::<V4>::new();
+    for number in 0..leechers + seeders {
+        tracker.announce(0, number, Event::Started, number >= leechers, 0);
+    }
+    let last = leechers + seeders - 1;
+    [(0, Event::Started), (0, Event::None), (last, Event::Started), (last, Event::None)]
+        .map(|(number, event)| tracker.announce(0, number, event, number == last, 200).1.len())
+}
+
+#[test]
+fn only_a_leecher_that_starts_gets_all_that_it_asks_for() {
+    assert_eq!(reply_sizes(250, 750), [200, 50, 50, 20]);
+}
+
+#[test]
+fn scarce_seeders_get_more_leechers() {
+    assert_eq!(reply_sizes(300, 100), [200, 50, 150, 60]);
+    assert_eq!(reply_sizes(300, 1), [200, 50, 200, 200]);
+}
+
+#[test]
+fn partial_seeds_do_not_crowd_out_a_lone_seeder() {
+    for partial_seeds in [30, 300] {
+        let mut tracker = Tracker::<V4>::new();
+        tracker.seeder(0, 0);
+        for number in 1..=partial_seeds {
+            tracker.announce(0, number, Event::Paused, false, 0);
+        }
+        for seems_to_seed in [false, true].repeat(50) {
+            assert!(tracker.announce(0, 9_000, Event::None, seems_to_seed, 200).1.contains(&key::<V4>(0)));
+        }
     }
 }
 

@@ -116,13 +116,11 @@ impl<F: AddressFamily> Pair<F> {
         let (counts, returned) = self.tracker.announce(swarm, number, event, seeder, num_want);
         let now = self.tracker.now;
         self.model.announce(swarm, number, event, seeder, now, self.tracker.last, self.tracker.change);
-        let eligible = self.model.eligible(swarm, number, role(event, seeder), now);
-        let [first, then] = eligible.map(|numbers| Vec::from_iter(numbers.into_iter().map(key::<F>)));
-        assert_eq!(returned.len(), (first.len() + then.len().min(10)).min(num_want.into()), "num_want is exact");
-        for (at, key) in returned.iter().enumerate() {
-            let eligible = if at < first.len() { &first } else { &then };
-            assert!(eligible.contains(key), "an ineligible peer was returned");
-        }
+        let role = role(event, seeder);
+        let eligible = Vec::from_iter(self.model.eligible(swarm, number, role, now).into_iter().map(key::<F>));
+        let size = crate::reply_size::reply_size(role, event != Event::Started, counts);
+        assert_eq!(returned.len(), eligible.len().min(size).min(num_want.into()), "the size is exact");
+        assert!(returned.iter().all(|key| eligible.contains(key)), "an ineligible peer was returned");
         assert_eq!(counts, self.tracker.counts(swarm));
     }
 

@@ -52,7 +52,7 @@ fn trap_14_num_want_is_exact() {
             tracker.announce(0, number, Event::None, number % 3 == 0, 0);
         }
         for num_want in [0, 1, 2, 5, 30, 31, 32, 50, 74, 200, u16::MAX] {
-            let (_, returned) = tracker.announce(0, 1_000_000, Event::None, false, num_want);
+            let (_, returned) = tracker.announce(0, 1_000_000, Event::Started, false, num_want);
             assert_eq!(returned.len(), usize::from(num_want).min(size as usize), "{num_want} of {size}");
         }
     }
@@ -123,27 +123,33 @@ fn trap_24_stop_and_start_stay_ordered() {
 }
 
 #[test]
-fn trap_25_uploaders_get_leechers_and_then_a_few_uploaders() {
-    // The last number is that of the uploaders in a reply of up to 50 peers.
-    for (leechers, uploaders, expected) in
-        [(0, 1, 1), (1, 2, 2), (5, 20, 10), (0, 40, 10), (3, 300, 10), (45, 300, 5), (50, 300, 0)]
-    {
+fn trap_25_uploaders_get_leechers_and_a_few_uploaders() {
+    for (leechers, uploaders, want, expected) in [
+        (0, 1, 50, [0, 1]),
+        (1, 2, 50, [1, 2]),
+        (5, 20, 50, [5, 10]),
+        (0, 40, 50, [0, 10]),
+        (3, 300, 50, [3, 10]),
+        (50, 300, 50, [16, 4]),
+        // Leechers could fill these replies.
+        (30, 1, 5, [4, 1]),
+        (300, 1, 50, [49, 1]),
+        (300, 1, 1, [0, 1]),
+    ] {
         let mut tracker = Tracker::<V4>::new();
-        let wanted: Vec<_> = (0..leechers).map(key::<V4>).collect();
+        let leecher_keys: Vec<_> = (0..leechers).map(key::<V4>).collect();
         for number in 0..leechers {
             tracker.leecher(0, number);
         }
-        for number in 100..100 + uploaders {
-            let event = if number % 2 == 0 { Event::Paused } else { Event::None };
-            tracker.announce(0, number, event, number % 2 == 1, 0);
+        for number in 1_000..1_000 + uploaders {
+            let event = if number % 2 == 0 { Event::None } else { Event::Paused };
+            tracker.announce(0, number, event, number % 2 == 0, 0);
         }
         for event in [Event::None, Event::Paused] {
-            let (_, mut returned) = tracker.announce(0, 9_000, event, event == Event::None, 50);
-            assert_eq!(returned.split_off(wanted.len()).len(), expected, "{leechers} and {uploaders}");
-            returned.sort();
-            assert_eq!(returned, wanted);
+            let (_, returned) = tracker.announce(0, 9_000, event, event == Event::None, want);
+            let count = returned.iter().filter(|key| leecher_keys.contains(key)).count();
+            assert_eq!([count, returned.len() - count], expected, "{leechers} and {uploaders}");
         }
-        assert_eq!(tracker.announce(0, 9_000, Event::None, false, 1_000).1.len(), (leechers + uploaders) as usize);
     }
 }
 

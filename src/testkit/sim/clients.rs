@@ -78,6 +78,9 @@ pub async fn run(world: Arc<World>, region: usize) -> turmoil::Result {
     }
 }
 
+/// The most peers that a leecher gets after its start.
+const FOLLOW_UP_PEERS: usize = 50;
+
 /// One peer of one swarm.
 #[derive(Clone, Copy)]
 struct Peer {
@@ -265,7 +268,9 @@ impl Clients {
                 response.route,
             ));
             world.oracle.lock().acked((swarm, announce.peer), at, world.now(), response.route);
-            let whole = event != Event::Stopped && !seeder;
+            // Only a leecher that starts gets every peer of a large swarm.
+            let is_full = event != Event::Started && returned.0.len() == FOLLOW_UP_PEERS;
+            let whole = event != Event::Stopped && !seeder && !is_full;
             // The steady swarm has thousands of peers, too many to check in each reply. The final state is checked.
             if world.plan.profile == Profile::Steady {
                 return tried;

@@ -11,7 +11,7 @@ use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_config::Replicate;
 use tidings_protocol::{Announce, Audience, Counts, Event, Family, InfoHash, Source};
-use tidings_swarm::{Role, Second, SwarmKey};
+use tidings_swarm::{Requester, Role, Second, SwarmKey};
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, allowance};
@@ -261,11 +261,13 @@ impl Router {
     async fn ask_for_peers(&self, route: Route<'_>, announce: &Announce, audience: Audience) -> Option<Vec<u8>> {
         let Announce { info_hash, num_want, .. } = *announce;
         let uploader = announce.seeder || announce.event == Event::Paused;
+        let is_follow_up = announce.event != Event::Started;
         let (Route::Node(_, link, _), Some(cluster)) = (route, &self.cluster) else {
-            return self.local_ipv4_peers(info_hash, uploader, audience, num_want).await.ok();
+            return self.local_ipv4_peers(info_hash, uploader, is_follow_up, audience, num_want).await.ok();
         };
         let is_public = audience == Audience::Internet;
-        let request = TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, is_public };
+        let request =
+            TrackerRequest::Ipv4Peers { info_hash: info_hash.0.into(), uploader, num_want, is_public, is_follow_up };
         match link.call(Class::Request, &request, link.timeout(cluster.request_timeout)).await {
             Ok(TrackerReply::Swarm { peers }) if is_public => Some(peers.into_vec()),
             // The request does not tell the other audiences apart.
@@ -278,6 +280,7 @@ impl Router {
         &self,
         info_hash: InfoHash,
         uploader: bool,
+        is_follow_up: bool,
         audience: Audience,
         num_want: u16,
     ) -> Result<Vec<u8>, Unavailable> {
@@ -287,10 +290,14 @@ impl Router {
             // The clock varies enough to spread clients over a swarm, and keeps simulations deterministic.
             let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);
             let second = Second::new(now.uptime.as_secs());
+            let want = num_want.into();
+            // The default key has port 0, which no peer has.
             if partitions.user_v4.records(&info_hash).is_empty() {
-                partitions.v4.sample(&key, role, audience, num_want.into(), second, random)
+                let requester = Requester { key: Default::default(), role, is_follow_up, want, random };
+                partitions.v4.sample(&key, requester, audience, second)
             } else {
-                partitions.user_v4.sample(&key, role, audience, num_want.into(), second, random)
+                let requester = Requester { key: Default::default(), role, is_follow_up, want, random };
+                partitions.user_v4.sample(&key, requester, audience, second)
             }
         })
         .await

@@ -60,11 +60,11 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, &packed, reply),
             TrackerRequest::Scrape { info_hashes } => self.scrape(&info_hashes, reply),
-            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, is_public } => {
+            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, is_public, is_follow_up } => {
                 let audience = if is_public { Audience::Internet } else { Audience::Loopback };
                 self.respond(reply, move |router| async move {
                     let info_hash = InfoHash(info_hash.into_array());
-                    let peers = router.local_ipv4_peers(info_hash, uploader, audience, num_want).await?;
+                    let peers = router.local_ipv4_peers(info_hash, uploader, is_follow_up, audience, num_want).await?;
                     Ok(TrackerReply::Swarm { peers: peers.into() })
                 })
             }

@@ -255,20 +255,20 @@ fn trap_24_burst_preserves_event_order() {
 }
 
 #[test]
-fn trap_25_seeder_receives_leechers_and_then_ten_seeders() {
+fn trap_25_seeder_receives_seeders_even_if_leechers_could_fill_the_reply() {
     let node = Node::start(settings());
     let client = node.v4();
     let seeder = |port| Announce { left: 0, ..leecher(port) };
     client.announce(&seeder(1));
     // rqbit sends no event while it lacks the metadata.
     assert_eq!(client.announce(&Announce { event: 0, ..seeder(2) }).peers, [local(1)]);
-    for port in 3..=20 {
-        client.announce(&seeder(port));
+    for port in 3..=300 {
+        client.announce(&leecher(port));
     }
-    client.announce(&leecher(21));
-    let peers = client.announce(&seeder(22)).peers;
-    assert_eq!((peers[0], peers.len()), (local(21), 11));
-    assert_eq!(client.announce(&leecher(23)).peers.len(), 22);
+    for event in [STARTED, 0] {
+        let peers = client.announce(&Announce { event, ..seeder(2) }).peers;
+        assert_eq!((peers[0], peers.len()), (local(1), 50));
+    }
 }
 
 #[test]

@@ -51,6 +51,22 @@ fn forwarded(client: &mut Connection, header: &str, port: u16) -> Reply {
 }
 
 #[test]
+fn ipv4_peers_for_an_ipv6_client_are_sized_by_its_event() {
+    let tracker = Tracker::behind("127.0.0.0/8");
+    let mut client = tracker.connect();
+    let mut from = |ip: &str, rest: &str| {
+        client.get_with(&format!("/announce?info_hash={HASH}&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
+    };
+    for port in 1..=100 {
+        from("198.51.100.1", &format!("port={port}&left=0"));
+    }
+    for (rest, expected) in [("left=1&event=started", 100), ("left=1", 50), ("left=0", 10)] {
+        let reply = from("2001:db8::2", &format!("port=1&numwant=200&{rest}"));
+        assert_eq!(reply.bytes("peers").len() / 6, expected, "{rest}");
+    }
+}
+
+#[test]
 fn ipv6_clients_also_receive_ipv4_peers() {
     let tracker = Tracker::behind("127.0.0.0/8");
     let mut client = tracker.connect();

@@ -95,8 +95,9 @@ impl Asker {
         let Some(key) = F::key_of(self.peer, F::LAYOUT.has_user().then_some(self.client)) else {
             return Explanation::default();
         };
+        let is_follow_up = self.origin == Origin::Stored;
         // Not random, so that equal copies give equal answers.
-        let requester = Requester { key, role: self.role, want, random: swarm.hash };
+        let requester = Requester { key, role: self.role, is_follow_up, want, random: swarm.hash };
         store.preview(swarm, requester, now, SAMPLES)
     }
 

@@ -1,7 +1,7 @@
 //! Explains the reply to a traced announce in its span.
 
 use tidings_common::clock::Now;
-use tidings_protocol::Family;
+use tidings_protocol::{Event, Family};
 use tidings_swarm::{Explanation, PeerCount, Requester, Role, Second, Withheld};
 use tidings_telemetry::trace::RequestTrace;
 use tidings_telemetry::trace::names::key;
@@ -34,7 +34,9 @@ fn explain<F: StoredFamily>(
     if role == Role::Stopped {
         return None;
     }
-    let requester = Requester { key: request.peer_key::<F>()?, role, want: request.announce.num_want.into(), random };
+    let is_follow_up = request.announce.event != Event::Started;
+    let want = request.announce.num_want.into();
+    let requester = Requester { key: request.peer_key::<F>()?, role, is_follow_up, want, random };
     let now = Second::new(now.uptime.as_secs());
     let mut explanation = F::store(partitions).explain(&request.key(), requester, peers, now, SAMPLES);
     let other_family = match (F::FAMILY, &request.reply_to) {
