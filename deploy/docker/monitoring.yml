@@ -55,7 +55,9 @@ services:
 
   jaeger:
     <<: *service
-    image: jaegertracing/all-in-one:1.57
+    image: jaegertracing/all-in-one:1.75.0
+    # By default, it keeps every trace in memory, which grows by about 1 GiB a day.
+    environment: {MEMORY_MAX_TRACES: "20000"}
     ports: ["127.0.0.1:16686:16686"]
 
 volumes:

@@ -212,9 +212,7 @@ impl Relay {
 
 fn end_span(trace: Option<Box<RequestTrace>>, reason: Reason) {
     let Some(mut trace) = trace else { return };
-    if reason != Reason::Served {
-        trace.fail(ErrorType::Other(reason.label()));
-    }
+    trace.conclude(reason);
     trace.finish();
 }
 

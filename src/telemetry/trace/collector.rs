@@ -3,6 +3,7 @@
 //! The exporter reads the variables for headers, compression and timeout itself, but not those for certificates.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use opentelemetry_otlp::tonic_types::transport::{ClientTlsConfig, Identity};
 use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig, WithHttpConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
-use opentelemetry_sdk::trace::{self, SpanData};
+use opentelemetry_sdk::trace::{self, SpanData, SpanExporter as _};
 use parking_lot::Mutex;
 use reqwest::Url;
 use rustls::RootCertStore;
@@ -31,6 +32,9 @@ enum Protocol {
     Grpc,
     Http,
 }
+
+/// The cause of the last failed HTTP request.
+type NetworkError = Arc<Mutex<Option<String>>>;
 
 /// Where and how to export spans.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,18 +109,27 @@ impl Collector {
     }
 
     /// Creates the exporter, which connects on first use. Needs a Tokio runtime.
-    pub(super) fn exporter(&self) -> Result<Exporter, CollectorError> {
+    pub(super) fn exporter(&self, resource: Resource) -> Result<Exporter, CollectorError> {
         let url = Url::parse(&self.url).map_err(|_| CollectorError::Url)?;
         if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some() {
             return Err(CollectorError::Url);
         }
-        let roots = if url.scheme() == "https" { self.roots()? } else { RootCertStore::empty() };
         let network_error = Arc::default();
-        let otlp = match self.protocol {
+        let connection = Mutex::new(Some(self.connect(&resource, &network_error)?));
+        let origin = url.origin().ascii_serialization();
+        Ok(Exporter { collector: self.clone(), resource, connection, origin, network_error })
+    }
+
+    /// Creates a connection, which resolves the collector's name on first use.
+    fn connect(&self, resource: &Resource, error: &NetworkError) -> Result<SpanExporter, CollectorError> {
+        let is_tls = Url::parse(&self.url).is_ok_and(|url| url.scheme() == "https");
+        let roots = if is_tls { self.roots()? } else { RootCertStore::empty() };
+        let mut connection = match self.protocol {
             Protocol::Grpc => self.grpc(roots)?,
-            Protocol::Http => self.http(roots, Arc::clone(&network_error))?,
+            Protocol::Http => self.http(roots, error.clone())?,
         };
-        Ok(Exporter { otlp, origin: url.origin().ascii_serialization(), network_error })
+        connection.set_resource(resource);
+        Ok(connection)
     }
 
     fn grpc(&self, roots: RootCertStore) -> Result<SpanExporter, CollectorError> {
@@ -131,7 +144,7 @@ impl Collector {
         Ok(builder.build()?)
     }
 
-    fn http(&self, roots: RootCertStore, error: Arc<Mutex<Option<String>>>) -> Result<SpanExporter, CollectorError> {
+    fn http(&self, roots: RootCertStore, error: NetworkError) -> Result<SpanExporter, CollectorError> {
         let tls = rustls::ClientConfig::builder_with_provider(tidings_common::tls::client_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
@@ -201,24 +214,39 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CollectorEr
 /// The OTLP exporter, with errors that name the collector and the cause.
 #[derive(Debug)]
 pub(super) struct Exporter {
-    otlp: SpanExporter,
+    collector: Collector,
+    resource: Resource,
+    /// `None` after a failure. tonic would keep a connection to a host that has vanished for a quarter of an hour.
+    connection: Mutex<Option<SpanExporter>>,
     /// Scheme, host and port of the collector.
     origin: String,
-    network_error: Arc<Mutex<Option<String>>>,
+    network_error: NetworkError,
 }
 
 impl trace::SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let Err(error) = self.otlp.export(batch).await else { return Ok(()) };
-        let cause = self.network_error.lock().take().unwrap_or_else(|| match error {
-            OTelSdkError::InternalFailure(message) => message,
-            other => other.to_string(),
-        });
-        Err(OTelSdkError::InternalFailure(format!("{}: {cause}", self.origin)))
+        let failure = |cause: &dyn Display| OTelSdkError::InternalFailure(format!("{}: {cause}", self.origin));
+        let kept = self.connection.lock().take();
+        let connection = match kept {
+            Some(connection) => connection,
+            None => self.collector.connect(&self.resource, &self.network_error).map_err(|it| failure(&it))?,
+        };
+        // The exporter's own timeout does not cover connecting.
+        let timeout = self.collector.timeout;
+        let exported = tokio::time::timeout(timeout, connection.export(batch)).await;
+        if let Err(error) = exported.unwrap_or(Err(OTelSdkError::Timeout(timeout))) {
+            return Err(failure(&self.network_error.lock().take().unwrap_or_else(|| message(error))));
+        }
+        *self.connection.lock() = Some(connection);
+        Ok(())
     }
+}
 
-    fn set_resource(&mut self, resource: &Resource) {
-        self.otlp.set_resource(resource);
+/// Returns the text of an error, without the SDK's preamble.
+pub(super) fn message(error: OTelSdkError) -> String {
+    match error {
+        OTelSdkError::InternalFailure(message) => message,
+        other => other.to_string(),
     }
 }
 
@@ -226,7 +254,7 @@ impl trace::SpanExporter for Exporter {
 #[derive(Debug)]
 struct RecordingClient {
     client: reqwest::Client,
-    error: Arc<Mutex<Option<String>>>,
+    error: NetworkError,
 }
 
 #[async_trait]
@@ -279,7 +307,7 @@ mod tests {
     #[test]
     fn errors_do_not_quote_the_url() {
         for url in ["https://ann:hunter2@host", "ftp://hunter2", "http://hunter2 x"] {
-            let error = resolve(&[("ENDPOINT", url)]).exporter().unwrap_err();
+            let error = resolve(&[("ENDPOINT", url)]).exporter(Resource::builder_empty().build()).unwrap_err();
             assert!(matches!(error, CollectorError::Url), "{url}: {error}");
         }
     }

@@ -1,6 +1,6 @@
 //! Span failure classes.
 
-use crate::outcome::Reason;
+use crate::outcome::{Outcome, Reason};
 
 /// The values of `error.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,12 @@ pub enum ErrorType {
 }
 
 impl ErrorType {
+    /// Whether the span gets the status `ERROR`. A refused or invalid request is no error of the server, as with the 4xx
+    /// statuses in OpenTelemetry's conventions for HTTP.
+    pub(super) fn is_server_error(self) -> bool {
+        !matches!(self, Self::Request(reason) if reason.outcome() != Outcome::Failed)
+    }
+
     /// Returns the value of the `error.type` attribute.
     pub const fn label(self) -> &'static str {
         match self {

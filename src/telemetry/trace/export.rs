@@ -1,6 +1,7 @@
 //! The export thread, which drains the span queue to the collector and the trace buffer.
 
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
+use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor};
 use tokio::runtime::{Builder, Runtime};
@@ -19,7 +20,7 @@ use tracing_subscriber::filter::{FilterFn, LevelFilter};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::buffer::TraceBuffer;
-use super::collector::{Collector, Exporter};
+use super::collector::{Exporter, message};
 use super::names::{SCOPE, TARGET, key};
 use super::options::TraceOptions;
 use super::queue::{Queue, Record};
@@ -27,7 +28,7 @@ use super::queue::{Queue, Record};
 /// Timeout for the final export on shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Nice value of the export thread. It gets about 10% of a contended core (`sched(7)`), several times the cost of
-/// task 1% of announces.
+/// tracing 1% of announces.
 const NICE: i32 = 10;
 const SERVICE_NAME_VARIABLE: &str = "OTEL_SERVICE_NAME";
 
@@ -89,18 +90,17 @@ impl<E: SpanExporter> ExportTask<E> {
     async fn export(&mut self, spans: Vec<SpanData>) {
         let Some(exporter) = &mut self.exporter else { return };
         let count = spans.len() as u64;
-        let counts = self.queue.counts();
-        let exported = exporter.export(spans).await;
+        let counts = &self.queue.counts;
+        let mut export = pin!(exporter.export(spans));
+        let exported = loop {
+            tokio::select! {
+                exported = &mut export => break exported,
+                () = self.queue.batch_ready() => self.queue.convert(),
+            }
+        };
         let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
-        let before = counter.fetch_add(count, Relaxed);
-        let problem = exported.err().map(|error| match error {
-            OTelSdkError::InternalFailure(message) => message,
-            other => other.to_string(),
-        });
-        if let (Some(problem), 0) = (&problem, before) {
-            tracing::warn!("trace export failed; dropped spans are counted in tidings_trace_spans_total: {problem}");
-        }
-        *self.queue.problem.lock() = problem;
+        counter.fetch_add(count, Relaxed);
+        *self.queue.problem.lock() = exported.err().map(message);
     }
 }
 
@@ -142,18 +142,14 @@ impl TraceExport {
         // A separate runtime keeps exports from blocking the node's event loops.
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("traces").enable_all().build()?;
         let resource = resource(&options);
-        let exporter = {
-            let _inside = runtime.enter();
-            options.collector.as_ref().map(Collector::exporter).transpose()
-        };
+        let inside = runtime.enter();
+        let exporter = options.collector.as_ref().map(|collector| collector.exporter(resource.clone())).transpose();
+        drop(inside);
         let problem = exporter.as_ref().err().map(ToString::to_string);
         if let Some(problem) = &problem {
             options.advice.push(format!("traces are not exported: {problem}"));
         }
-        let mut exporter = exporter.unwrap_or_default();
-        if let Some(exporter) = &mut exporter {
-            exporter.set_resource(&resource);
-        }
+        let exporter = exporter.unwrap_or_default();
         let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size, options.slow));
         let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, exporter.is_some()));
         *queue.problem.lock() = problem;

@@ -32,8 +32,6 @@ pub struct TraceOptions {
     pub buffer_size: usize,
     /// Which announces head sampling selects.
     pub ratio: SampleRatio,
-    /// Whether a trusted probe's `sampled` flag overrides head sampling.
-    pub follow_parent: bool,
     /// Latency threshold for tail sampling.
     pub slow: Duration,
     /// Maximum number of tail-sampled announces per second.
@@ -71,8 +69,10 @@ impl TraceOptions {
         if let Some(other) = exporter.as_ref().filter(|name| !matches!(name.as_str(), "otlp" | "none")) {
             advice.push(format!("{EXPORTER}: unsupported exporter {other:?}; using otlp"));
         }
-        let collector = match exporter.as_deref() {
-            Some("none") => None,
+        // `always_off` stops only the export, because `tidings trace` needs the traces in memory.
+        let sampler = variable(SAMPLER);
+        let collector = match (exporter.as_deref(), sampler.as_deref()) {
+            (Some("none"), _) | (_, Some("always_off")) => None,
             _ => Collector::resolve(telemetry.otlp_endpoint.as_deref(), variable, &mut advice),
         };
         let buffer_size = telemetry.trace_buffer_size;
@@ -86,7 +86,6 @@ impl TraceOptions {
             collector,
             buffer_size,
             ratio: telemetry.sample_ratio,
-            follow_parent: true,
             slow: telemetry.slow_threshold,
             slow_per_second: SLOW_PER_SECOND,
             probes: telemetry.trusted_probes.clone(),
@@ -97,21 +96,15 @@ impl TraceOptions {
             region: settings.node.region.clone(),
             advice,
         };
-        if let Some(sampler) = variable(SAMPLER) {
-            if sampler == "always_off" {
-                return None;
-            }
+        if let Some(sampler) = sampler.filter(|sampler| sampler != "always_off") {
             options.sampler(&sampler, variable(SAMPLER_ARG).as_deref());
         }
         Some(options)
     }
 
     fn sampler(&mut self, sampler: &str, argument: Option<&str>) {
-        let (root, follow_parent) = match sampler.strip_prefix("parentbased_") {
-            Some(root) => (root, true),
-            None => (sampler, false),
-        };
-        let ratio = match root {
+        // A trusted probe is always followed, and no other client ever.
+        let ratio = match sampler.trim_start_matches("parentbased_") {
             "always_on" => 1.0,
             "always_off" => 0.0,
             "traceidratio" => match argument.and_then(|text| text.parse::<f64>().ok()) {
@@ -128,7 +121,6 @@ impl TraceOptions {
             }
         };
         self.ratio = SampleRatio::Fixed(ratio);
-        self.follow_parent = follow_parent;
     }
 }
 
@@ -145,13 +137,16 @@ mod tests {
 
     #[test]
     fn environment_can_disable_export_or_tracing() {
-        for none in [&[][..], &[("OTEL_EXPORTER_OTLP_ENDPOINT", " ")], &[ENDPOINT, (EXPORTER, "none")]] {
+        for none in [
+            &[][..],
+            &[("OTEL_EXPORTER_OTLP_ENDPOINT", " ")],
+            &[ENDPOINT, (EXPORTER, "none")],
+            &[ENDPOINT, (SAMPLER, "always_off")],
+        ] {
             let it = options(none).unwrap();
             assert_eq!((it.collector, it.buffer_size), (None, 8 << 20), "{none:?}");
         }
-        for off in [(DISABLED, "TRUE"), (SAMPLER, "always_off")] {
-            assert_eq!(options(&[ENDPOINT, off]), None, "{off:?}");
-        }
+        assert_eq!(options(&[ENDPOINT, (DISABLED, "TRUE")]), None);
         assert!(options(&[ENDPOINT, (DISABLED, "false")]).unwrap().collector.is_some());
     }
 
@@ -171,10 +166,7 @@ mod tests {
         settings.telemetry.sample_ratio = SampleRatio::Fixed(0.5);
         let of_file = TraceOptions::new(&settings, |_| None).unwrap();
         let endpoint = of_file.collector.as_ref().map(|it| &*it.url);
-        assert_eq!(
-            (endpoint, of_file.ratio, of_file.follow_parent),
-            (Some("http://file:4317"), SampleRatio::Fixed(0.5), true)
-        );
+        assert_eq!((endpoint, of_file.ratio), (Some("http://file:4317"), SampleRatio::Fixed(0.5)));
         let both = [ENDPOINT, ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:4317")];
         assert_eq!(options(&both).unwrap().collector.unwrap().url, "http://traces:4317");
         assert_eq!(options(&[ENDPOINT, (QUEUE.0, "77")]).unwrap().queue, 77);
@@ -185,19 +177,15 @@ mod tests {
 
     #[test]
     fn supports_standard_samplers() {
-        for (sampler, argument, ratio, follow_parent) in [
-            ("always_on", "", 1.0, false),
-            ("traceidratio", "0.25", 0.25, false),
-            ("parentbased_traceidratio", "0.25", 0.25, true),
-            ("parentbased_always_on", "", 1.0, true),
-            ("parentbased_always_off", "", 0.0, true),
+        for (sampler, argument, ratio) in [
+            ("always_on", "", 1.0),
+            ("traceidratio", "0.25", 0.25),
+            ("parentbased_traceidratio", "0.25", 0.25),
+            ("parentbased_always_on", "", 1.0),
+            ("parentbased_always_off", "", 0.0),
         ] {
             let it = options(&[ENDPOINT, (SAMPLER, sampler), (SAMPLER_ARG, argument)]).unwrap();
-            assert_eq!(
-                (it.ratio, it.follow_parent, it.advice.len()),
-                (SampleRatio::Fixed(ratio), follow_parent, 0),
-                "{sampler}"
-            );
+            assert_eq!((it.ratio, it.advice.len()), (SampleRatio::Fixed(ratio), 0), "{sampler}");
         }
         for (sampler, argument) in [("jaeger_remote", ""), ("traceidratio", ""), ("parentbased_traceidratio", "1.5")] {
             let it = options(&[ENDPOINT, (SAMPLER, sampler), (SAMPLER_ARG, argument)]).unwrap();

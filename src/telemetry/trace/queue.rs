@@ -1,12 +1,13 @@
 //! Bounded queue of finished spans.
 //!
 //! Serving threads push compact records and never wait for an export. The export thread converts the records to SDK
-//! spans, copies them to the trace buffer and exports them.
+//! spans, copies them to the trace buffer and exports them. It goes on converting during an export, so a slow collector
+//! loses spans only from its own backlog.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{Link, SpanId, SpanKind, Status};
@@ -110,7 +111,8 @@ fn span(
         span_kind: SpanKind::Internal,
         name: name.into(),
         start_time: at(start),
-        end_time: at(end.max(start)),
+        // Jaeger 2.12 warns of a span without duration. Adding to every end keeps children within their parents.
+        end_time: at(end.max(start) + Duration::from_nanos(1)),
         attributes: Vec::new(),
         dropped_attributes_count: 0,
         events: SpanEvents::default(),
@@ -134,21 +136,25 @@ pub struct SpanCounts {
     pub queue_full: AtomicU64,
     /// Spans dropped because the export failed.
     pub failed: AtomicU64,
-    /// Spans currently queued.
+    /// Spans that wait for the collector.
     pub waiting: AtomicUsize,
 }
 
 pub(super) struct Queue {
     records: Mutex<Vec<Record>>,
+    /// The number of spans in `records`, which changes only under their lock.
+    unconverted: AtomicUsize,
     converted: Mutex<Converted>,
-    counts: SpanCounts,
-    limit: usize,
+    pub(super) counts: SpanCounts,
+    pub(super) limit: usize,
     pub(super) batch: usize,
     batch_ready: Notify,
     /// If false, spans only go to the trace buffer.
     exported: bool,
     /// Why spans do not reach the collector.
     pub(super) problem: Mutex<Option<String>>,
+    /// Whether the backlog has dropped spans, and has not drained since.
+    pub(super) is_overflowing: AtomicBool,
 }
 
 /// Consumer-side state, under a lock that serving threads never take.
@@ -169,6 +175,7 @@ impl Queue {
         let converted = Converted { scope: scope(), records: Vec::new(), spans: VecDeque::new(), buffer };
         Self {
             records: Mutex::default(),
+            unconverted: AtomicUsize::new(0),
             converted: Mutex::new(converted),
             counts: SpanCounts::default(),
             limit,
@@ -176,6 +183,7 @@ impl Queue {
             batch_ready: Notify::new(),
             exported,
             problem: Mutex::default(),
+            is_overflowing: AtomicBool::new(false),
         }
     }
 
@@ -183,13 +191,12 @@ impl Queue {
     pub(super) fn push(&self, record: Record) {
         let spans = record.spans();
         let mut records = self.records.lock();
-        // Not racy: the count only grows here, under the lock.
-        let before = self.counts.waiting.load(Relaxed);
+        let before = self.unconverted.load(Relaxed);
         if before + spans > self.limit {
             self.counts.queue_full.fetch_add(spans as u64, Relaxed);
             return;
         }
-        let before = self.counts.waiting.fetch_add(spans, Relaxed);
+        self.unconverted.store(before + spans, Relaxed);
         records.push(record);
         drop(records);
         if before < self.batch && before + spans >= self.batch {
@@ -206,30 +213,27 @@ impl Queue {
     fn converted<T>(&self, inspect: impl FnOnce(&mut Converted) -> T) -> T {
         let mut converted = self.converted.lock();
         let Converted { scope, records, spans, buffer } = &mut *converted;
+        let mut pushed = self.records.lock();
         // Double buffering avoids reallocation.
-        std::mem::swap(&mut *self.records.lock(), records);
+        std::mem::swap(&mut *pushed, records);
+        self.unconverted.store(0, Relaxed);
+        drop(pushed);
         let before = spans.len();
         for record in records.drain(..) {
             record.into_sdk(scope, spans);
         }
-        if self.exported {
-            if let Some(buffer) = buffer {
-                for span in spans.range(before..).cloned() {
-                    buffer.add(span);
-                }
-            }
-        } else {
-            self.counts.waiting.fetch_sub(spans.len(), Relaxed);
-            let spans = spans.drain(..);
-            match buffer {
-                Some(buffer) => {
-                    for span in spans {
-                        buffer.add(span);
-                    }
-                }
-                None => drop(spans),
+        let kept = if self.exported { spans.len().min(self.limit) } else { 0 };
+        if self.exported && kept < spans.len() {
+            self.counts.queue_full.fetch_add((spans.len() - kept) as u64, Relaxed);
+            self.is_overflowing.store(true, Relaxed);
+        }
+        if let Some(buffer) = buffer {
+            for span in spans.range(before..) {
+                buffer.add(span.clone());
             }
         }
+        spans.truncate(kept);
+        self.counts.waiting.store(kept, Relaxed);
         inspect(&mut converted)
     }
 
@@ -237,6 +241,9 @@ impl Queue {
     pub(super) fn take(&self, all: bool) -> Option<Vec<SpanData>> {
         let spans = &mut self.converted.lock().spans;
         let count = spans.len().min(self.batch);
+        if count < self.batch {
+            self.is_overflowing.store(false, Relaxed);
+        }
         if count == 0 || (count < self.batch && !all) {
             return None;
         }
@@ -249,19 +256,11 @@ impl Queue {
         self.converted(|converted| converted.buffer.as_ref().map(inspect))
     }
 
-    /// Waits until a full batch is queued.
+    /// Waits until a full batch awaits conversion.
     pub(super) async fn batch_ready(&self) {
-        while self.counts.waiting.load(Relaxed) < self.batch {
+        while self.unconverted.load(Relaxed) < self.batch {
             self.batch_ready.notified().await;
         }
-    }
-
-    pub(super) fn counts(&self) -> &SpanCounts {
-        &self.counts
-    }
-
-    pub(super) fn limit(&self) -> usize {
-        self.limit
     }
 }
 

@@ -43,6 +43,7 @@ impl OpenSpan {
         parent: Option<(TraceContext, bool)>,
         start: Duration,
     ) -> Self {
+        inner.refresh_anchor(start);
         let trace = parent.map_or_else(|| inner.new_trace(), |(parent, _)| parent.trace);
         Self {
             inner: inner.clone(),
@@ -118,7 +119,7 @@ impl OpenSpan {
             end,
             attributes: std::mem::take(&mut self.attributes),
             links: std::mem::take(&mut self.links),
-            error: self.error.map(ErrorType::label),
+            error: self.error.filter(|error| error.is_server_error()).map(ErrorType::label),
         })));
     }
 }

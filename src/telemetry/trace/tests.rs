@@ -280,7 +280,64 @@ fn counts_dropped_spans() {
     longer.steps().step(span::ROUTE);
     longer.finish();
     // There is no room left for its two steps, but still for its own span.
-    assert_eq!(outcomes(&traces), [0, 2, 0, 3]);
+    assert_eq!(outcomes(&traces), [0, 2, 0, 0]);
+}
+
+#[test]
+fn full_backlog_is_a_problem_until_it_has_drained() {
+    let queue = Arc::new(Queue::new(4, 2, None, true));
+    let traces = traces_to(&queue, 1.0);
+    for _ in 0..3 {
+        assert_eq!(traces.export_problem(), None);
+        announce(&traces, true, None).unwrap().finish();
+        queue.convert();
+    }
+    queue.take(false);
+    assert_eq!(outcomes(&traces), [0, 2, 0, 2]);
+    assert!(traces.export_problem().unwrap().contains("more slowly"));
+    exported(&queue);
+    assert_eq!(traces.export_problem(), None);
+}
+
+#[test]
+fn only_failures_of_the_tracker_have_the_error_status() {
+    for (reason, status) in [
+        (Reason::Malformed, Status::Unset),
+        (Reason::DeniedTorrent, Status::Unset),
+        (Reason::Timeout, Status::error("timeout")),
+    ] {
+        let (traces, queue) = traces(1.0);
+        let mut trace = announce(&traces, true, None).unwrap();
+        trace.conclude(reason);
+        trace.finish();
+        let spans = exported(&queue);
+        let root = named(&spans, span::ANNOUNCE);
+        assert_eq!((&root.status, attribute(root, key::ERROR).unwrap().as_str()), (&status, reason.label()));
+    }
+}
+
+#[test]
+fn every_span_ends_after_it_starts() {
+    let (traces, queue) = traces(1.0);
+    let received = traces.now();
+    let mut trace = traces.start_request(Action::Announce, true, None, received, None).unwrap();
+    trace.admitted(BatchTimes::at(received));
+    trace.finish_at(received);
+    let spans = exported(&queue);
+    check_tree(&spans, span::ANNOUNCE);
+    assert!(spans.len() == 2 && spans.iter().all(|span| span.end_time > span.start_time), "{spans:?}");
+}
+
+#[test]
+fn node_without_clients_follows_a_corrected_clock() {
+    let (traces, queue) = traces(1.0);
+    let inner = traces.0.as_ref().unwrap();
+    let correct = inner.anchor();
+    inner.anchor.fetch_add(2_000_000, Relaxed);
+    let cause = TraceContext { trace: inner.new_trace(), span: inner.new_span() };
+    let later = Duration::from_mins(2);
+    traces.start_batch(later, &[cause]).unwrap().finish_at(later);
+    assert_eq!(exported(&queue)[0].start_time, std::time::UNIX_EPOCH + correct + later);
 }
 
 #[test]

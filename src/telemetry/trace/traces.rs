@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use opentelemetry::trace::{SpanKind, TraceId};
@@ -159,15 +160,10 @@ impl Traces {
         caller: Option<&Caller>,
     ) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
-        let traced = match parent {
-            Some(parent) if inner.options.follow_parent => parent.sampled,
-            _ => chosen,
-        };
-        if !traced {
+        if !parent.map_or(chosen, |parent| parent.sampled) {
             return None;
         }
-        inner.refresh_anchor(received);
-        let parent = parent.filter(|parent| parent.sampled).map(|parent| parent.context);
+        let parent = parent.map(|parent| parent.context);
         Some(Box::new(RequestTrace::at_frontend(inner, action, parent, received, caller)))
     }
 
@@ -222,9 +218,11 @@ impl Traces {
         self.0.as_ref().is_some_and(|inner| answered.saturating_sub(received) >= inner.options.slow)
     }
 
-    /// Returns why spans do not reach the collector: a bad setting, or the error of the last export.
+    /// Returns why spans do not reach the collector: a bad setting, the error of the last export, or its slowness.
     pub fn export_problem(&self) -> Option<String> {
-        self.0.as_ref()?.queue.problem.lock().clone()
+        let queue = &self.0.as_ref()?.queue;
+        let overflow = || "the collector accepts spans more slowly than they are made, so some are dropped".into();
+        queue.problem.lock().clone().or_else(|| queue.is_overflowing.load(Relaxed).then(overflow))
     }
 
     /// The uptime, for [`BatchTimes`](super::BatchTimes); zero if nothing is traced.
@@ -235,7 +233,7 @@ impl Traces {
 
     /// Returns the span counters and the queue capacity, or `None` if tracing is disabled.
     pub fn counts(&self) -> Option<(&SpanCounts, usize)> {
-        self.0.as_ref().map(|inner| (inner.queue.counts(), inner.queue.limit()))
+        self.0.as_ref().map(|inner| (&inner.queue.counts, inner.queue.limit))
     }
 
     /// Lists matching traces, newest first, or returns `None` if the trace buffer is disabled.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tidings_api::NodeSpan;
+use tidings_telemetry::outcome::Outcome;
 use tidings_telemetry::trace::SpanRole;
 use tidings_telemetry::trace::names::{SCOPE, key};
 
@@ -43,9 +44,11 @@ pub fn export(spans: &[NodeSpan]) -> Value {
 fn span(span: &NodeSpan) -> Value {
     let record = &span.record;
     let links = record.links.iter().map(|link| json!({ "traceId": link.trace, "spanId": link.span, "flags": SAMPLED }));
+    let outcome = record.attributes.get(key::OUTCOME).and_then(Value::as_str);
+    let is_clients_doing = [Outcome::Refused, Outcome::Invalid].iter().any(|it| outcome == Some(it.label()));
     let status = match &record.error {
-        Some(message) => json!({ "code": ERROR, "message": message }),
-        None => json!({}),
+        Some(message) if !is_clients_doing => json!({ "code": ERROR, "message": message }),
+        _ => json!({}),
     };
     json!({
         "traceId": record.trace,

@@ -1,5 +1,11 @@
-//! A failing collector must not delay announces or shutdown.
+//! A failing collector must not delay announces or shutdown, nor affect the traces in memory.
 
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::{io, thread};
+
+use tidings_testkit::binary::command;
+use tidings_testkit::http;
+use tidings_testkit::process::Run;
 use tidings_testkit::route::free_tcp_addr;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
@@ -63,4 +69,57 @@ fn killed_collector_does_not_block_announces() {
     wait_until("drops to be counted", || dropped(&tracker) > 0.0);
     assert!(tracker.metrics().sum("tidings_trace_spans_total", &["exported"]) > 0.0);
     assert!(tracker.terminate().success());
+}
+
+/// Runs `tidings trace announce`, which fails unless the node has the trace.
+fn trace_announce(tracker: &TrackerProcess) {
+    command(None).args(["trace", "announce", &"5a".repeat(20), &format!("--admin={}", tracker.admin)]).succeed();
+}
+
+#[test]
+fn hung_collector_is_reported_and_leaves_local_traces_alone() {
+    let receiver = Receiver::silent();
+    let tracker = start(&receiver.setting());
+    announce_all(&Client::new(tracker.udp[0]), 300);
+    wait_until("the condition is raised", || http::get(tracker.admin, "/metrics").text().contains("\"trace_export\""));
+    trace_announce(&tracker);
+}
+
+#[test]
+fn no_sampler_keeps_a_probe_from_being_traced() {
+    for sampler in ["traceidratio", "always_off"] {
+        let variables = [("OTEL_TRACES_SAMPLER", sampler), ("OTEL_TRACES_SAMPLER_ARG", "0")];
+        trace_announce(&TrackerProcess::start_with(None, &[], &variables));
+    }
+}
+
+/// Returns the address of a relay to `collector` whose first connection stays open, but carries nothing.
+fn relay_with_dead_connection(collector: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        let _dead = listener.accept();
+        for node in listener.incoming().flatten() {
+            let upstream = TcpStream::connect(collector).unwrap();
+            for (from, to) in [(&node, &upstream), (&upstream, &node)] {
+                let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().unwrap());
+                thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    addr
+}
+
+#[test]
+fn export_replaces_a_connection_that_has_gone_silent() {
+    let receiver = Receiver::start();
+    let endpoint = format!("telemetry.otlp_endpoint=\"http://{}\"", relay_with_dead_connection(receiver.addr));
+    let variables = [FAST_EXPORT[0], ("OTEL_EXPORTER_OTLP_TIMEOUT", "1000")];
+    let tracker = TrackerProcess::start_with(None, &[endpoint, "telemetry.sample_ratio=1".into()], &variables);
+    let client = Client::new(tracker.udp[0]);
+    wait_until("spans arrive", || {
+        announce_all(&client, 1);
+        !receiver.spans().is_empty()
+    });
+    assert!(!receiver.spans()[0].node.is_empty(), "the new connection lacks the resource");
 }

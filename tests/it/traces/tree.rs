@@ -24,7 +24,7 @@ pub fn check(spans: &[ExportedSpan], above: &[u8]) {
         assert!(
             inner.start_time_unix_nano + skew >= outer.start_time_unix_nano
                 && inner.end_time_unix_nano <= outer.end_time_unix_nano + skew
-                && inner.start_time_unix_nano <= inner.end_time_unix_nano,
+                && inner.start_time_unix_nano < inner.end_time_unix_nano,
             "{} is not within {} in\n{}",
             inner.name,
             outer.name,

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use lru::LruCache;
-use opentelemetry::trace::{SpanKind, Status, TraceId};
+use opentelemetry::trace::{SpanKind, TraceId};
 use opentelemetry::{KeyValue, Value};
 use opentelemetry_sdk::trace::SpanData;
 
@@ -261,12 +261,9 @@ fn duration(span: &SpanData) -> Duration {
     span.end_time.duration_since(span.start_time).unwrap_or_default()
 }
 
-/// Returns the error type of a failed span. Spans from `tracing` have it only as an attribute.
+/// Returns the error type of a span that has failed, or whose request was refused or invalid.
 pub(super) fn error(span: &SpanData) -> Option<Cow<'_, str>> {
-    match &span.status {
-        Status::Error { description } if !description.is_empty() => Some(Cow::Borrowed(description)),
-        _ => text(span, key::ERROR),
-    }
+    text(span, key::ERROR)
 }
 
 fn text<'a>(span: &'a SpanData, key: &str) -> Option<Cow<'a, str>> {

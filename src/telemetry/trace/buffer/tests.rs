@@ -31,7 +31,7 @@ fn of(trace: u128, id: u64, name: &'static str, millis: u64) -> SpanData {
         dropped_attributes_count: 0,
         events: SpanEvents::default(),
         links: SpanLinks::default(),
-        status: Status::Unset,
+        status: opentelemetry::trace::Status::Unset,
         instrumentation_scope: opentelemetry::InstrumentationScope::default(),
     }
 }
@@ -102,7 +102,7 @@ fn slow_and_failed_traces_survive_eviction() {
     let mut buffer = buffer(MIB);
     announce(&mut buffer, 1, 250);
     let mut failed = of(2, 1, span::ANNOUNCE, 1);
-    failed.status = Status::error("no_holder");
+    failed.attributes.push(KeyValue::new(key::ERROR, "no_holder"));
     buffer.add(failed);
     // A span that arrives after the root must not demote a slow trace.
     buffer.add(of(1, 3, span::REPLY, 1));
@@ -126,7 +126,7 @@ fn background_work_and_refusals_evict_no_announce() {
     for trace in 3..5_000 {
         buffer.add(of(trace, 2, span::HANDOFF, 1));
         let mut refused = of(10_000 + trace, 1, span::ANNOUNCE, 1);
-        refused.status = Status::error("denied_torrent");
+        refused.attributes.push(KeyValue::new(key::ERROR, "denied_torrent"));
         refused.attributes.push(KeyValue::new(key::OUTCOME, "refused"));
         buffer.add(refused);
     }
@@ -161,7 +161,7 @@ fn buffers_with_and_without_exporter() {
             queue.push(super::super::queue::Record::Sdk(Box::new(of(1, id, span::ADMIT, 1))));
         }
         assert_eq!(queue.recent(|buffer| buffer.parts(TraceId::from(1)).spans.len()), Some(3));
-        let waiting = || queue.counts().waiting.load(std::sync::atomic::Ordering::Relaxed);
+        let waiting = || queue.counts.waiting.load(std::sync::atomic::Ordering::Relaxed);
         assert_eq!(waiting(), if exported { 3 } else { 0 });
         assert_eq!(queue.take(true).map(|spans| spans.len()), exported.then_some(2));
     }
