@@ -620,16 +620,6 @@ groups:
       summary: "Credit is not reaching the UNIT3D database"
       description: "Announces continue, and their credit waits on the nodes."
       runbook_url: "http://127.0.0.1:7070/runbook#credit_delayed"
-  - alert: TidingsEventDeliveryStalled
-    expr: |-
-      tidings_announce_events_backlog > 0 and rate(tidings_announce_events_delivered_total[2m]) == 0
-    for: 5m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "{{ $labels.instance }} cannot send announce events to Kafka"
-      description: "Announces continue, and their events wait in the spool until it is full."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingseventdeliverystalled"
   - alert: TidingsEventsDropped
     expr: |-
       increase(tidings_announce_events_dropped_total[10m]) > 0

@@ -81,6 +81,7 @@ impl Exporter {
         let forward = |options| Forwarder::new(&options, events.form, &log);
         let forwarder = KafkaOptions::from_settings(events).map(forward).transpose()?;
         let encoder = Encoder::new(settings, &cluster_key());
+        queue.metrics.progress.lock().at = clock.uptime();
         Ok(Self {
             queue,
             clock,
@@ -138,15 +139,24 @@ impl Exporter {
         self.announces.shrink_to(IDLE_CAPACITY);
 
         match self.log.trim(self.needed, now.wall_millis).err().or(failure) {
-            Some(error) if !std::mem::replace(&mut self.is_failing, true) => {
-                tracing::error!(event = "event_log_failed", %error, "cannot write announce events; dropping them");
+            Some(error) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    tracing::error!(event = "event_log_failed", %error, "cannot write announce events; dropping them");
+                }
+                metrics.progress.lock().error = Some(format!("cannot write to events.dir: {error}"));
             }
             None if has_events && std::mem::take(&mut self.is_failing) => {
+                metrics.progress.lock().error = None;
                 tracing::info!(event = "event_log_recovered", "announce events are written again");
             }
             _ => {}
         }
         metrics.bytes.store(self.log.bytes(), Relaxed);
+        let delivered = metrics.delivered.load(Relaxed);
         self.needed = self.forwarder.as_mut().map_or(0, |forwarder| forwarder.step(&self.log, now.uptime, metrics));
+        let is_waiting = metrics.backlog.load(Relaxed) > 0 && metrics.delivered.load(Relaxed) == delivered;
+        if !self.is_failing && !is_waiting {
+            metrics.progress.lock().at = now.uptime;
+        }
     }
 }

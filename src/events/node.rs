@@ -1,11 +1,13 @@
-//! The event stream in a node: its thread and its metrics.
+//! The event stream in a node: its thread, its metrics and its health.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
 use arc_swap::ArcSwap;
+use tidings_admin::Context;
 use tidings_admin::features::Feature;
+use tidings_admin::health::{Kind, Raised};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_node::server::StartError;
@@ -63,6 +65,12 @@ impl Feature for Queue {
         out.by_label(&metric::EVENTS_DROPPED, metrics.dropped().map(|(reason, count)| ([reason], count as f64)));
         out.single(&metric::EVENTS_BACKLOG, metrics.backlog.load(Relaxed) as f64);
         out.single(&metric::EVENTS_SIZE, metrics.bytes.load(Relaxed) as f64);
+    }
+
+    fn check(&self, context: &Context, _: bool, raised: &mut Raised<'_>) {
+        if let Some(cause) = self.metrics.stall(context.outcomes.now()) {
+            raised.own(Kind::EventExport, format!("{} has exported no event for a minute: {cause}", raised.me));
+        }
     }
 }
 

@@ -2,12 +2,16 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_tracker::partition::{AnnounceSink, ExportedAnnounce};
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
 const MAX_QUEUED: usize = 262_144;
+
+/// Time without progress after which the export counts as stalled. The restart of a broker takes less.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Why events were lost.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +38,16 @@ pub struct Metrics {
     /// Events in the spool that the broker has not acknowledged.
     pub backlog: AtomicU64,
     dropped: [AtomicU64; 4],
+    pub(crate) progress: Mutex<Progress>,
+}
+
+/// Whether events reach their destination.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The last uptime at which some did, or none had to.
+    pub(crate) at: Duration,
+    /// The latest error that no success has followed.
+    pub(crate) error: Option<String>,
 }
 
 impl Metrics {
@@ -41,6 +55,13 @@ impl Metrics {
     pub fn dropped(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counts = self.dropped.iter().map(|count| count.load(Relaxed));
         ["queue_full", "write_error", "spool_full", "invalid"].into_iter().zip(counts)
+    }
+
+    /// Returns the cause if the export has made no progress in the minute before the uptime `now`.
+    pub(crate) fn stall(&self, now: Duration) -> Option<String> {
+        let progress = self.progress.lock();
+        let cause = progress.error.as_deref().unwrap_or("the disk or the broker is silent, or a replica is missing");
+        (now >= progress.at + STALL_TIMEOUT).then(|| cause.into())
     }
 
     pub(crate) fn count_dropped(&self, reason: DropReason, events: u64) {

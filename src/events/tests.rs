@@ -203,11 +203,17 @@ fn exporter_skips_probes_and_counts_what_it_drops() {
     queue.append(&mut vec![client.clone(); 262_142]);
     exporter.step();
     assert_eq!(dropped(), [262_142, 3, 0, 0]);
+    let stalled_since = queue.metrics.progress.lock().at;
+    exporter.step();
+    let stall_after = |seconds| queue.metrics.stall(stalled_since + Duration::from_secs(seconds));
+    assert_eq!(stall_after(59), None);
+    assert!(stall_after(60).unwrap().contains("events.dir"));
 
     fs::remove_dir(dir.path().join(format!("{:020}.jsonl", 0))).unwrap();
     queue.append(&mut vec![probe(health_check::info_hash(0)), client.clone(), probe(health_check::READINESS)]);
     exporter.step();
     assert_eq!((queue.metrics.written.load(Relaxed), read_all(dir.path(), ReadOptions::default()).0), (1, vec![0]));
+    assert_eq!(stall_after(60), None);
 
     fs::remove_dir_all(dir.path()).unwrap();
     queue.append(&mut vec![client]);

@@ -109,6 +109,7 @@ kinds! {
     AllowList, "allow_list", Warning, Unrelated;
     LoopbackSeeder, "loopback_seeder", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
+    EventExport, "event_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;
     SiteDepreferenced, "site_depreferenced", Warning, Requests;
     ConfigDrift, "config_drift", Warning, Drift;
@@ -119,13 +120,12 @@ kinds! {
 
 impl Kind {
     /// The components that detect these log them already, and sooner.
-    pub(super) const LOGGED_AT_SOURCE: [Self; 9] = [
+    pub(super) const LOGGED_AT_SOURCE: [Self; 8] = [
         Self::Demoted,
         Self::NetworkFault,
         Self::Conflict,
         Self::DiskFailing,
         Self::WorkerFailed,
-        Self::TraceExport,
         Self::EmergencyMode,
         Self::SiteDepreferenced,
         Self::StartupWarning,

@@ -260,7 +260,7 @@ impl Replay<'_> {
     fn report_gaps(&mut self, gaps: &[Gap]) -> Result<(), Failure> {
         let gaps: Vec<_> = gaps.iter().map(Gap::to_string).collect();
         if !gaps.is_empty() && !self.args.allow_gaps {
-            let advice = "peers in them would be missing: pass --allow-gaps to replay the rest, or a shorter --since";
+            let advice = "peers in them may be missing: pass --allow-gaps to replay the rest, or a shorter --since";
             return Err(anyhow!("{}; {advice}", gaps.join("; ")).into());
         }
         for gap in gaps.iter() {

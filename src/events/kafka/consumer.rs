@@ -11,7 +11,7 @@ use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
 use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
 use tidings_common::clock::Clock;
 
-use super::{WARNING_INTERVAL, client_config, config_error};
+use super::{client_config, config_error, connection_failure};
 use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError, time_of};
 
 const DEFAULTS: [(&str, &str); 5] = [
@@ -29,6 +29,8 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_READ_TIME: Duration = Duration::from_millis(500);
 /// Time without an event after which reading up to the end fails.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// Minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Interval at which a follower looks for added partitions.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -38,14 +40,14 @@ struct LastError(Mutex<Option<String>>);
 
 impl ClientContext for LastError {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
-        if facility == "FAIL" {
-            *self.0.lock() = Some(message.split_once("]: ").map_or(message, |(_, cause)| cause).into());
+        if let Some(cause) = connection_failure(facility, message) {
+            *self.0.lock() = Some(cause);
         }
     }
 
     fn error(&self, error: ClientError, reason: &str) {
-        let code = error.rdkafka_error_code();
-        if !matches!(code, Some(RDKafkaErrorCode::AllBrokersDown | RDKafkaErrorCode::PartitionEOF)) {
+        use RDKafkaErrorCode::{AllBrokersDown, GroupAuthorizationFailed, PartitionEOF};
+        if !matches!(error.rdkafka_error_code(), Some(AllBrokersDown | GroupAuthorizationFailed | PartitionEOF)) {
             *self.0.lock() = Some(reason.into());
         }
     }
@@ -90,7 +92,6 @@ pub(crate) fn consume(
     clock: Arc<dyn Clock>,
 ) -> Result<Box<dyn Source>, KafkaError> {
     let mut config = client_config(kafka, &DEFAULTS)?;
-    config.set_log_level(RDKafkaLogLevel::Warning);
     config.set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
     config.set("auto.offset.reset", "error").set("enable.partition.eof", "true");
     let mut source = KafkaSource {
@@ -109,15 +110,18 @@ pub(crate) fn consume(
     source.refresh().map_err(|error| {
         // The cause is among the queued errors and log messages.
         let _ = std::iter::from_fn(|| source.consumer.poll(POLL_TIMEOUT)).take(10).count();
-        source.failure(&error.to_string())
+        source.failure(&error)
     })?;
     source.progressed = source.clock.uptime();
     Ok(Box::new(source))
 }
 
 impl KafkaSource {
-    fn failure(&self, fallback: &str) -> KafkaError {
-        let reason = self.consumer.context().0.lock().take().unwrap_or_else(|| fallback.into());
+    /// A broker's refusal speaks for itself. librdkafka's own errors, which have negative codes, follow an earlier cause.
+    fn failure(&self, error: &ClientError) -> KafkaError {
+        let is_refusal = error.rdkafka_error_code().is_some_and(|code| code as i32 > 0);
+        let cause = self.consumer.context().0.lock().take().filter(|_| !is_refusal);
+        let reason = cause.unwrap_or_else(|| error.to_string());
         KafkaError::Request { topic: self.topic.clone(), brokers: self.brokers.clone(), reason }
     }
 
@@ -125,7 +129,7 @@ impl KafkaSource {
         let now = self.clock.uptime();
         if now >= self.warn_at.get() {
             self.warn_at.set(now + WARNING_INTERVAL);
-            each(Item::Warning(self.failure(&error.to_string()).to_string()));
+            each(Item::Warning(self.failure(error).to_string()));
         }
     }
 
@@ -148,9 +152,10 @@ impl KafkaSource {
         for id in 0..count as i32 {
             times.add_partition_offset(&self.topic, id, Offset::Offset(self.options.since as i64))?;
         }
-        let by_time = self.consumer.offsets_for_times(times, REQUEST_TIMEOUT)?;
+        let by_time = if_available(self.consumer.offsets_for_times(times, REQUEST_TIMEOUT))?.unwrap_or_default();
         for id in 0..count {
-            let (low, high) = self.consumer.fetch_watermarks(&self.topic, id as i32, REQUEST_TIMEOUT)?;
+            let watermarks = if_available(self.consumer.fetch_watermarks(&self.topic, id as i32, REQUEST_TIMEOUT))?;
+            let (low, high) = watermarks.unwrap_or((0, i64::MAX));
             if id == self.partitions.len() {
                 let name = format!("{}/{id}", self.topic);
                 let saved = self.options.offsets.get(&name).map_or(0, |offset| *offset as i64);
@@ -174,11 +179,13 @@ impl KafkaSource {
                 // The topic was recreated or truncated.
                 (partition.start, partition.next, partition.end) = (low, 0, high);
             }
-            if partition.next < low {
+            let lacks_offset = watermarks.is_none() && partition.next == 0;
+            if partition.next < low || lacks_offset {
                 partition.deleted_from.get_or_insert(partition.next);
                 partition.next = low;
             }
-            assignment.add_partition_offset(&self.topic, id as i32, Offset::Offset(partition.next))?;
+            let offset = if lacks_offset { Offset::Beginning } else { Offset::Offset(partition.next) };
+            assignment.add_partition_offset(&self.topic, id as i32, offset)?;
         }
         self.consumer.assign(&assignment)?;
         self.must_reassign = false;
@@ -187,6 +194,14 @@ impl KafkaSource {
 
     fn is_at_end(&self) -> bool {
         self.partitions.iter().all(|it| it.is_caught_up)
+    }
+}
+
+/// A new leader without enough replicas does not tell where a partition ends (KIP-207), but serves it from its beginning.
+fn if_available<T>(offsets: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match offsets {
+        Err(error) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::OffsetNotAvailable) => Ok(None),
+        offsets => offsets.map(Some),
     }
 }
 
@@ -223,6 +238,7 @@ impl Source for KafkaSource {
                     let Some(partition) = self.partitions.get_mut(message.partition() as usize) else { continue };
                     let offset = message.offset();
                     let bytes = message.payload().unwrap_or_default();
+                    partition.next = offset;
                     partition.report_gap(bytes, since, each);
                     (partition.next, count) = (offset + 1, count + 1);
                     // A busy partition may never be at its end.
@@ -241,9 +257,9 @@ impl Source for KafkaSource {
                     self.must_reassign = true;
                     break;
                 }
-                Err(error @ ClientError::MessageConsumptionFatal(_)) => {
-                    return Err(self.failure(&error.to_string()).into());
-                }
+                // librdkafka looks for the coordinator of the group, which is never joined.
+                Err(error) if error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed) => {}
+                Err(error @ ClientError::MessageConsumptionFatal(_)) => return Err(self.failure(&error).into()),
                 Err(error) => self.warn(&error, each),
             }
         }
@@ -252,7 +268,7 @@ impl Source for KafkaSource {
         if count > 0 {
             self.progressed = now;
         } else if !follow && !is_at_end && now > self.progressed + STALL_TIMEOUT {
-            return Err(self.failure("the broker has sent no event for a minute").into());
+            return Err(self.failure(&ClientError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut)).into());
         }
         Ok(is_at_end)
     }
@@ -263,7 +279,7 @@ impl Source for KafkaSource {
 
     fn progress(&self) -> f64 {
         let sum =
-            |upto: fn(&Partition) -> i64| self.partitions.iter().map(|it| upto(it) - it.start).sum::<i64>() as f64;
+            |upto: fn(&Partition) -> i64| self.partitions.iter().map(|it| (upto(it) - it.start) as f64).sum::<f64>();
         (sum(|it| it.next.min(it.end)) / sum(|it| it.end).max(1.0)).clamp(0.0, 1.0)
     }
 }

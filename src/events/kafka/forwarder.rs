@@ -14,17 +14,19 @@ use rdkafka::{ClientConfig, ClientContext};
 use tidings_config::EventForm;
 use tidings_telemetry::trace::TRACEPARENT;
 
-use super::{WARNING_INTERVAL, client_config, config_error};
+use super::{client_config, config_error, connection_failure};
 use crate::event::{raw_field, time_of};
 use crate::log::{Log, LogReader};
 use crate::{DropReason, KafkaError, KafkaOptions, Metrics};
 
-const DEFAULTS: [(&str, &str); 5] = [
+const DEFAULTS: [(&str, &str); 6] = [
     // A mistyped topic would otherwise receive addresses, with the broker's default retention and permissions.
     ("allow.auto.create.topics", "false"),
     ("enable.idempotence", "true"),
     ("compression.type", "lz4"),
     ("linger.ms", "20"),
+    // A backlog would fill the default of 1 MB, which a topic with a lower `max.message.bytes` refuses.
+    ("batch.size", "65536"),
     // The partitioner of the Java client, so that other producers map an info hash to the same partition.
     ("partitioner", "murmur2_random"),
 ];
@@ -44,10 +46,11 @@ pub(crate) struct Forwarder {
     reader: LogReader,
     /// All events before this offset are acknowledged or dropped.
     acknowledged: u64,
-    /// Uptimes before which there is no new producer, and no further warning.
+    /// The most events that may be unacknowledged. As in TCP's slow start, it is one after a failure and grows with each
+    /// acknowledgement. Otherwise, each retry of a refused event would repeat all that the other partitions have accepted.
+    window: u64,
+    /// The uptime before which there is no new producer.
     retry_at: Duration,
-    warn_at: Duration,
-    is_failing: bool,
 }
 
 /// Collects librdkafka's callbacks.
@@ -60,6 +63,8 @@ struct ReportState {
     callbacks: u64,
     /// The latest problem.
     error: Option<String>,
+    /// Why a connection has ended. That alone is no problem, because brokers close idle ones.
+    disconnection: Option<String>,
     /// An event was not delivered, and librdkafka has given up on it.
     has_failed: bool,
 }
@@ -74,7 +79,11 @@ struct Step {
 
 impl ClientContext for Reports {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.0.lock().callbacks += 1;
+        let mut state = self.0.lock();
+        state.callbacks += 1;
+        if let Some(cause) = connection_failure(facility, message) {
+            state.disconnection = Some(cause);
+        }
         tracing::debug!(facility, "librdkafka: {message}");
     }
 
@@ -125,9 +134,8 @@ impl Forwarder {
             producer: Some(producer),
             reader: LogReader::new(dir, acknowledged),
             acknowledged,
+            window: MAX_IN_FLIGHT,
             retry_at: Duration::ZERO,
-            warn_at: Duration::ZERO,
-            is_failing: false,
         };
         forwarder.save_cursor(log);
         Ok(forwarder)
@@ -143,8 +151,10 @@ impl Forwarder {
             self.reader = LogReader::new(&log.dir, self.acknowledged);
         }
         if let Err(error) = self.exchange(log, now, metrics) {
-            self.warn(&error, now);
-            (self.reader, self.retry_at) = (LogReader::new(&log.dir, self.acknowledged), now + RETRY_DELAY);
+            report(error, metrics);
+            self.reader = LogReader::new(&log.dir, self.acknowledged);
+            self.retry_at = now + RETRY_DELAY;
+            self.window = 1;
         }
         if self.acknowledged != before {
             self.save_cursor(log);
@@ -160,7 +170,7 @@ impl Forwarder {
             None if now < self.retry_at => return Ok(()),
             None => self.config.create_with_context(Reports::default()).map_err(|it| config_error(it).to_string())?,
         };
-        let result = self.collect(&producer, now, metrics).and_then(|()| self.send(&producer, log, metrics));
+        let result = self.collect(&producer, metrics).and_then(|()| self.send(&producer, log, metrics));
         match result {
             Ok(()) => self.producer = Some(producer),
             // Closing it waits for threads that may be blocked in a name lookup.
@@ -169,7 +179,7 @@ impl Forwarder {
         result
     }
 
-    fn collect(&mut self, producer: &BaseProducer<Reports>, now: Duration, metrics: &Metrics) -> Result<(), String> {
+    fn collect(&mut self, producer: &BaseProducer<Reports>, metrics: &Metrics) -> Result<(), String> {
         let reports = &producer.context().0;
         // Without a timeout, each poll serves only one of the waiting reports.
         producer.poll(Duration::ZERO);
@@ -181,15 +191,16 @@ impl Forwarder {
         // Events count once the cursor has passed them, so that resending them does not look like progress.
         while let Some(Step { end, sent, .. }) = state.steps.pop_front_if(|step| step.acknowledged == step.sent) {
             delivered += sent.min(end.saturating_sub(self.acknowledged));
+            self.window = MAX_IN_FLIGHT.min(self.window + end.saturating_sub(self.acknowledged));
             self.acknowledged = self.acknowledged.max(end);
         }
         metrics.delivered.fetch_add(delivered, Relaxed);
+        if delivered > 0 || state.disconnection.is_some() {
+            metrics.progress.lock().error = state.disconnection.take();
+        }
         match state.error.take() {
             Some(error) if state.has_failed => return Err(error),
-            Some(error) => self.warn(&error, now),
-            None if delivered > 0 && std::mem::take(&mut self.is_failing) => {
-                tracing::info!(event = "event_delivery_recovered", "announce events reach Kafka again");
-            }
+            Some(error) => report(error, metrics),
             None => {}
         }
         Ok(())
@@ -200,7 +211,7 @@ impl Forwarder {
         let mut sent = 0;
         // librdkafka may still hold events that have left the log.
         let in_flight = (start - self.acknowledged).max(producer.in_flight_count() as u64);
-        let end = log.end().min(start + MAX_IN_FLIGHT.saturating_sub(in_flight).min(MAX_STEP));
+        let end = log.end().min(start + self.window.saturating_sub(in_flight).min(MAX_STEP));
         while self.reader.next < end {
             let expected = self.reader.next;
             let read = self.reader.read().map_err(|error| format!("cannot read the spool: {error}"))?;
@@ -208,12 +219,12 @@ impl Forwarder {
             metrics.count_dropped(DropReason::Invalid, offset - expected);
             // The spool may date from before a change of `events.form`.
             let is_allowed = self.form == EventForm::Recovery || raw_field(line, "\"address\":").is_none();
-            let Some((key, time)) = raw_field(line, "\"info_hash\":").zip(time_of(line)).filter(|_| is_allowed) else {
+            let Some(key) = raw_field(line, "\"info_hash\":").filter(|_| is_allowed && time_of(line).is_some()) else {
                 metrics.count_dropped(DropReason::Invalid, 1);
                 continue;
             };
-            let mut record =
-                BaseRecord::with_opaque_to(&self.topic, offset as usize).key(key).payload(line).timestamp(time as i64);
+            // The record gets the present time. Kafka 4 would refuse an event's for good if a wrong clock had set it.
+            let mut record = BaseRecord::with_opaque_to(&self.topic, offset as usize).key(key).payload(line);
             record.headers = raw_field(line, "\"traceparent\":")
                 .map(|value| OwnedHeaders::new().insert(Header { key: TRACEPARENT, value: Some(value) }));
             producer.send(record).map_err(|(error, _)| error.to_string())?;
@@ -225,16 +236,16 @@ impl Forwarder {
         Ok(())
     }
 
-    fn warn(&mut self, error: &str, now: Duration) {
-        if now >= self.warn_at {
-            (self.warn_at, self.is_failing) = (now + WARNING_INTERVAL, true);
-            let topic = &self.topic;
-            tracing::warn!(event = "event_delivery_failed", topic, error, "cannot send events to Kafka; spooling them");
-        }
-    }
-
     fn save_cursor(&self, log: &Log) {
         // Without it, a restart merely sends events again.
         let _ = fs::write(log.dir.join("cursor"), format!("{}\n", self.acknowledged));
+    }
+}
+
+/// Keeps an error for the health condition. A timeout is only the effect of an earlier one.
+fn report(error: String, metrics: &Metrics) {
+    let last = &mut metrics.progress.lock().error;
+    if last.is_none() || !error.contains("timed out") {
+        *last = Some(error);
     }
 }

@@ -3,22 +3,20 @@
 mod consumer;
 mod forwarder;
 
-use std::time::Duration;
 use std::{fs, io};
 
 use rdkafka::ClientConfig;
+use rdkafka::config::RDKafkaLogLevel;
 
 pub(crate) use self::consumer::consume;
 pub(crate) use self::forwarder::Forwarder;
 use crate::{KafkaError, KafkaOptions};
 
-/// Minimum time between two warnings.
-const WARNING_INTERVAL: Duration = Duration::from_mins(1);
-
 /// Combines `defaults` with the operator's properties, which take precedence.
 fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<ClientConfig, KafkaError> {
     let mut config = ClientConfig::new();
-    config.set("client.id", "tidings");
+    // A broker that closes each connection, as one does that expects TLS, is reported only at this level.
+    config.set("client.id", "tidings").set_log_level(RDKafkaLogLevel::Info);
     for (name, value) in defaults.iter() {
         config.set(*name, *value);
     }
@@ -36,6 +34,13 @@ fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Cl
     // Data residency relies on the configured brokers.
     config.set("bootstrap.servers", &options.brokers);
     Ok(config)
+}
+
+/// Returns the cause of a failed connection, if this line of librdkafka's log reports one.
+fn connection_failure(facility: &str, message: &str) -> Option<String> {
+    let cause = message.split_once("]: ").map_or(message, |(_, cause)| cause);
+    let advice = if cause.contains("Disconnected") { "; check security.protocol in the Kafka properties" } else { "" };
+    (facility == "FAIL").then(|| format!("{cause}{advice}"))
 }
 
 fn canonical_name(name: &str) -> &str {

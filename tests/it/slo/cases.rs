@@ -495,14 +495,7 @@ fn private() -> Vec<Case> {
 }
 
 fn events() -> Vec<Case> {
-    let backlog = "tidings_announce_events_backlog";
-    let delivered = "tidings_announce_events_delivered_total";
     vec![
-        Case::new("the broker is down")
-            .with(backlog, "5x20 900x40 5x60")
-            .with(delivered, &counter(&[(50, 20), (0, 40), (50, 60)]))
-            .fires(12, 20, 35, "ticket TidingsEventDeliveryStalled{instance=\"us-1\",job=\"tidings\"}"),
-        Case::new("no announce needs delivery").with(backlog, "0x120").with(delivered, "7x120").at(25, &[]),
         Case::new("the spool is full")
             .with(
                 "tidings_announce_events_dropped_total{reason=\"spool_full\"}",

@@ -1,12 +1,14 @@
 //! From announces to files and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, Read};
+use std::net::TcpListener;
 use std::thread::sleep;
 
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rustix::process::Signal;
 use tidings_testkit::binary::command;
-use tidings_testkit::broker::Broker;
+use tidings_testkit::broker::{Broker, TOPIC};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::traffic;
 use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED};
@@ -48,8 +50,6 @@ fn outage_and_restart_lose_no_event() {
     });
     figures.note("announces, all answered", sent);
     figures.note("backlog at the end of the outage", count(&cluster, &NODES, "backlog"));
-    // librdkafka reports the outage only when a reconnection fails.
-    wait_until("eu-1 warns of the outage", || cluster.log("eu-1").contains("cannot send events to Kafka"));
     // The spool also survives a kill.
     sleep(Duration::from_secs(1));
     assert!(count(&cluster, &["eu-1"], "backlog") > 0);
@@ -98,7 +98,6 @@ fn full_spool_drops_the_oldest_events_and_counts_them() {
     cluster.launch("eu-1", &[]);
     cluster.wait_ready();
     wait_for_export(&cluster, &["eu-1"], 0);
-    assert!(cluster.log("eu-1").contains("Topic authorization failed"), "{}", cluster.log("eu-1"));
     let received: BTreeSet<_> = broker.events(&cluster.network).iter().map(|event| text(event, "info_hash")).collect();
     assert_eq!(received.len() as u64 + dropped, u64::from(total));
     assert!(received == (dropped as u32..total).map(|torrent| hex::encode(info_hash(torrent))).collect());
@@ -122,7 +121,7 @@ fn forwarded_private_announces_match_the_schema() {
     wait_for_export(&cluster, &NODES, 4);
 
     let events = broker.events(&cluster.network);
-    let dump = broker.dump(&cluster.network, "%k %T %h\\n");
+    let dump = broker.dump(&cluster.network, "%k %h\\n");
     let fields = |event: &Value| {
         ["node", "type", "role", "user", "uploaded", "downloaded", "left"].map(|it| event[it].to_string()).join(" ")
     };
@@ -136,10 +135,7 @@ fn forwarded_private_announces_match_the_schema() {
         ]
     );
     for (event, record) in events.iter().zip(dump.lines()) {
-        assert_eq!(
-            record,
-            format!("{} {} traceparent={}", hex::encode(info_hash(1)), event["time"], text(event, "traceparent"))
-        );
+        assert_eq!(record, format!("{} traceparent={}", hex::encode(info_hash(1)), text(event, "traceparent")));
         assert!(!event.to_string().contains(&passkey(1)));
     }
     let validate = "import json, jsonschema, sys\n\
@@ -208,4 +204,104 @@ fn invalid_kafka_properties_stop_the_node_without_showing_a_password() {
 fn reader_names_the_cause_of_a_failed_connection() {
     let output = command(None).args(["events", "tail", "--brokers", "127.0.0.1:1"]).output().unwrap();
     assert!(output.status.code() == Some(1) && errors(&output).contains("Connection refused"), "{}", errors(&output));
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn status_names_a_stalled_export_and_its_cause() {
+    // As a broker does that expects TLS.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let closing = format!("events.kafka_brokers=['{}']", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.read(&mut [0; 1024]);
+        }
+    });
+    let mut dead = Broker::mock();
+    dead.stop();
+    let refusing = Broker::mock();
+    refusing
+        .as_mock()
+        .request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP; 99]);
+    let healthy = Broker::mock();
+    let [closed, dead_end, refused, content] =
+        [closing, dead.setting(), refusing.setting(), healthy.setting()].map(|it| {
+            let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, "cluster.seeds=[]", &it]);
+            announce(&cluster, "eu-1", 1, STARTED);
+            cluster
+        });
+    sleep(Duration::from_mins(1));
+    for (cluster, cause) in [(&closed, "security.protocol"), (&dead_end, "refused"), (&refused, "Invalid timestamp")] {
+        wait_until(cause, || cluster.has_condition("eu-1", "event_export"));
+        let status = cluster.try_run("eu-1", "status", "").unwrap();
+        assert!(status.contains("event_export") && status.contains(cause), "{status}");
+        wait_until("the condition is logged", || cluster.log("eu-1").contains("has exported no event"));
+    }
+    assert!(!content.has_condition("eu-1", "event_export"));
+    dead.resume();
+    wait_until("the condition clears", || !dead_end.has_condition("eu-1", "event_export"));
+}
+
+#[test]
+#[ignore = "needs kafka, kcat"]
+fn lasting_refusal_does_not_flood_the_topic() {
+    let broker = Broker::mock();
+    let mut cluster = start(Network::loopback(), &["eu-1"], &[ENABLED]);
+    for torrent in 0..1000 {
+        announce(&cluster, "eu-1", torrent, STARTED);
+    }
+    cluster.stop("eu-1");
+    // One event becomes larger than any record may be.
+    let segment = events_dir(&cluster, "eu-1").join(format!("{:020}.jsonl", 0));
+    let mut lines: Vec<_> = fs::read_to_string(&segment).unwrap().lines().map(str::to_owned).collect();
+    lines[500] += &" ".repeat(20_000);
+    fs::write(segment, lines.join("\n") + "\n").unwrap();
+    let properties = cluster.dir.path().join("properties");
+    fs::write(&properties, "message.max.bytes=10000\nlinger.ms=0").unwrap();
+    cluster.launch("eu-1", &[broker.setting(), format!("events.kafka_properties_file={}", properties.display())]);
+
+    wait_until("the events before it are delivered", || {
+        cluster.is_ready("eu-1") && count(&cluster, &["eu-1"], "delivered_total") > 0
+    });
+    sleep(Duration::from_secs(20));
+    let records = broker.events(&cluster.network).len();
+    assert!(records < 1500, "500 events have become {records} records");
+}
+
+#[test]
+#[ignore = "needs kafka, kcat"]
+fn records_have_the_time_of_sending() {
+    let broker = Broker::mock();
+    let mut cluster = start(Network::loopback(), &["eu-1"], &[ENABLED]);
+    announce(&cluster, "eu-1", 1, STARTED);
+    cluster.stop("eu-1");
+    let restarted = tidings_testkit::clock::now_millis();
+    cluster.launch("eu-1", &[broker.setting()]);
+    cluster.wait_ready();
+    wait_until("the event is delivered", || count(&cluster, &["eu-1"], "delivered_total") == 1);
+    assert!(broker.dump(&cluster.network, "%T").parse::<u64>().unwrap() >= restarted);
+}
+
+#[test]
+#[ignore = "needs kafka, kcat"]
+fn reader_reports_the_real_error_and_reads_a_degraded_topic() {
+    use RDKafkaRespErr::*;
+    let broker = Broker::mock();
+    let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &broker.setting()]);
+    for torrent in 0..20 {
+        announce(&cluster, "eu-1", torrent, STARTED);
+    }
+    wait_for_export(&cluster, &["eu-1"], 20);
+    let mock = broker.as_mock();
+    mock.request_errors(RDKafkaApiKey::FindCoordinator, &[RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 99]);
+    let tail = |brokers: &str| command(None).args(["events", "tail", "--json", "--brokers", brokers]).output().unwrap();
+
+    let output = tail(&broker.address);
+    assert_eq!((output.stdout.lines().count(), errors(&output).as_str()), (20, ""));
+    mock.request_errors(RDKafkaApiKey::ListOffsets, &[RD_KAFKA_RESP_ERR_OFFSET_NOT_AVAILABLE; 30]);
+    let output = tail(&broker.address);
+    assert!(output.status.success() && output.stdout.lines().count() == 20, "{}", errors(&output));
+    mock.topic_error(TOPIC, RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED).unwrap();
+    let output = tail(&format!("127.0.0.1:1,{}", broker.address));
+    assert!(errors(&output).contains("Topic authorization failed"), "{}", errors(&output));
 }
