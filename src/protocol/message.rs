@@ -82,7 +82,6 @@ messages! {
     SocketRateLimit => "too many requests from your address or network",
     TooManyPeers => "too many torrents or peers from your address",
     NodeFull => "the tracker is full, try again later",
-    PeerIdInUse => "a different connection uses this peer id for this torrent",
 
     // Private mode. A node that lacks a row cannot tell whether it is on its way, so it asks the client to try again.
     NoCredential => "this tracker is private: use the announce URL with your passkey",

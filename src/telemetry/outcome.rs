@@ -145,7 +145,6 @@ reasons! {
     NodeFull, "node_full", Refused, Fault, "the node has no room for another WebRTC peer (limits.max_peers)";
     QueueFull, "queue_full", Refused, Policy, "a WebRTC offer or answer was dropped: its recipient was not reading, or its sender had used up its share of a queue";
     NodeUnreachable, "node_unreachable", Refused, Fault, "a WebRTC offer or answer was dropped: its recipient's node did not confirm it, or the link to that node was congested";
-    PeerIdInUse, "peer_id_in_use", Refused, Policy, "another host has the same peer id in this swarm";
     NoCredential, "no_credential", Refused, Noise, "the request had no passkey, token or certificate";
     WrongCredential, "wrong_credential", Refused, Policy, "the passkey or token is unknown or invalid";
     ExpiredCredential, "expired_credential", Refused, Policy, "the credential has expired or was revoked";

@@ -12,7 +12,9 @@ use crate::protocol::{Announce, Id};
 pub(super) const SHORT_INTERVAL: u32 = 60;
 /// Time for a client to gather its addresses for the offer that replaces an answered one.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
-/// Time for which the other peers of a socket can keep one alive that neither announces nor answers.
+/// Answers from known peers after which the replacements of an offer are no longer relayed.
+const MAX_REPEATED_ANSWERS: u8 = 10;
+/// Time for which a client that ignores the interval keeps a peer that neither announces nor answers.
 const MAX_DORMANCY: Duration = Duration::from_hours(1);
 
 /// All times are uptimes.
@@ -32,8 +34,9 @@ pub(super) struct Peer {
     pub(super) offers: u8,
     /// Whether it has been told to announce early. Each repetition would postpone that announce.
     pub(super) is_hurried: bool,
-    /// When it was last sent an answer, if that was after its last announce.
-    pub(super) answered: Option<Duration>,
+    /// When it was last sent an answer.
+    answered: Option<Duration>,
+    answerers: Answerers,
     /// Seconds from its last announce until the next.
     pub(super) interval: u32,
     announced: Duration,
@@ -41,7 +44,30 @@ pub(super) struct Peer {
     renewed: Duration,
 }
 
+/// The peers that have answered an offer or one of its replacements.
+#[derive(Clone, Copy, Default)]
+struct Answerers {
+    /// A Bloom filter of their ids. Its errors end a search of a large swarm after about fifty peers.
+    filter: u128,
+    repeated: u8,
+}
+
 impl Peer {
+    /// Records that it is sent an answer of the peer `from`.
+    pub(super) fn note_answer(&mut self, from: Id, now: Duration) {
+        let Answerers { filter, repeated } = &mut self.answerers;
+        let bit = 1 << (from.0.iter().map(|byte| u32::from(*byte)).sum::<u32>() % u128::BITS);
+        *repeated = repeated.saturating_add((*filter & bit != 0).into());
+        *filter |= bit;
+        self.answered = Some(now);
+    }
+
+    /// Whether its offers keep reaching peers that it knows. anacrolix/torrent 1.61 finds further peers by replacing each
+    /// answered offer, so two such clients would never stop.
+    pub(super) fn has_met_all(&self) -> bool {
+        self.answerers.repeated >= MAX_REPEATED_ANSWERS
+    }
+
     pub(super) fn next_announce(&self) -> Duration {
         self.announced + seconds(self.interval)
     }
@@ -99,7 +125,8 @@ impl Peers {
             seeder,
             offers: 0,
             is_hurried: false,
-            answered: None,
+            answered: known.and_then(|peer| peer.answered),
+            answerers: known.filter(|_| cause == Cause::Answer).map(|peer| peer.answerers).unwrap_or_default(),
             interval,
             announced: now,
             renewed: now,
@@ -117,10 +144,10 @@ impl Peers {
     /// Returns the peers that must be removed.
     ///
     /// anacrolix/torrent 1.61 ignores the interval, and announces all its torrents only on a new socket. The peers of
-    /// such a client expire together, which closes its socket.
+    /// such a client expire together, which closes its socket. This must be rare, because it waits a minute to reconnect.
     pub(super) fn expired(&self, now: Duration) -> Vec<PeerKey> {
         let expired: Vec<_> = self.iter().filter(|(_, peer)| peer.has_expired(now)).map(|(key, _)| key).collect();
-        if self.follows_interval || expired.len() == self.len() {
+        if self.follows_interval {
             return expired;
         }
         // It does not say when it drops a torrent either, so it must list them anew from time to time.
@@ -170,14 +197,32 @@ mod tests {
     }
 
     #[test]
+    fn replaced_offers_end_once_the_same_peers_keep_answering() {
+        let answers_until_the_end = |answerer: fn(u8) -> u8| {
+            let mut peers = with_two_torrents(1);
+            let mut answers = 0;
+            while !peers.get(&key(1)).unwrap().has_met_all() {
+                let mut from = Id([0; 20]);
+                from.0[19] = answerer(answers);
+                peers.get_mut(&key(1)).unwrap().note_answer(from, seconds(1));
+                // The replacement of another offer may follow at once.
+                assert_eq!([(); 2].map(|()| announce(&mut peers, 1, 1, 1)), [Cause::Answer; 2]);
+                answers += 1;
+            }
+            announce(&mut peers, 1, 1, INTERVAL);
+            assert!(!peers.get(&key(1)).unwrap().has_met_all(), "a regular announce begins a new search");
+            answers
+        };
+        assert_eq!(answers_until_the_end(|_| 0), 11);
+        assert_eq!(answers_until_the_end(|number| number % 40), 50);
+    }
+
+    #[test]
     fn peers_of_any_other_client_expire_together() {
         let mut peers = with_two_torrents(1);
         peers.get_mut(&key(1)).unwrap().answered = Some(seconds(110));
         assert_eq!(announce(&mut peers, 1, 1, 115), Cause::Answer);
         peers.get_mut(&key(1)).unwrap().renew(seconds(200));
-        assert_eq!(peers.expired(seconds(499)), []);
-        assert_eq!(peers.expired(seconds(500)), [key(1), key(2)]);
-        peers.get_mut(&key(1)).unwrap().renew(seconds(3500));
         assert_eq!(peers.expired(seconds(3599)), []);
         assert_eq!(peers.expired(MAX_DORMANCY), [key(1), key(2)]);
     }

@@ -24,7 +24,9 @@ use tokio::time::{sleep, timeout};
 
 use super::handoff::{OwnerHandoff, Registration};
 use super::owner_client::{Call, IsBroken, Owner, OwnerClient};
-use crate::owner::{Command, Offers, PeerInfo, PeerKey, Recipient, SETTLE_TIME, SocketId, Totals, Verdict};
+use crate::owner::{
+    Command, Offers, PeerInfo, PeerKey, Recipient, SETTLE_TIME, SocketId, Standing, Totals, UNACCEPTED, Verdict,
+};
 use crate::protocol::Id;
 
 /// Interval between renewals, and the shortest life of a lease with an unchanged owner.
@@ -42,8 +44,8 @@ pub(super) struct Selection {
     pub(super) recipients: Vec<Recipient>,
     pub(super) source: Source,
     pub(super) from: ReplySource,
-    /// Another socket of the same host has the peer id, so this one's offers go nowhere.
-    is_standby: bool,
+    /// Only the offers of an active socket go anywhere.
+    standing: Standing,
 }
 
 pub(super) struct Registry {
@@ -76,7 +78,7 @@ impl LocalPeer {
     /// Describes the peer for a new lease. Of two rivals, the owner keeps the older, so a peer that no owner has
     /// accepted claims no age: on a node whose clock is behind, it could displace the peer whose id it has copied.
     fn claim(&self) -> PeerInfo {
-        let since = if self.is_accepted { self.info.since } else { u64::MAX };
+        let since = if self.is_accepted { self.info.since } else { self.info.since.max(UNACCEPTED) };
         PeerInfo { since, ..self.info }
     }
 }
@@ -104,15 +106,14 @@ impl Lease {
 
 impl Selection {
     fn new((owner, verdict): (Owner, Verdict)) -> Result<Self, Reason> {
-        let is_standby = matches!(verdict, Verdict::Standby { .. });
-        let (counts, recipients) = match verdict {
-            Verdict::Swarm { counts, recipients } => (counts, recipients),
-            Verdict::Standby { counts } => (counts, Vec::new()),
-            Verdict::PeerIdInUse => return Err(Reason::PeerIdInUse),
+        let (counts, recipients, standing) = match verdict {
+            Verdict::Swarm { counts, recipients } => (counts, recipients, Standing::Active),
+            Verdict::Standby { counts } => (counts, Vec::new(), Standing::Standby),
+            Verdict::PeerIdInUse => ([0; 4], Vec::new(), Standing::Contested),
             Verdict::Done | Verdict::Settling(_) | Verdict::UnknownLease => return Err(Reason::Lost),
         };
         let from = if owner.node().is_some() { ReplySource::Remote } else { ReplySource::Local };
-        Ok(Self { counts: counts.into(), recipients, source: owner.source(), from, is_standby })
+        Ok(Self { counts: counts.into(), recipients, source: owner.source(), from, standing })
     }
 
     /// Adds what another owner of the same swarm has selected, up to `wanted` recipients in all.
@@ -122,7 +123,7 @@ impl Selection {
             self.counts = other.counts;
         }
         // Only the current owner decides. The two may have chosen different sockets, which would silence both.
-        if self.is_standby {
+        if self.standing != Standing::Active {
             return;
         }
         for recipient in other.recipients {
@@ -258,13 +259,20 @@ impl Registry {
                 pause(self.time_to_settle(partition), trace).await;
             }
             result = self.call_owners(partition, command, offers.count.into(), trace).await;
-            if matches!(result, Ok(_) | Err(Reason::PeerIdInUse)) {
+            if result.is_ok() {
                 break;
             }
         }
         match &result {
-            Ok(selection) => self.set_accepted(key, socket, !selection.is_standby),
-            Err(Reason::PeerIdInUse) => {}
+            Ok(selection) => {
+                self.set_standing(key, socket, selection.standing);
+                // The other host may be this client before a change of address, and WebTorrent 3.0 takes a refusal as
+                // final. A new owner may have accepted the claim, so all get it anew, now that it has lost its age.
+                if selection.standing == Standing::Contested {
+                    self.restore(self.remove(socket, [key]));
+                    return self.count(key.info_hash, trace).await;
+                }
+            }
             // Not every owner may have been asked, and none must lack the peer.
             Err(_) => {
                 for lease in
@@ -277,10 +285,16 @@ impl Registry {
         result
     }
 
-    /// Records whether an owner has given a socket its peer id.
-    pub(super) fn set_accepted(&self, key: PeerKey, socket: SocketId, is_accepted: bool) {
+    /// Records what an owner has made of a socket's claim. One that another host contests loses its age, and starts anew
+    /// if it is ever accepted. So waiting for a peer id gains no right to it.
+    pub(super) fn set_standing(&self, key: PeerKey, socket: SocketId, standing: Standing) {
         if let Some(peer) = self.lock(self.partition_of(key.info_hash)).peers.get_mut(&(key, socket)) {
-            peer.is_accepted = is_accepted;
+            peer.is_accepted = standing == Standing::Active;
+            if standing == Standing::Contested {
+                peer.info.since = u64::MAX;
+            } else if peer.info.since == u64::MAX {
+                peer.info.since = self.outcomes.clock().now().wall_millis;
+            }
         }
     }
 
@@ -379,6 +393,9 @@ impl Registry {
         }
         let (asked, verdict) = reply?;
         let mut selection = Selection::new((asked.clone(), verdict))?;
+        if selection.standing == Standing::Contested {
+            return Ok(selection);
+        }
 
         // The former owner may have become the current one meanwhile, with a lease that lacks this command.
         let to_others: Vec<Sent> = {
@@ -392,8 +409,8 @@ impl Registry {
                 sent.patience = sent.patience.min(hedge_delay);
             }
             match self.receive(sent, trace).await.and_then(Selection::new) {
+                Ok(other) if other.standing == Standing::Contested => return Ok(other),
                 Ok(other) => selection.merge(other, wanted),
-                Err(Reason::PeerIdInUse) => return Err(Reason::PeerIdInUse),
                 // That owner may be the only one that knows other peers.
                 Err(reason) if hedge_delay.is_none() && wanted > 0 && selection.recipients.is_empty() => {
                     return Err(reason);

@@ -23,7 +23,7 @@ use super::registry::LocalPeer;
 use super::relay::{Signal, SignalKind};
 use super::requests::{MAX_COUNTS_IN_FLIGHT, Response};
 use super::{MAX_CALLS, WebTorrent};
-use crate::owner::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerInfo, PeerKey, SocketId};
+use crate::owner::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, PeerInfo, PeerKey, SocketId, Standing};
 use crate::protocol::{self, Announce, Answer, Id, ParseError};
 
 /// Maximum peers per socket.
@@ -287,6 +287,9 @@ impl Session {
         let stored = if event == Event::Stopped { Ok(Cause::Schedule) } else { self.store(&announce, interval, now) };
         match stored {
             Ok(cause) => {
+                if self.peers.get(&key).is_some_and(Peer::has_met_all) {
+                    announce.offers.clear();
+                }
                 let offer_bytes = announce.offers.iter().map(|offer| size_of_val(offer) + offer.sdp.0.capacity()).sum();
                 self.start(
                     self.tracker.clone().announce(exchange, announce, cause, self.socket, self.host_hash),
@@ -436,14 +439,6 @@ impl Session {
                 };
                 (protocol::announce_reply(key.info_hash, &counts, interval), Ok(source))
             }
-            // The other connection may be this client's previous one, which is about to time out.
-            Response::Announce { key, result: Err(Reason::PeerIdInUse) } => {
-                self.remove(vec![key]);
-                (
-                    protocol::announce_failure(key.info_hash, TrackerMessage::PeerIdInUse, SHORT_INTERVAL),
-                    Err(Reason::PeerIdInUse),
-                )
-            }
             // The peer stays, and is registered as soon as an owner responds.
             Response::Announce { key, result: Err(reason) } => {
                 (protocol::announce_failure(key.info_hash, TrackerMessage::Overloaded, SHORT_INTERVAL), Err(reason))
@@ -458,7 +453,6 @@ impl Session {
                 exchange.finish();
             }
             Ok(_) => exchange.refuse(Reason::Cancelled),
-            Err(Reason::PeerIdInUse) => exchange.refuse_with(Reason::PeerIdInUse, TrackerMessage::PeerIdInUse),
             Err(reason) => exchange.refuse(reason),
         }
     }
@@ -467,7 +461,7 @@ impl Session {
     fn pass_on(&mut self, signal: &Signal, origin: Origin, now: Duration) -> Reason {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
-            peer.answered = Some(now);
+            peer.note_answer(signal.from_peer_id, now);
             self.outbox.push(signal.message());
             return Reason::Served;
         }
@@ -478,7 +472,7 @@ impl Session {
         self.outbox.push(signal.message());
         if peer.offers == 0 {
             // Nothing else tells a standby that it has taken over.
-            self.tracker.registry.set_accepted(signal.to, self.socket, true);
+            self.tracker.registry.set_standing(signal.to, self.socket, Standing::Active);
         }
         peer.offers = peer.offers.saturating_add(1);
         // Until its next announce, a lone libtorrent seeder would be lost to all newcomers, or to those of this host.

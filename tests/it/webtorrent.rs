@@ -151,8 +151,8 @@ fn nobody_acts_as_another_peer() {
     let mut seeder = join(&tracker, "seeder", 0);
     // Its address is of the other family, so it is another host.
     let mut impostor = Client::connect(tracker.http[1]);
-    assert_refused(&impostor.request(&announce("t", "seeder", 1, 1)), "t", "peer id");
-    wait_until("the refusal is counted", || requests(&tracker, "peer_id_in_use") > 0.0);
+    let reply = impostor.request(&announce("t", "seeder", 1, 1));
+    assert_eq!([&reply["complete"], &reply["incomplete"]], [1, 0], "{reply}");
     impostor.request(&with(announce("t", "seeder", 0, 0), "event", json!("stopped")));
     assert_eq!(impostor.scrape("t"), [1, 0]);
 
@@ -169,6 +169,26 @@ fn nobody_acts_as_another_peer() {
     assert_eq!(leecher.receive()["peer_id"], id("seeder"));
     assert_eq!(leecher.receive_within(QUIET), None);
     assert_eq!(impostor.receive_within(QUIET), None);
+}
+
+#[test]
+fn socket_at_a_new_address_takes_over_only_when_the_old_one_is_gone() {
+    let tracker = start(&[BEHIND_PROXY]);
+    let [mut old, mut new, mut visitor] =
+        ["192.0.2.1", "198.51.100.1", "203.0.113.1"].map(|it| connect_from(&tracker, it));
+    old.request(&announce("t", "page", 0, 0));
+    for _ in 0..2 {
+        assert_eq!(new.request(&announce("t", "page", 0, 5))["complete"], 1);
+    }
+    visitor.request(&announce("t", "visitor", 1, 5));
+    assert!(old.receive()["offer"].is_object());
+    assert_eq!(new.receive_within(QUIET), None);
+
+    drop(old);
+    wait_until("the new socket gets offers", || {
+        visitor.request(&announce("t", "visitor", 1, 5));
+        new.receive_within(QUIET).is_some()
+    });
 }
 
 #[test]

@@ -64,8 +64,9 @@ in_each_layout!(
     answers_are_relayed_for_two_minutes,
     offline_browser_is_skipped_and_keeps_its_socket,
     offline_browser_is_closed_after_two_minutes,
+    waiting_for_a_peer_id_gains_no_right_to_it,
     answers_keep_a_seeder_that_announces_once,
-    seeder_without_visitors_expires_and_is_closed,
+    seeder_without_visitors_stays_for_an_hour,
     only_the_torrent_without_announces_expires,
     socket_that_never_announces_is_closed,
     proxy_with_30_s_idle_timeout_cuts_no_socket,
@@ -221,6 +222,24 @@ fn offline_browser_is_closed_after_two_minutes(script: &mut Script, nodes: Nodes
     assert_ends(script, browser, began, 145..=145, None);
 }
 
+fn waiting_for_a_peer_id_gains_no_right_to_it(script: &mut Script, nodes: Nodes) {
+    let first = join(script, nodes.own, "page", 0);
+    let stranger = join(script, nodes.other, "page", 1);
+    script.advance(secs(1));
+    let second = script.connect_beside(first, nodes.own, Software::Browser);
+    request(script, second, &announce("t", "page", 0, 0));
+    script[first].hang_up();
+    script.advance(DELIVERY);
+    assert_visit(script, nodes.other, "t", &[(second, "page")]);
+
+    script[second].connectivity = Connectivity::Offline;
+    script.advance(secs(40));
+    assert_eq!(request(script, stranger, &announce("t", "page", 1, 0))["incomplete"], 1);
+    script[second].connectivity = Connectivity::Online;
+    script.advance(DELIVERY);
+    assert_visit(script, nodes.other, "t", &[(second, "page")]);
+}
+
 /// Announces the torrents `t` and `u` as anacrolix/torrent does: once, with one offer each.
 fn seed_once(script: &mut Script, node: usize) -> Client {
     let seeder = script.connect(node, Software::Native);
@@ -243,19 +262,16 @@ fn answers_keep_a_seeder_that_announces_once(script: &mut Script, nodes: Nodes) 
     assert_visit(script, nodes.other, "u", &[(seeder, "seeder")]);
 }
 
-/// A peer lasts for two intervals and a minute, and is found up to 40 s later.
-const LIFETIME: RangeInclusive<u64> = 2 * 108 + 60..=2 * 132 + 60 + 40;
-
-fn seeder_without_visitors_expires_and_is_closed(script: &mut Script, nodes: Nodes) {
+fn seeder_without_visitors_stays_for_an_hour(script: &mut Script, nodes: Nodes) {
     let began = script.now();
     let seeder = seed_once(script, nodes.own);
-    for minute in 1..=4 {
+    for minute in 1..=59 {
         script.advance_to(began + Duration::from_mins(minute));
         script[seeder].ping();
     }
-    script.advance_to(began + secs(LIFETIME.start() - 2));
     assert_eq!(["t", "u"].map(|torrent| count(script, nodes.other, torrent)), [1, 1]);
-    assert_ends(script, seeder, began, LIFETIME, Some(1000));
+    // The expiry is noticed up to 40 s later.
+    assert_ends(script, seeder, began, 3600..=3640, Some(1000));
     script.advance(DELIVERY);
     assert_eq!(["t", "u"].map(|torrent| count(script, nodes.other, torrent)), [0, 0]);
 }

@@ -10,7 +10,9 @@ use crate::protocol::Id;
 
 /// Peer ids by prefix and host. No prefix or host is empty.
 #[derive(Default)]
-pub(super) struct Candidates(IndexMap<u64, IndexMap<u64, IndexSet<Id>>>);
+pub(super) struct Candidates(IndexMap<u64, Hosts>);
+
+type Hosts = IndexMap<u64, IndexSet<Id>>;
 
 impl Candidates {
     pub(super) fn insert(&mut self, host: HostHash, peer_id: Id) {
@@ -45,14 +47,29 @@ impl Candidates {
 
     /// Returns all peers but `except`. Each prefix has a turn before any has a second, and then so has each host.
     pub(super) fn in_turns(&self, except: Id, random: u64) -> impl Iterator<Item = Id> {
-        // Each level has its own bits, or some peers would never come first.
-        let [first_prefix, first_host, first_peer] = [0, 21, 42].map(|shift| random >> shift);
-        let prefixes = scattered(self.0.len(), first_prefix).map(move |at| &self.0[at]);
-        let hosts = take_turns(prefixes.map(move |hosts| scattered(hosts.len(), first_host).map(move |at| &hosts[at])));
-        take_turns(hosts.map(move |peers| {
-            scattered(peers.len(), first_peer).map(move |at| peers[at]).filter(move |peer_id| *peer_id != except)
-        }))
+        let prefixes = scattered(self.0.len(), random).map(move |at| &self.0[at]);
+        let hosts = take_turns(prefixes.map(move |hosts| scattered_hosts(hosts, random)));
+        take_turns(hosts.map(move |(_, peers)| scattered_peers(peers, except, random)))
     }
+
+    /// Returns the peers of `host` but `except`, and then those of the other hosts in its prefix, in turns.
+    pub(super) fn near(&self, host: HostHash, except: Id, random: u64) -> impl Iterator<Item = Id> {
+        let prefix = self.0.get(&host.prefix).into_iter();
+        let own = prefix.clone().filter_map(move |hosts| hosts.get(&host.id));
+        let others =
+            prefix.flat_map(move |hosts| scattered_hosts(hosts, random)).filter(move |(id, _)| **id != host.id);
+        own.flat_map(move |peers| scattered_peers(peers, except, random))
+            .chain(take_turns(others.map(move |(_, peers)| scattered_peers(peers, except, random))))
+    }
+}
+
+/// Prefixes, hosts and peers each use their own bits of `random`, or some peers would never come first.
+fn scattered_hosts(hosts: &Hosts, random: u64) -> impl Iterator<Item = (&u64, &IndexSet<Id>)> {
+    scattered(hosts.len(), random >> 21).filter_map(|at| hosts.get_index(at))
+}
+
+fn scattered_peers(peers: &IndexSet<Id>, except: Id, random: u64) -> impl Iterator<Item = Id> {
+    scattered(peers.len(), random >> 42).map(|at| peers[at]).filter(move |peer_id| *peer_id != except)
 }
 
 /// Whether a table should shrink. Peers are charged one by one, so none may keep the room of those that have left.

@@ -17,7 +17,8 @@ use tidings_protocol::{Counts, Host};
 use tidings_swarm::{KeyedHash, Partition};
 
 pub(crate) use self::actor::LocalOwner;
-use self::swarm::{Claim, Periods, Standing, Swarm};
+pub(crate) use self::swarm::Standing;
+use self::swarm::{Claim, Periods, Swarm};
 use crate::protocol::Id;
 
 /// Time without a renewal after which a lease ends.
@@ -27,6 +28,8 @@ const LEASE_TTL: Duration = Duration::from_secs(4);
 pub(crate) const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// libtorrent 2.1.1 answers this many offers after each announce of its own, and ignores the rest.
 pub(crate) const ANSWERS_PER_ANNOUNCE: u8 = 10;
+/// The [`PeerInfo::since`] of a claim that no owner has accepted. Only one that another host contests is younger.
+pub(crate) const UNACCEPTED: u64 = u64::MAX - 1;
 /// Interval between expiry passes over the leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay of an expiry pass beyond which the owner counts as stalled, with renewals still in its mailbox.
@@ -152,7 +155,7 @@ pub enum Verdict {
     Standby {
         counts: [u32; 4],
     },
-    /// Another host has this peer id in this swarm.
+    /// Another host has this peer id in this swarm. [`Command::Add`] lets this socket stand by.
     PeerIdInUse,
     /// The owner has just started, and knows the peers of all nodes only after this time.
     Settling(Duration),
@@ -247,7 +250,7 @@ impl Swarms {
                         Verdict::Swarm { counts: swarm.counts().into(), recipients }
                     }
                     Standing::Standby => Verdict::Standby { counts: swarm.counts().into() },
-                    Standing::Refused => Verdict::PeerIdInUse,
+                    Standing::Contested => Verdict::PeerIdInUse,
                 }
             }
             Command::Remove { peers, .. } => {

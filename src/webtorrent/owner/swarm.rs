@@ -9,7 +9,9 @@ use tidings_protocol::Counts;
 use tidings_tracker::access::Share;
 
 use super::candidates::{self, Candidates};
-use super::{ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerInfo, PeerKey, Recipient, SocketId};
+use super::{
+    ANSWERS_PER_ANNOUNCE, Answering, Cause, HostHash, Offers, PeerInfo, PeerKey, Recipient, SocketId, UNACCEPTED,
+};
 use crate::protocol::Id;
 
 /// The offers that hosts share in [`OFFER_PERIOD`] at a peer that answers all. The half that one prefix can use stays
@@ -18,6 +20,9 @@ pub(super) const OFFERS_PER_PERIOD: usize = 150;
 pub(super) const OFFER_PERIOD: Duration = Duration::from_secs(5);
 /// Maximum peers that one selection looks at, among the leechers and again among all.
 const MAX_EXAMINED: usize = 128;
+
+/// Maximum sockets of other hosts that stand by for one peer id. A page needs one for each URL after a change of address.
+const MAX_FOREIGN_STANDBYS: usize = 4;
 
 /// When the [`OFFER_PERIOD`] of each peer ends, earliest first.
 pub(super) type Periods = VecDeque<(Duration, PeerKey)>;
@@ -42,10 +47,13 @@ pub(super) struct Claim {
 }
 
 /// What has become of the claim of an announce.
-pub(super) enum Standing {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
     Active,
+    /// Another socket of the same host has the peer id.
     Standby,
-    Refused,
+    /// Another host has the peer id. The claim's node registers it as a standby, at all owners that it uses.
+    Contested,
 }
 
 /// Why a peer is passed over for an offer, the weightiest reason first.
@@ -65,7 +73,7 @@ struct Rank {
 struct Peer {
     /// The only socket that gets and makes the peer's offers.
     active: Claim,
-    /// One of these takes over when the active socket is gone: the oldest of its host, or else the oldest.
+    /// One of these takes over when the active socket is gone: one of its host if there is any, and the oldest first.
     standbys: Vec<Claim>,
     /// Offers for which it was selected since its last announce.
     offers: u8,
@@ -99,9 +107,9 @@ impl Swarm {
         match self.peers.get_mut(&peer_id) {
             Some(peer) if !peer.active.is_same_socket(&claim) => {
                 if peer.active.host != claim.host {
-                    return Standing::Refused;
+                    return Standing::Contested;
                 }
-                peer.add_standby(Claim { since: u64::MAX, ..claim });
+                peer.add_standby(Claim { since: UNACCEPTED, ..claim });
                 return Standing::Standby;
             }
             Some(peer) if claim.seeder && !peer.active.seeder => self.completed = self.completed.saturating_add(1),
@@ -112,8 +120,7 @@ impl Swarm {
     }
 
     /// Adds a claim that was made earlier. The oldest wins, so that an impostor does not gain a peer id because its
-    /// node is quicker to notice a new owner. The other stands by even if it is of another host, because its node is
-    /// not told.
+    /// node is quicker to notice a new owner. The other stands by, even if it is of another host.
     pub(super) fn register(&mut self, peer_id: Id, claim: Claim) {
         match self.peers.get_mut(&peer_id) {
             Some(peer) if !peer.active.is_same_socket(&claim) && peer.active.since <= claim.since => {
@@ -198,7 +205,9 @@ impl Swarm {
     /// Selects up to one recipient for each offer.
     pub(super) fn select(&self, offerer: &PeerInfo, offers: Offers, random: u64) -> Vec<Id> {
         let wanted = usize::from(offers.count);
-        let shortlist = self.shortlist(offerer, offers, random);
+        let mut selected = self.neighbours(offerer, offers, random);
+        let mut shortlist = self.shortlist(offerer, offers, random);
+        shortlist.retain(|(peer_id, _)| !selected.contains(peer_id));
         let mut ranked = Vec::with_capacity(shortlist.len());
         for (at, (peer_id, peer)) in shortlist.iter().enumerate() {
             let host = peer.active.host;
@@ -214,12 +223,24 @@ impl Swarm {
             ranked.push((rank, *peer_id));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().take(wanted).map(|(_, peer_id)| peer_id).collect()
+        selected.extend(ranked.into_iter().take(wanted - selected.len()).map(|(_, peer_id)| peer_id));
+        selected
+    }
+
+    /// Selects recipients in the offerer's own network for up to half of its offers. Behind a school's firewall, they are
+    /// the only ones that it reaches. Invented peers gain nothing by this outside their own network.
+    fn neighbours(&self, offerer: &PeerInfo, offers: Offers, random: u64) -> Vec<Id> {
+        let near = self.examine(self.everyone.near(offerer.host, offerer.key.peer_id, random));
+        let willing = near.filter(|(_, peer)| {
+            let is_of_use = !offerer.seeder || !peer.active.seeder || peer.welcomes_seeders();
+            is_of_use && peer.accepts(offerer.host) && !peer.is_exhausted()
+        });
+        willing.take(usize::from(offers.count / 2)).map(|(peer_id, _)| peer_id).collect()
     }
 
     /// Returns peers that accept an offer from this one, in turns. For a seeder, the leechers come first.
     fn shortlist(&self, offerer: &PeerInfo, offers: Offers, random: u64) -> Vec<(Id, &Peer)> {
-        let examine = |candidates| self.examine(candidates, offerer.key.peer_id, random);
+        let examine = |candidates| self.examine(Candidates::in_turns(candidates, offerer.key.peer_id, random));
         let accepts = |(_, peer): &(Id, &Peer)| peer.accepts(offerer.host);
         // Twice as many, so that those that no longer answer can be passed over.
         let length = 2 * usize::from(offers.count);
@@ -236,15 +257,9 @@ impl Swarm {
         shortlist
     }
 
-    /// Returns the first few peers but `except`, in turns.
-    fn examine<'a>(
-        &'a self,
-        candidates: &'a Candidates,
-        except: Id,
-        random: u64,
-    ) -> impl Iterator<Item = (Id, &'a Peer)> {
-        let examined = candidates.in_turns(except, random).take(MAX_EXAMINED);
-        examined.filter_map(|peer_id| Some((peer_id, self.peers.get(&peer_id)?)))
+    /// Returns the first few of these peers.
+    fn examine(&self, peer_ids: impl Iterator<Item = Id>) -> impl Iterator<Item = (Id, &Peer)> {
+        peer_ids.take(MAX_EXAMINED).filter_map(|peer_id| Some((peer_id, self.peers.get(&peer_id)?)))
     }
 
     /// Charges the offerer's host for one offer to each selected peer.
@@ -284,9 +299,10 @@ impl Swarm {
 
 impl Peer {
     fn add_standby(&mut self, claim: Claim) {
+        let foreign = self.standbys.iter().filter(|standby| standby.host != self.active.host).count();
         if let Some(known) = self.standbys.iter_mut().find(|known| known.is_same_socket(&claim)) {
             *known = claim;
-        } else {
+        } else if claim.host == self.active.host || foreign < MAX_FOREIGN_STANDBYS {
             self.standbys.reserve_exact(1);
             self.standbys.push(claim);
         }

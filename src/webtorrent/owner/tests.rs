@@ -190,6 +190,50 @@ fn hosts_of_one_prefix_come_before_further_peers_of_a_host() {
 }
 
 #[test]
+fn own_host_and_then_its_prefix_get_half_of_the_offers() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &(1..=20).map(leecher).map(browser).collect::<Vec<_>>());
+    it.register("b", LEASE, &(30..40).map(|number| at(99, number, browser(leecher(number)))).collect::<Vec<_>>());
+    it.register("b", LEASE, &[at(99, 1, browser(leecher(50)))]);
+    for offerer in [leecher(60), seeder(60)].repeat(10) {
+        let selected = it.announce(at(99, 1, browser(offerer)), 5);
+        let neighbours = selected.iter().filter(|(_, node)| node == "b").count();
+        assert!(selected.len() == 5 && (2..=3).contains(&neighbours), "{selected:?}");
+        assert!(selected.contains(&(50, "b".into())), "{selected:?}");
+    }
+}
+
+#[test]
+fn seeders_of_one_host_meet_although_strangers_leech() {
+    let mut it = Fixture::new();
+    it.register("a", LEASE, &(1..=30).map(leecher).map(browser).collect::<Vec<_>>());
+    it.register("b", LEASE, &[at(99, 1, browser(seeder(50)))]);
+    assert!(it.announce(at(99, 1, browser(seeder(60))), 10).contains(&(50, "b".into())));
+}
+
+#[test]
+fn returning_standby_does_not_displace_one_that_has_taken_over() {
+    let mut it = Fixture::new();
+    it.announce(seeder(1), 0);
+    it.apply("b", Command::Announce { lease: LEASE, peer: seeder(1), offers: scheduled(0) });
+    it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
+    it.register("a", LEASE, &[PeerInfo { socket: SocketId(9), since: UNACCEPTED, ..seeder(1) }]);
+    assert_eq!(it.announce(leecher(2), 5), [(1, "b".into())]);
+}
+
+#[test]
+fn few_sockets_of_other_hosts_stand_by() {
+    let mut it = Fixture::new();
+    let claims: Vec<_> =
+        (0..10).map(|host| PeerInfo { socket: SocketId(host.into()), ..at(1, host, seeder(1)) }).collect();
+    it.register("a", LEASE, &claims);
+    it.apply("a", Command::Remove { lease: LEASE, peers: claims[..4].to_vec() });
+    assert_eq!(it.counts(), [1, 0, 0]);
+    it.apply("a", Command::Remove { lease: LEASE, peers: vec![claims[4]] });
+    assert_eq!(it.counts(), [0, 0, 0]);
+}
+
+#[test]
 fn seeder_finds_the_only_leecher_among_many_seeders() {
     let mut it = Fixture::new();
     it.register("b", LEASE, &(1..=250).map(seeder).collect::<Vec<_>>());

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -13,6 +14,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::process::Process;
 use tidings_testkit::torrent::{NAME, Torrent};
 use tidings_testkit::wait::wait_until;
+use tidings_testkit::websocket_client::{Client, announce};
 
 use super::ENABLED;
 
@@ -67,6 +69,17 @@ impl Fixture {
         Process::start(name, command)
     }
 
+    /// Opens one of the pages beside this file in the region `us`.
+    fn chromium(&self, page: &str) -> Process {
+        let directory = self.directory("chromium");
+        let mut command = self.cluster.network.command("us", Path::new("chromium"));
+        command.args(["--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server", "--remote-debugging-port=0"]);
+        command.args(["--enable-logging=stderr", &format!("--ignore-certificate-errors-spki-list={}", self.key_hash)]);
+        command.arg(format!("--user-data-dir={}", directory.display())).env("HOME", &directory);
+        command.arg(format!("file://{FILES}/{page}"));
+        Process::start("chromium", command)
+    }
+
     /// Starts a seeder in the region `eu`, and waits until the tracker has replied to it.
     fn seeder(&self) -> Process {
         fs::write(self.directory("seeder").join(NAME), &self.torrent.content).unwrap();
@@ -94,14 +107,32 @@ fn libtorrent_transfers_a_file() {
 fn chromium_shakes_hands_with_libtorrent_over_tls() {
     let it = Fixture::start("wss");
     let _seeder = it.seeder();
-    let directory = it.directory("chromium");
-    let mut command = it.cluster.network.command("us", Path::new("chromium"));
-    command.args(["--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server", "--remote-debugging-port=0"]);
-    command.args(["--enable-logging=stderr", &format!("--ignore-certificate-errors-spki-list={}", it.key_hash)]);
-    command.arg(format!("--user-data-dir={}", directory.display())).env("HOME", &directory);
     let hash = hex::encode(it.torrent.info_hash);
-    command.arg(format!("file://{FILES}/page.html?hash={hash}&tracker={}", it.url("us-1")));
-    let chromium = Process::start("chromium", command);
+    let chromium = it.chromium(&format!("page.html?hash={hash}&tracker={}", it.url("us-1")));
     let has_handshake = || chromium.log().contains("handshake from -LT21");
     wait_until("the page has libtorrent's handshake", has_handshake);
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn chromium_viewers_on_one_address_meet_among_silent_strangers() {
+    let it = Fixture::start("ws");
+    let join = |number| {
+        let mut stranger = it.cluster.at("eu-1", |addr| Client::connect_from([127, number, 0, 1].into(), addr));
+        stranger.request(&announce("t", &format!("stranger {number}"), 1, 0));
+        stranger
+    };
+    let mut strangers: Vec<_> = (1..=20).map(join).collect();
+    let began = Instant::now();
+    let chromium = it.chromium(&format!("viewer.html?viewers=16&tracker={}", it.url("us-1")));
+    wait_until("all viewers have a peer", || {
+        // Reading answers pings, but no offers.
+        for stranger in &mut strangers {
+            stranger.receive_within(Duration::from_millis(1));
+        }
+        let log = chromium.log();
+        (1..=16).all(|number| log.contains(&format!("viewer {number} has a peer")))
+    });
+    println!("all viewers had a peer after {:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_mins(1));
 }

@@ -68,8 +68,11 @@ fn peers_go_with_their_node_and_keep_their_ids_until_then() {
     let mut other = connect_stranger(&cluster, "us-1");
     for torrent in torrents() {
         let reply = other.request(&announce(&torrent, "seeder", 1, 1));
-        assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
+        assert_eq!([&reply["complete"], &reply["incomplete"]], [1, 0], "{reply}");
     }
+    // Otherwise, it would take over.
+    drop(other);
+    let mut other = connect(&cluster, "us-1");
 
     let mut figures = Figures::default();
     let mut is_empty = || torrents().iter().all(|torrent| other.scrape(torrent) == [0, 0]);
@@ -113,16 +116,17 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
             impostor.send(&announce(&torrent, "seeder", 1, 0));
         }
     };
-    let assert_refused = |impostor: &mut Client| {
+    // It claims to leech, so the counts show whose claim is active.
+    let assert_stands_by = |impostor: &mut Client| {
         for _ in torrents() {
             let reply = impostor.receive();
-            assert!(reply["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{reply}");
+            assert_eq!([&reply["complete"], &reply["incomplete"]], [1, 0], "{reply}");
         }
     };
     copy_ids(&mut impostor);
-    assert_refused(&mut impostor);
+    assert_stands_by(&mut impostor);
 
-    // Until then, a former owner knows the seeder, and refuses the impostor whatever its clock.
+    // Until then, a former owner knows the seeder, and keeps it whatever the clocks say.
     sleep(STARTUP_OVERLAP);
     // The impostor reaches the new owners before the seeder's node does.
     cluster.signal("eu-1", Signal::STOP);
@@ -130,5 +134,5 @@ fn node_whose_clock_is_behind_takes_no_peer_id_over() {
     copy_ids(&mut impostor);
     sleep(Duration::from_millis(700));
     cluster.signal("eu-1", Signal::CONT);
-    assert_refused(&mut impostor);
+    assert_stands_by(&mut impostor);
 }

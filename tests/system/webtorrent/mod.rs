@@ -4,6 +4,7 @@ mod addresses;
 mod audience;
 mod clients;
 mod failover;
+mod recordings;
 mod rules;
 mod statistics;
 mod stream;

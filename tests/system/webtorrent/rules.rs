@@ -16,7 +16,7 @@ use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 use super::ENABLED;
 
 /// Time for a message that must not arrive to show itself.
-const QUIET: Duration = Duration::from_millis(300);
+pub(super) const QUIET: Duration = Duration::from_millis(300);
 const BEHIND_PROXY: &str = "announce.trusted_proxies=[\"127.0.0.1\"]";
 
 /// A standalone node, or one node in each of two regions.
@@ -192,8 +192,8 @@ fn second_socket_of_a_host_takes_over_from_the_first() {
         let [mut active, mut standby] = deployment.frontends.map(|frontend| connect_as(frontend, 0));
         join(&mut active, "page", 0, 5);
         assert_eq!(join(&mut standby, "page", 0, 5)["complete"], 1);
-        let refusal = deployment.connect_host(1).request(&announce("t", "page", 0, 5));
-        assert!(refusal["failure reason"].as_str().is_some_and(|reason| reason.contains("peer id")), "{refusal}");
+        let mut stranger = deployment.connect_host(1);
+        assert_eq!(join(&mut stranger, "page", 1, 5)["complete"], 1);
 
         let mut visitor = deployment.connect_host(2);
         join(&mut visitor, "visitor", 1, 5);
