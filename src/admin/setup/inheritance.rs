@@ -39,11 +39,11 @@ impl Inheritance {
                 _ if *ours != defaults[name] => {}
                 Rule::Value(Scope::Custom) => inheritance.assignments.push(assignment.clone()),
                 Rule::Listener if suits_any_host(&theirs) => inheritance.assignments.push(assignment.clone()),
-                // Without the path, the node would serve what the list forbids.
-                Rule::List => {
+                // By default, the node would serve what the list forbids, or networks that the issuer does not.
+                rule @ (Rule::List | Rule::Listener) => {
                     inheritance.assignments.push(assignment.clone());
-                    let advice = format!("Copy {text} ({name}) from the issuer. The node does not start without it.");
-                    inheritance.advice.push(advice);
+                    let step = if rule == Rule::List { "copy it here" } else { "change it to this host's address" };
+                    inheritance.advice.push(format!("The issuer has {assignment}. The node starts once you {step}."));
                 }
                 _ => {
                     inheritance.advice.push(format!("The issuer sets {name}, which cannot be copied to another host."))
@@ -79,10 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn copies_listeners_unless_they_name_the_issuer() {
-        let inherited = inherit("announce.udp_listen=['192.0.2.1:80'] announce.http_listen=['127.0.0.1:80']", "");
-        assert_eq!(inherited.assignments, ["announce.http_listen=[\"127.0.0.1:80\"]"]);
-        assert!(inherited.advice[0].contains("announce.udp_listen"));
+    fn never_listens_more_widely_than_the_issuer() {
+        let inherited = inherit("announce.udp_listen=['10.8.0.1:80'] announce.http_listen=['127.0.0.1:80']", "");
+        let expected = ["announce.http_listen=[\"127.0.0.1:80\"]", "announce.udp_listen=[\"10.8.0.1:80\"]"];
+        assert_eq!(inherited.assignments, expected);
+        assert!(matches!(&inherited.advice[..], [advice] if advice.contains("announce.udp_listen")));
     }
 
     #[test]
@@ -90,7 +91,7 @@ mod tests {
         let Inheritance { assignments, advice } =
             inherit("acl.blocked_networks_file=b tls.cert_file=c tls.key_file=k", "");
         assert_eq!(assignments, ["acl.blocked_networks_file=\"b\""]);
-        assert!(advice[0].starts_with("Copy \"b\"") && advice[1].contains("tls.cert_file"), "{advice:?}");
+        assert!(advice[0].contains("copy it here") && advice[1].contains("tls.cert_file"), "{advice:?}");
         assert_eq!(inherit("acl.blocked_networks_file=b", "acl.blocked_networks_file=own"), Inheritance::default());
     }
 }
