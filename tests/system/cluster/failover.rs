@@ -53,7 +53,10 @@ fn check_latency(figures: &mut Figures, report: &Report, failed: u64) {
 fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
     let survivors = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
     let unreplicated = cluster.unreplicated("eu-1");
-    let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &population(stops));
+    // The replicas of other regions get the last announces of eu-1 up to twelve seconds after its death. They answer
+    // hedged announces, but the load's wait for the right counts sees only the owners.
+    let args = format!("{} --verify-after 7s", population(stops));
+    let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &args);
     run_baseline(&cluster);
     let max_lost = unflushed + excused_losses(cluster.unreplicated("eu-1") - unreplicated);
     cluster.signal("eu-1", Signal::KILL);
