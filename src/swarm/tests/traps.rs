@@ -150,6 +150,8 @@ fn trap_25_uploaders_get_leechers_and_a_few_uploaders() {
             let count = returned.iter().filter(|key| leecher_keys.contains(key)).count();
             assert_eq!([count, returned.len() - count], expected, "{leechers} and {uploaders}");
         }
+        let (_, returned) = tracker.announce(0, 9_000, Event::Started, false, 1_000);
+        assert_eq!(returned.len(), (leechers + uploaders) as usize);
     }
 }
 
