@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chacha20poly1305::aead::{Aead, Payload};
-use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use parking_lot::Mutex;
 use tidings_common::clock::Clock;
 use tidings_swarm::MAX_SKEW;
@@ -192,7 +192,7 @@ impl Seal {
         plain.extend_from_slice(payload);
         let associated = self.associated_data(VERSION);
         let message = Payload { msg: &plain, aad: &associated };
-        let sealed = cipher(self.keys.load().first()).encrypt(XNonce::from_slice(&nonce), message).ok()?;
+        let sealed = cipher(self.keys.load().first()).encrypt(&nonce.into(), message).ok()?;
         Some([&[VERSION][..], &nonce, &sealed].concat())
     }
 
@@ -242,14 +242,14 @@ impl Seal {
 
     fn try_open(&self, datagram: &[u8], queued: Duration) -> Result<Vec<u8>, OpenError> {
         let (&version, rest) = datagram.split_first().ok_or(OpenError::Malformed)?;
-        let (nonce, sealed) = rest.split_at_checked(NONCE_LEN).ok_or(OpenError::Malformed)?;
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>().ok_or(OpenError::Malformed)?;
         if sealed.len() < HEADER_LEN + TAG_LEN {
             return Err(OpenError::Malformed);
         }
         let associated = self.associated_data(version);
         let message = || Payload { msg: sealed, aad: &associated };
         let ring = self.keys.load();
-        let mut opened = ring.keys().iter().map(|key| cipher(key).decrypt(XNonce::from_slice(nonce), message()));
+        let mut opened = ring.keys().iter().map(|key| cipher(key).decrypt(nonce.into(), message()));
         let mut plain = match (opened.find_map(Result::ok), version) {
             (Some(plain), VERSION) => plain,
             (Some(_), _) => return Err(OpenError::Version(version)),

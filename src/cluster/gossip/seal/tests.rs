@@ -65,7 +65,7 @@ fn tells_a_newer_member_from_noise() {
     let nonce = [9; NONCE_LEN];
     let newer = |key: u8| {
         let message = Payload { msg: &[0; 100], aad: &[VERSION + 1, b'c'] };
-        let sealed = cipher(&[key; 32]).encrypt(XNonce::from_slice(&nonce), message).unwrap();
+        let sealed = cipher(&[key; 32]).encrypt(&nonce.into(), message).unwrap();
         [&[VERSION + 1][..], &nonce, &sealed].concat()
     };
     assert_eq!(ours.open(&newer(1), from()), Err(OpenError::Version(VERSION + 1)));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use chacha20poly1305::aead::Aead;
-use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ impl SharedCertificate {
         parse_pair(&chain, &key)?;
         let plain = rmp_serde::to_vec(&Pair { chain, key }).map_err(|_| MetadataError::ChangeTooLarge)?;
         let nonce: [u8; NONCE_BYTES] = rand::random();
-        let sealed = self.cipher.encrypt(XNonce::from_slice(&nonce), &plain[..]);
+        let sealed = self.cipher.encrypt(&nonce.into(), &plain[..]);
         let sealed = ByteBuf::from([&nonce[..], &sealed.map_err(|_| MetadataError::ChangeTooLarge)?].concat());
         // Unlike a put, this drops the previous key from the log immediately.
         self.table.write(Mutation::Replace(vec![((), sealed)]), audit)?;
@@ -99,7 +99,7 @@ impl SharedCertificate {
 
     fn open(&self, bytes: &[u8]) -> Option<CertifiedKey> {
         let (nonce, sealed) = bytes.split_first_chunk::<NONCE_BYTES>()?;
-        let plain = self.cipher.decrypt(XNonce::from_slice(nonce), sealed).ok()?;
+        let plain = self.cipher.decrypt(nonce.into(), sealed).ok()?;
         let Pair { chain, key } = rmp_serde::from_slice(&plain).ok()?;
         parse_pair(&chain, &key).ok()
     }
