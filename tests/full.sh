@@ -38,7 +38,8 @@ lint() (
     # Not the lowest, at which a busy machine would never finish the lints.
     renice 5 "$BASHPID" >/dev/null
     step clippy
-    cargo clippy "${all[@]}" --all-targets -- -D warnings
+    # `--all-targets` would leave out the benchmarks that run only by name.
+    cargo clippy "${all[@]}" --lib --bins --tests --bench '*' -- -D warnings
     step rustdoc
     RUSTDOCFLAGS="-D warnings" cargo doc "${all[@]}" --no-deps
     check_shared_build
