@@ -17,7 +17,7 @@ ARG FEATURES=edge,kafka,unit3d
 WORKDIR /src
 COPY . .
 # Only the result is kept, because the intermediate files would add gigabytes to the build cache.
-RUN deploy/docker/build --files && mv target/image /image && rm -rf target
+RUN CARGO_INCREMENTAL=0 deploy/docker/build --files && mv target/image /image && rm -rf target
 
 # deploy/docker/prebuilt.Dockerfile repeats this stage.
 FROM scratch AS tidings
