@@ -12,13 +12,20 @@ dependency_features() {
         sort -u
 }
 
-# Fails if tests/run would compile a dependency of `cargo run` a second time.
+# Fails if tests/run would compile a dependency of `cargo demo` a second time.
 check_shared_build() {
     local product tests differing
-    product=$(dependency_features --edges normal)
+    product=$(dependency_features --edges normal --features workspace-hack)
     tests=$(dependency_features --workspace --edges normal,dev)
     differing=$(comm -23 <(echo "$product") <(echo "$tests"))
     [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
+}
+
+# Fails if a plain build has tokio's test clock, which takes a lock whenever it is read.
+check_plain_build() {
+    local crates
+    crates=$(dependency_features --edges normal)
+    ! grep -E '^tokio .*test-util' <<<"$crates" || fail "a plain build has tokio's test clock"
 }
 
 # Fails if a build without the optional features contains one of their crates.
@@ -43,6 +50,7 @@ lint() (
     step rustdoc
     RUSTDOCFLAGS="-D warnings" cargo doc "${all[@]}" --no-deps
     check_shared_build
+    check_plain_build
     check_core_dependencies
     # Advisories are left out, because they would make the result depend on the date.
     if has cargo-deny; then cargo deny --locked --log-level error check licenses bans sources; fi

@@ -61,7 +61,8 @@ list_tests() {
 
 # Builds `tidings` without its optional features, for the tests that need `tidings-core`. Only the command line is compiled again.
 build_core_binary() {
-    cargo build --locked --profile test --config tests/optimised.toml --bin tidings --no-default-features --features fault-injection
+    cargo build --locked --profile test --config tests/optimised.toml --bin tidings --no-default-features \
+        --features fault-injection,workspace-hack
     mkdir -p "$TARGET/tools"
     cp "$TARGET/debug/tidings" "$TARGET/tools/tidings-core"
     # This puts the usual binary back.

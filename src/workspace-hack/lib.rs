@@ -1,2 +1,2 @@
 //! This crate has no code. Cargo compiles a dependency once per set of features, and the manifest makes the set of
-//! `cargo run` equal to that of the tests. See `docs/design/build.md`.
+//! `cargo demo` equal to that of the tests. See `docs/design/build.md`.

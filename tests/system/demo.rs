@@ -236,7 +236,7 @@ fn suggested_commands_work() {
 fn readme_transcript_runs_literally() {
     let host = Namespace::with_loopback();
     let start = &readme::steps("Quick start")[0].command;
-    let args = start.strip_prefix("cargo run --").unwrap().split('#').next().unwrap().split_whitespace();
+    let args = start.strip_prefix("cargo ").unwrap().split('#').next().unwrap().split_whitespace();
     let mut command = host.command(&binary());
     command.args(args);
     let demo = Demo::spawn(TempDir::new().unwrap(), command).ready();

@@ -68,7 +68,7 @@ fn commands_in(text: &str, with_spans: bool) -> Vec<String> {
     blocks.chain(spans).flat_map(|line| own_commands(&line)).collect()
 }
 
-/// Extracts the invocations of both binaries from a shell line, including loops, containers and `cargo run`.
+/// Extracts the invocations of both binaries from a shell line, including loops, containers and `cargo demo`.
 fn own_commands(line: &str) -> Vec<String> {
     let own = |command: &str| {
         let command = command.split(" | ").next()?.split(" > ").next()?.split(" < ").next()?.trim();
@@ -81,7 +81,7 @@ fn own_commands(line: &str) -> Vec<String> {
         } else if let Some(in_pod) = command.strip_prefix("kubectl exec ") {
             in_pod.split_once(" -- ")?.1.to_owned()
         } else {
-            command.replace("cargo run -- ", "tidings ")
+            command.replace("cargo demo", "tidings demo")
         };
         (command.starts_with("tidings ") || command.starts_with("tidings-edge ")).then_some(command)
     };
