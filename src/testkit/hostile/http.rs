@@ -18,7 +18,7 @@ const PIPELINED: u64 = 8;
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects from a random loopback address.
-pub fn connect(target: SocketAddr, forge: &mut Forge) -> TcpStream {
+fn connect(target: SocketAddr, forge: &mut Forge) -> TcpStream {
     forge.route(target, 64).timeout(IO_TIMEOUT).tcp().unwrap()
 }
 
@@ -165,7 +165,7 @@ const MALFORMED_REQUESTS: [&[u8]; 24] = [
 ];
 
 /// Returns whether the tracker has neither answered nor closed a non-blocking connection.
-pub fn is_open(mut stream: &TcpStream) -> bool {
+fn is_open(mut stream: &TcpStream) -> bool {
     stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 

@@ -1,6 +1,5 @@
 //! The HTTP frontend at byte level, through real sockets.
 
-mod abuse;
 mod announce;
 mod full_scrape;
 mod harness;

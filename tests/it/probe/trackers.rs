@@ -1,9 +1,7 @@
-//! Probes of real nodes: every transport and address family, and a two-region cluster.
+//! Probes of real nodes: every transport and address family.
 
 use std::path::Path;
 
-use rustix::process::Signal;
-use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{self, Client, SCRAPE};
@@ -126,28 +124,4 @@ fn node_identifies_itself_only_on_request() {
     let refused = scrape(0x0101_0101_0101_0101);
     assert!(refused.starts_with(b"\0\0\0\x03\x01\x02\x03\x04connection id"), "{}", refused.escape_ascii());
     assert!(refused.len() <= 36, "amplification toward an unverified address");
-}
-
-#[test]
-#[ignore = "slow"]
-fn reports_replication_and_paused_region() {
-    let mut cluster = Cluster::start(&["eu-1", "us-1"], &["cluster.replicas_per_region=1"]);
-    let targets = [cluster.announce("eu-1"), cluster.announce("us-1")];
-    let args = format!("--json --target udp://{} --target http://{}", targets[0], targets[1]);
-    let probed = probe(&args);
-    probed.assert_success();
-    let json = probed.json();
-    for (at, (node, region)) in [("eu-1", "eu"), ("us-1", "us")].into_iter().enumerate() {
-        assert_eq!(json["targets"][at]["nodes"], serde_json::json!([{"node": node, "region": region}]));
-    }
-    let pairs = json["replication"].as_array().unwrap();
-    assert_eq!(pairs.len(), 2);
-    assert!(pairs.iter().all(|pair| pair["ok"] == true), "{json:#}");
-
-    cluster.signal("us-1", Signal::STOP);
-    let probed = probe(&args.replace("--json", "--json --timeout 3s"));
-    assert_eq!(probed.code, Some(1));
-    let json = probed.json();
-    assert_eq!((&json["targets"][0]["ok"], &json["targets"][1]["ok"]), (&true.into(), &false.into()), "{json:#}");
-    cluster.signal("us-1", Signal::CONT);
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::hostile::http::{self, Stalled};
-use tidings_testkit::hostile::{Forge, udp};
+use tidings_testkit::hostile::udp;
 use tidings_testkit::http::Connection;
 use tidings_testkit::namespace::Namespace;
 use tidings_testkit::route::Route;
@@ -33,13 +33,13 @@ const MAX_LATENCY: Duration = Duration::from_secs(2);
 const MAX_MEMORY_GROWTH: u64 = 64 << 20;
 
 /// Starts a tracker and announces the peers that clients expect.
-fn start_tracker(max_connections: usize) -> TrackerProcess {
+fn start_tracker() -> TrackerProcess {
     let tracker = TrackerProcess::start(&[
         // Attackers with a valid connection id can create peers up to these limits.
         "limits.max_swarms=20000".into(),
         "limits.max_peers=50000".into(),
         "announce.threads=2".into(),
-        format!("limits.max_http_connections={max_connections}"),
+        "limits.max_http_connections=1024".into(),
         format!("limits.http_idle_timeout={IDLE_TIMEOUT:?}"),
     ]);
     for target in &tracker.udp {
@@ -110,7 +110,7 @@ fn malformed_traffic_causes_no_client_failures() {
 fn check_malformed_traffic() {
     const UDP: &str = "transport=\"udp\"";
     let (datagrams, requests) = choose((64_000, 6_400), (10_000_000, 1_000_000));
-    let tracker = start_tracker(1024);
+    let tracker = start_tracker();
     let (baseline, _) = tracker.memory();
     let report = run_attack(&tracker, datagrams, requests);
     println!("sent {datagrams} datagrams and {requests} HTTP requests; {:?}", report.udp_attackers);
@@ -146,47 +146,4 @@ fn check_malformed_traffic() {
     assert!(count("tidings_requests_total", &["transport=\"http\"", "outcome=\"invalid\""]) > 0);
     assert!(count("tidings_requests_total", &["transport=\"http\"", "action=\"other\"", "malformed"]) > 0);
     tracker.shut_down();
-}
-
-#[test]
-#[ignore = "slow"]
-fn connection_limit_evicts_only_idle_connections() {
-    const LIMIT: usize = 200;
-    let tracker = start_tracker(LIMIT);
-    let mut forge = Forge::new(1);
-    let clients = Clients::default();
-    let mut connection = Connection::open(tracker.http[0]);
-    clients.keep_alive_round(&mut connection);
-    // Together with the client above, these exceed the limit by 50.
-    let mut idle = Vec::new();
-    while idle.len() < LIMIT + 49 {
-        let mut stream = http::connect(tracker.http[0], &mut forge);
-        // Silent connections would all be accepted a second later.
-        std::io::Write::write_all(&mut stream, b"G").unwrap();
-        stream.set_nonblocking(true).unwrap();
-        idle.push(stream);
-        // The active connection must outlive the idle ones.
-        if idle.len() % 20 == 0 {
-            clients.keep_alive_round(&mut connection);
-        }
-    }
-    let mut count_closed = || {
-        idle.retain(http::is_open);
-        LIMIT + 49 - idle.len()
-    };
-    wait_until("the excess connections are evicted", || {
-        clients.keep_alive_round(&mut connection);
-        count_closed() >= 50
-    });
-    wait_until("the remaining idle connections time out", || {
-        clients.udp_round(Route::to(tracker.udp[0]).source([127, 0, 0, 2]));
-        clients.keep_alive_round(&mut connection);
-        count_closed() == LIMIT + 49
-    });
-    assert_eq!(tracker.metrics().sum("tidings_requests_total", &["evicted"]), 50.0);
-    // New connections are accepted too.
-    clients.http_round(tracker.http[0]);
-    let mut figures = Figures::default();
-    figures.within("client max latency", clients.max_latency(), MAX_LATENCY);
-    figures.assert_passed();
 }

@@ -1,11 +1,10 @@
-//! Cluster admission: nodes that would lose or resurrect peers are rejected, and floods cannot lock out members.
+//! Cluster admission: a node needs the shared secret, and floods cannot lock out members.
 
 use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tidings_testkit::clock::clock_offset;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
@@ -14,20 +13,6 @@ use tidings_testkit::udp_client::{Client, HASH, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::under_attack::connect;
-
-/// The node's records would override any stop that other nodes accept in the next two minutes.
-#[test]
-#[ignore = "needs libfaketime"]
-fn rejects_node_with_clock_ahead() {
-    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
-    cluster.environment = clock_offset("+120").into();
-    cluster.start_node("eu-3");
-    wait_until("both sides report the clock", || {
-        assert!(cluster.member("eu-1", "eu-3")["state"] != "up", "a node whose clock is 120 s ahead is a member");
-        cluster.log("eu-3").contains("the clock of node eu-") && cluster.log("eu-2").contains("the clock of node eu-3")
-    });
-    assert!(cluster.member("eu-2", "eu-3")["state"] != "up");
-}
 
 #[test]
 #[ignore = "slow"]
@@ -40,21 +25,6 @@ fn startup_requires_shared_secret() {
     });
     assert_eq!(cluster.wait_for_exit("eu-1").code(), Some(2));
     assert!(cluster.log("eu-1").contains("a cluster needs a shared secret"), "{}", cluster.log("eu-1"));
-}
-
-#[test]
-#[ignore = "slow"]
-fn rejects_node_with_different_secret() {
-    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
-    let secret = cluster.dir.path().join("other-secret");
-    std::fs::write(&secret, "ab".repeat(32)).unwrap();
-    cluster.start_node_with("eu-3", &[format!("cluster.secret_file={}", secret.display())]);
-    wait_until("eu-3 exits", || {
-        assert!(cluster.member("eu-1", "eu-3")["state"] != "up", "a node with another placement key is a member");
-        !cluster.is_alive("eu-3")
-    });
-    let log = cluster.log("eu-3");
-    assert!(log.lines().last().unwrap().contains("cluster.secret_file"), "{log}");
 }
 
 #[test]

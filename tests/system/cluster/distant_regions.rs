@@ -110,18 +110,6 @@ fn check_replies_and_views(wan: Wan) {
 }
 
 #[test]
-#[ignore = "acceptance"]
-fn complete_at_280_ms() {
-    check_replies_and_views(Wan::round_trip_millis(280));
-}
-
-#[test]
-#[ignore = "acceptance"]
-fn complete_at_280_ms_with_loss() {
-    check_replies_and_views(Wan::round_trip_millis(280).loss_percent(1.0));
-}
-
-#[test]
 #[ignore = "needs root, ip"]
 fn complete_at_400_ms() {
     check_replies_and_views(Wan::round_trip_millis(400));

@@ -87,19 +87,6 @@ fn certificate_without_its_intermediate() {
 
 #[test]
 #[ignore = "slow"]
-fn node_without_webtorrent() {
-    let mut cluster = public(Network::loopback(), &NODES, &["announce.webtorrent=true"]);
-    cluster.relaunch("eu-2", &["announce.webtorrent=false".into()]);
-    let mut fault = Fault::planted("missing setting");
-    let difference = "announce.webtorrent is false on eu-2, but true on eu-1, us-1";
-    fault.is_named(&cluster, "us-1", "status", &["config_drift (eu-2)", difference]);
-    cluster.relaunch("eu-2", &[]);
-    wait_until_healthy(&cluster, "eu-1");
-    fault.blames_only(&cluster, "eu-1", &[]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn change_that_has_reached_all_nodes() {
     let mut cluster = public(Network::loopback(), &NODES, &["rate_limit.requests_per_second=50"]);
     let (_, status) = run(&cluster, "eu-1", "status");

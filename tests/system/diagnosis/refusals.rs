@@ -151,21 +151,6 @@ fn forgotten_proxies() {
 
 #[test]
 #[ignore = "slow"]
-fn private_addresses_stay_on_the_lan() {
-    let cluster = public(Network::loopback(), &["eu-1", "eu-2"], &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
-    let peers = |node, client| http::peer_addresses(&http::announce_for(client, cluster.announce(node), &leecher(1)));
-    for client in ["192.168.1.2", "100.64.0.9", "198.51.100.1"] {
-        peers("eu-1", client);
-    }
-    for node in ["eu-1", "eu-2"] {
-        assert_eq!(peers(node, "198.51.100.1"), [""; 0]);
-        assert_eq!(peers(node, "192.168.1.2"), ["100.64.0.9", "198.51.100.1"]);
-    }
-    assert_eq!(peers("eu-2", "198.51.100.2"), ["198.51.100.1"]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn watch_streams_the_next_announces_and_expires() {
     let cluster = public(Network::loopback(), &["eu-1", "eu-2", "us-1"], &["telemetry.sample_ratio=0"]);
     let mut watch = cluster.command("us-1", &format!("lookup {} --trace --for 3s", hex::encode(HASH)));

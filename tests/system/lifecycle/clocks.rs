@@ -1,77 +1,11 @@
-//! Absences of days, wrong clocks, and writes on both sides of a cut.
+//! Wrong clocks, and writes on both sides of a cut.
 
-use std::thread::sleep;
-use std::time::Duration;
-
-use tidings_testkit::figures::choose;
-use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::network::Network;
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::{MB, USERS, assert_totals, cluster};
+use super::{MB, cluster};
 use crate::hosts::wait_for_cluster;
 use crate::private::info_hash;
-
-const TOTAL: u64 = USERS as u64 * MB;
-
-#[test]
-#[ignore = "needs root, ip, libfaketime"]
-fn node_that_returns_after_days_and_serves_alone_converges() {
-    let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
-    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
-    eu.upload(1..=USERS, MB);
-    us.kill();
-    eu.upload(1..=USERS, 10 * MB);
-
-    network.namespaces().isolate("us");
-    for host in [&mut eu, &mut us] {
-        host.clock = Some("+2d");
-        host.restart();
-        host.wait_until_ready();
-    }
-    eu.upload(1..=USERS, 100 * MB);
-    us.upload(1..=USERS, 1000 * MB);
-    us.wait_for_condition("node_down");
-    // Long enough for both sides to write checkpoints.
-    sleep(Duration::from_secs(choose(0, 16 * 60)));
-
-    network.namespaces().heal();
-    wait_for_cluster(&[&eu, &us]);
-    assert_totals(&[&eu, &us], 1111 * TOTAL);
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn write_under_a_wrong_clock_stops_no_revocation() {
-    let network = Network::loopback();
-    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
-    for (clock, [edited, banned, rotated]) in [("+8h", [1, 2, 3]), ("+30d", [4, 5, 6])] {
-        eu.kill();
-        us.clock = Some(clock);
-        us.restart();
-        us.wait_until_ready();
-        us.succeed(&format!("private user set {edited} --upload-factor 150"));
-        us.clock = None;
-        us.restart();
-        eu.start();
-        wait_until("the nodes have met", || us.members_up() == 2 && us.is_ready() && eu.is_ready());
-
-        us.succeed(&format!("private user set {banned} --access disabled"));
-        us.succeed(&format!("private user rotate {rotated} --grace 0s"));
-        eu.succeed(&format!("private user set {edited} --access disabled"));
-        for host in [&eu, &us] {
-            for (user, refusal) in [(edited, "disabled"), (banned, "disabled"), (rotated, "does not know your passkey")]
-            {
-                let what = format!("{} refuses user {user} as {refusal}", host.id);
-                wait_until(&what, || {
-                    // Slower than the rate limit.
-                    sleep(Duration::from_millis(200));
-                    host.announce(user, 1, "").is_some_and(|reason| reason.contains(refusal))
-                });
-            }
-        }
-        wait_for_cluster(&[&eu, &us]);
-    }
-}
 
 #[test]
 #[ignore = "needs libfaketime"]

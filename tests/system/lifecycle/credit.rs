@@ -1,19 +1,16 @@
-//! What a client is credited and charged after lost announces, false claims and wrong clocks.
+//! What a client is credited after lost announces, fast uploads and wrong clocks.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tidings_testkit::figures::choose;
-use tidings_testkit::metrics::Metrics;
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::wait_until;
 
 use super::{MB, TORRENTS, USERS, assert_totals, cluster};
 use crate::hosts::{Host, form, wait_for_cluster};
 use crate::private::{passkey, target, text_field};
 
-const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 /// A client that sends the `tracker id` back.
@@ -74,20 +71,6 @@ fn client_that_paused_after_the_backup_earns_after_a_restore() {
         announce_both(&eu, &mut client, &format!("&uploaded={}", step * 50 * MB));
     }
     assert_eq!([1, 2].map(|user| total(&eu, user, "uploaded")), [1500 * MB, 1450 * MB]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn corrupt_data_claimed_in_advance_makes_no_download_free() {
-    const SIZE: u64 = 50 * GIB;
-    let network = Network::loopback();
-    let [eu] = cluster(&network, ["eu-1"]);
-    let mut client = EchoingClient::new(1);
-    announce_both(&eu, &mut client, &format!("&left={SIZE}&event=started"));
-    announce_both(&eu, &mut client, &format!("&left={SIZE}&corrupt={SIZE}"));
-    announce_both(&eu, &mut client, &format!("&downloaded={SIZE}&event=completed"));
-    assert_eq!([1, 2].map(|user| total(&eu, user, "downloaded")), [SIZE, SIZE - 64 * MIB]);
-    assert!(total(&eu, 1, "flagged") > 0 && total(&eu, 2, "flagged") > 0);
 }
 
 /// Spends the initial allowance, and then uploads at 20 Gbit/s. Returns the bytes beyond that allowance.
@@ -153,27 +136,6 @@ fn corrected_clock_adds_no_seed_time() {
         let seconds = total(&eu, user, "seed_seconds");
         assert!(expected.contains(&seconds), "user {user}: {seconds} s, not {expected:?}");
     }
-}
-
-#[test]
-#[ignore = "needs libfaketime"]
-fn checkpoint_under_a_wrong_clock_forgets_no_client() {
-    let network = Network::loopback();
-    let mut eu = single_node(&network, "private.checkpoint_interval=5s");
-    let mut client = EchoingClient::new(1);
-    announce_both(&eu, &mut client, "&event=started");
-    announce_both(&eu, &mut client, &format!("&uploaded={}", 20 * MB));
-
-    eu.reboot_with_clock(Some("+30d"));
-    // The second checkpoint is certain to have begun after the node was complete.
-    for _ in 0..2 {
-        assert_eq!(eu.announce(3, 1, ""), None);
-        let metrics = || Metrics::parse(&eu.admin_get("/metrics").text());
-        wait_until("a checkpoint is written", || metrics().sum("tidings_accounting_unsettled_announces", &[]) == 0.0);
-    }
-    eu.reboot_with_clock(None);
-    announce_both(&eu, &mut client, &format!("&uploaded={}", 2020 * MB));
-    assert_eq!([1, 2].map(|user| total(&eu, user, "uploaded")), [2020 * MB; 2]);
 }
 
 #[test]

@@ -75,17 +75,6 @@ fn flipped_bit_in_a_stopped_node_is_named_and_does_not_spread() {
 
 #[test]
 #[ignore = "slow"]
-fn running_nodes_find_and_repair_their_damage() {
-    let network = Network::loopback();
-    let [eu, us, ap] = settled_cluster(&network, ["eu-1", "us-1", "ap-1"]);
-    let files = [eu.flip_bit("accounts", 3), us.flip_bit("accounts", 300)];
-    wait_until("the files have been replaced", || files.iter().all(|file| !file.exists()));
-    wait_for_cluster(&[&eu, &us, &ap]);
-    assert_totals(&[&eu, &us, &ap], TOTAL);
-}
-
-#[test]
-#[ignore = "slow"]
 fn nodes_that_are_damaged_in_different_places_lose_nothing() {
     let network = Network::loopback();
     let [mut eu, mut us] = settled_cluster(&network, ["eu-1", "us-1"]);

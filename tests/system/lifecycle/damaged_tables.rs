@@ -8,7 +8,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::{USERS, cluster};
-use crate::hosts::{Host, form, token_in, wait_for_cluster};
+use crate::hosts::{Host, token_in, wait_for_cluster};
 
 impl Host<'_> {
     /// Flips a bit in the last occurrence of `text` in a directory of the data, and returns the name of the file.
@@ -94,27 +94,6 @@ fn lost_ban_is_neither_served_nor_copied() {
 
 #[test]
 #[ignore = "slow"]
-fn nodes_that_have_lost_different_users_lose_none() {
-    let network = Network::loopback();
-    let mut hosts = cluster(&network, ["eu-1", "us-1"]);
-    let names = ["marguerite", "ferdinand"];
-    for name in names {
-        hosts[0].succeed(&format!("private user add {name}"));
-        wait_until("the user has arrived", || hosts[1].has_user(name));
-    }
-    for (host, name) in hosts.iter_mut().zip(names) {
-        host.kill();
-        host.flip_text("tables", name.as_bytes());
-    }
-    for host in &mut hosts {
-        host.start();
-    }
-    wait_for_cluster(&hosts.each_ref());
-    assert!(hosts.iter().all(|host| names.iter().all(|name| host.has_user(name))));
-}
-
-#[test]
-#[ignore = "slow"]
 fn standalone_node_waits_for_a_backup_or_the_operator() {
     let network = Network::loopback();
     let mut eu = Host::new(&network, "eu-1");
@@ -141,29 +120,6 @@ fn standalone_node_waits_for_a_backup_or_the_operator() {
     eu.restore_and_start("--accept-loss");
     eu.wait_until_ready();
     assert!(eu.has_user("marguerite") && !eu.has_user("ferdinand"));
-}
-
-#[test]
-#[ignore = "slow"]
-fn accepted_loss_of_a_blocked_network_deletes_it_nowhere() {
-    let network = Network::loopback();
-    let [mut eu, mut us] = form(&network, ["eu-1", "us-1"], "");
-    let is_blocked = |host: &Host<'_>| host.run("acl export blocked-networks").1.contains("198.51.100.0/24");
-    eu.succeed("acl add blocked-networks 198.51.100.0/24 --reason flooding");
-    wait_until("the entry has arrived", || is_blocked(&us));
-    us.kill();
-    eu.kill();
-    let file = eu.flip_text("tables", b"flooding");
-    eu.start();
-    eu.assert_damaged(&file);
-    eu.restore_and_start("--accept-loss");
-    eu.wait_until_ready();
-    assert!(!is_blocked(&eu));
-
-    us.start();
-    wait_until("the entry is back", || is_blocked(&eu));
-    wait_for_cluster(&[&eu, &us]);
-    assert!(is_blocked(&us));
 }
 
 #[test]

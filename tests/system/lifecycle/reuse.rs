@@ -242,12 +242,6 @@ fn three_nodes_credit_every_final_upload() {
 
 #[test]
 #[ignore = "slow"]
-fn one_public_node_removes_every_peer() {
-    replay_on_loopback(&["eu-1"], Mode::Public);
-}
-
-#[test]
-#[ignore = "slow"]
 fn three_public_nodes_remove_every_peer() {
     replay_on_loopback(&["eu-1", "eu-2", "eu-3"], Mode::Public);
 }

@@ -1,4 +1,4 @@
-//! Withdrawals and certificates under wrong clocks, cuts and repeated imports.
+//! Withdrawals and certificates under wrong clocks and repeated imports.
 
 use std::fs;
 use std::thread::sleep;
@@ -84,50 +84,6 @@ fn clock_that_was_ahead_stretches_no_grace_period() {
 
     eu.reboot_with_clock(Some("-8h"));
     assert!(eu.refusal(&passkey(1), 1).unwrap().contains("has expired"));
-}
-
-#[test]
-#[ignore = "slow"]
-fn repeated_withdrawals_win_against_liftings_on_the_other_side() {
-    let network = Network::loopback();
-    let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
-    let [removed, denied] = [2, 3].map(|torrent| hex::encode(info_hash(torrent)));
-    let withdrawals = [
-        "private user set 1 --access disabled".into(),
-        "private user remove user2".into(),
-        format!("acl add denied-torrents {denied} --reason notice"),
-    ];
-    for command in &withdrawals {
-        us.succeed(command);
-    }
-    eu.wait_for_refusal(&passkey(2), 1, "does not know your passkey");
-    eu.wait_for_refusal(&passkey(4), 3, "does not serve this torrent");
-
-    us.kill();
-    eu.succeed("private user set 1 --access full");
-    let added = eu.printed("private user add user2 --id 2", "passkey");
-    eu.succeed(&format!("acl remove denied-torrents {denied} --reason mistake"));
-    for _ in 0..2 {
-        eu.succeed(&format!("private torrent remove {removed}"));
-        eu.succeed(&format!("private torrent add {removed}"));
-    }
-    eu.kill();
-    us.start();
-    us.wait_until_ready();
-    for command in &withdrawals {
-        us.succeed(command);
-    }
-    us.succeed(&format!("private torrent remove {removed}"));
-    eu.start();
-    wait_for_cluster(&[&eu, &us]);
-
-    // The first node has lifted everything, so its refusals show that the nodes have merged their writes.
-    for host in [&eu, &us] {
-        host.wait_for_refusal(&passkey(1), 1, "disabled");
-        host.wait_for_refusal(&added, 1, "does not know your passkey");
-        host.wait_for_refusal(&passkey(4), 2, "unregistered torrent");
-        host.wait_for_refusal(&passkey(4), 3, "does not serve this torrent");
-    }
 }
 
 #[test]

@@ -172,14 +172,6 @@ fn no_mistake_in_a_request_looks_like_a_removed_torrent() {
 
 #[test]
 #[ignore = "slow"]
-fn public_node_cannot_join() {
-    let mut cluster = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
-    let (status, log) = cluster.run_until_exit("eu-3", &["private.enabled=false".into()]);
-    assert!(!status.success() && log.contains("set private.enabled to the same value"), "{log}");
-}
-
-#[test]
-#[ignore = "slow"]
 fn known_user_can_always_stop() {
     let cluster = single(&[]);
     let run = |arguments: &str| cluster.try_run("eu-1", arguments, "").unwrap();

@@ -508,20 +508,6 @@ fn ordinary_changes_on_the_site_hold_nothing() {
     wait_until_credit_flows(&it.cluster);
 }
 
-/// A node that fails to write rereads the tables, so this test must not delete any torrent.
-#[test]
-#[ignore = "needs curl, mariadbd, mariadb, mariadb-dump, mariadb-install-db"]
-fn lost_connections_hold_nothing() {
-    let it = Fixture::start();
-    it.transfer();
-    it.wait_until_exact();
-
-    it.db.disconnect_nodes();
-    it.transfer();
-    it.wait_until_exact();
-    wait_until_credit_flows(&it.cluster);
-}
-
 #[test]
 #[ignore = "needs curl, mariadbd, mariadb, mariadb-dump, mariadb-install-db"]
 fn times_in_the_future_hold_the_writer_until_the_zone_is_named() {

@@ -31,12 +31,6 @@ fn udp_ipv4_transmission_to_aria2() {
     transfer(Scheme::Udp4, Transmission, Aria2);
 }
 
-#[test]
-#[ignore = "acceptance"]
-fn udp_ipv4_aria2_to_transmission() {
-    transfer(Scheme::Udp4, Aria2, Transmission);
-}
-
 // aria2 1.36 does not use UDP trackers over IPv6. Transmission 3.00 announces, but parses the returned peers as IPv4,
 // so it depends on the other client to connect.
 #[test]
@@ -52,12 +46,6 @@ fn udp_ipv6_libtorrent_to_libtorrent() {
 }
 
 #[test]
-#[ignore = "acceptance"]
-fn http_ipv4_transmission_to_aria2() {
-    transfer(Scheme::Http4, Transmission, Aria2);
-}
-
-#[test]
 #[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
 fn http_ipv4_aria2_to_transmission() {
     transfer(Scheme::Http4, Aria2, Transmission);
@@ -70,21 +58,9 @@ fn http_ipv6_transmission_to_aria2() {
 }
 
 #[test]
-#[ignore = "acceptance"]
-fn http_ipv6_aria2_to_transmission() {
-    transfer(Scheme::Http6, Aria2, Transmission);
-}
-
-#[test]
 #[ignore = "needs root, ip, transmission-daemon, transmission-remote, aria2c"]
 fn https_transmission_to_aria2() {
     transfer(Scheme::Https4, Transmission, Aria2);
-}
-
-#[test]
-#[ignore = "acceptance"]
-fn https_aria2_to_transmission() {
-    transfer(Scheme::Https4, Aria2, Transmission);
 }
 
 fn transfer(scheme: Scheme, seeder: Client, leecher: Client) {

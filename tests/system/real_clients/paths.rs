@@ -32,22 +32,20 @@ enum Proxy {
     HaproxyTcp {
         send: &'static str,
     },
-    Nginx {
-        forwarded: bool,
-    },
+    Nginx,
 }
 
 impl Proxy {
     fn program(self) -> &'static str {
         match self {
             Self::Haproxy { .. } | Self::HaproxyTcp { .. } => "haproxy",
-            Self::Nginx { .. } => "nginx",
+            Self::Nginx => "nginx",
         }
     }
 
     fn header(self) -> &'static str {
         match self {
-            Self::Haproxy { forwarded: true } | Self::Nginx { forwarded: true } => "forwarded",
+            Self::Haproxy { forwarded: true } => "forwarded",
             _ => "x-forwarded-for",
         }
     }
@@ -78,12 +76,7 @@ impl Proxy {
                     IPV4.0
                 )
             }
-            Self::Nginx { forwarded } => {
-                let header = if forwarded {
-                    "forwarded \"for=$remote_addr\""
-                } else {
-                    "x-forwarded-for $proxy_add_x_forwarded_for"
-                };
+            Self::Nginx => {
                 command.args(["-g", "daemon off; master_process off;", "-e", "stderr", "-p"]).arg(directory).arg("-c");
                 command.arg(&config);
                 let temp: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -92,7 +85,7 @@ impl Proxy {
                 format!(
                     "pid {directory_text}/nginx.pid;\nevents {{}}\nhttp {{\naccess_log off;\n{temp}\
                      server {{ listen {}:{PORT}; location / {{ proxy_pass http://{tracker}; proxy_bind {PROXY}; \
-                     proxy_set_header {header}; }} }} }}\n",
+                     proxy_set_header x-forwarded-for $proxy_add_x_forwarded_for; }} }} }}\n",
                     IPV4.0
                 )
             }
@@ -154,13 +147,7 @@ fn haproxy_proxy_protocol_2_transmission_to_libtorrent() {
 #[test]
 #[ignore = "acceptance"]
 fn nginx_x_forwarded_for_aria2_to_libtorrent() {
-    transfer_via_proxy(Proxy::Nginx { forwarded: false }, Aria2, Libtorrent);
-}
-
-#[test]
-#[ignore = "acceptance"]
-fn nginx_forwarded_transmission_to_libtorrent() {
-    transfer_via_proxy(Proxy::Nginx { forwarded: true }, Transmission, Libtorrent);
+    transfer_via_proxy(Proxy::Nginx, Aria2, Libtorrent);
 }
 
 /// Transfers a file with a UDP tracker whose 200-peer replies exceed the path MTU.

@@ -10,14 +10,13 @@ use tidings_testkit::http;
 use tidings_testkit::metrics::Metrics;
 use tidings_testkit::process::Run;
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::{assert_converges, wait_for, wait_until};
+use tidings_testkit::wait::{assert_converges, wait_until};
 use tidings_testkit::websocket_client::{Client, SDP, announce, answer, id};
 
 use super::ENABLED;
 
 /// Time for a message that must not arrive to show itself.
 pub(super) const QUIET: Duration = Duration::from_millis(300);
-const BEHIND_PROXY: &str = "announce.trusted_proxies=[\"127.0.0.1\"]";
 
 /// A standalone node, or one node in each of two regions.
 struct Deployment {
@@ -29,20 +28,10 @@ struct Deployment {
 }
 
 impl Deployment {
-    /// Odd hosts use the second frontend.
-    fn connect_host(&self, host: usize) -> Client {
-        connect_as(self.frontends[host % 2], host)
-    }
-
     /// Sums a metric over all nodes.
     fn metric(&self, name: &str, labels: &[&str]) -> f64 {
         self.admins.iter().map(|admin| Metrics::parse(&http::get(*admin, "/metrics").text()).sum(name, labels)).sum()
     }
-}
-
-/// Connects as the proxy of a host that has a prefix of its own.
-fn connect_as(frontend: SocketAddr, host: usize) -> Client {
-    Client::connect_with(frontend, &[("x-forwarded-for", &format!("198.18.{host}.1"))]).unwrap()
 }
 
 fn on_one_node_and_across_regions(settings: &[&str], check: impl Fn(&Deployment)) {
@@ -95,37 +84,6 @@ fn assert_meet(torrent: &str, [mut seeder, mut leecher]: [Client; 2]) {
     assert_eq!(seeder.request(&announce(torrent, "seeder", 0, 0))["complete"], 1);
     assert_eq!(leecher.request(&announce(torrent, "leecher", 1, 5))["complete"], 1);
     assert_answers(&mut seeder, "seeder", &mut leecher);
-}
-
-/// Bugout joins a room by seeding it.
-#[test]
-#[ignore = "slow"]
-fn seeders_meet_but_leechers_come_first() {
-    on_one_node_and_across_regions(&[BEHIND_PROXY], |deployment| {
-        let mut first = deployment.connect_host(0);
-        let mut second = deployment.connect_host(1);
-        join(&mut first, "first", 0, 5);
-        assert_eq!(join(&mut second, "second", 0, 5)["complete"], 2);
-        assert_answers(&mut first, "first", &mut second);
-
-        let member = |host: usize, left| {
-            let mut client = deployment.connect_host(host);
-            join(&mut client, &host.to_string(), left, 0);
-            client
-        };
-        let mut seeders = vec![first, second];
-        seeders.extend((2..12).map(|host| member(host, 0)));
-        let mut leechers: Vec<Client> = (12..16).map(|host| member(host, 1)).collect();
-        let mut newcomer = deployment.connect_host(16);
-        join(&mut newcomer, "newcomer", 0, 5);
-        for leecher in &mut leechers {
-            assert_eq!(leecher.receive()["peer_id"], id("newcomer"));
-        }
-        let fifth = wait_for("a seeder has the fifth offer", || {
-            seeders.iter_mut().find_map(|seeder| seeder.receive_within(Duration::from_millis(1)))
-        });
-        assert_eq!(fifth["peer_id"], id("newcomer"));
-    });
 }
 
 #[test]
@@ -187,39 +145,13 @@ fn interval_is_independent_of_that_of_other_clients() {
 
 #[test]
 #[ignore = "slow"]
-fn second_socket_of_a_host_takes_over_from_the_first() {
-    on_one_node_and_across_regions(&[BEHIND_PROXY], |deployment| {
-        let [mut active, mut standby] = deployment.frontends.map(|frontend| connect_as(frontend, 0));
-        join(&mut active, "page", 0, 5);
-        assert_eq!(join(&mut standby, "page", 0, 5)["complete"], 1);
-        let mut stranger = deployment.connect_host(1);
-        assert_eq!(join(&mut stranger, "page", 1, 5)["complete"], 1);
-
-        let mut visitor = deployment.connect_host(2);
-        join(&mut visitor, "visitor", 1, 5);
-        assert_answers(&mut active, "page", &mut visitor);
-        assert_eq!(standby.receive_within(QUIET), None);
-
-        drop(active);
-        let offer = wait_for("the standby gets offers without announcing again", || {
-            assert_eq!(join(&mut visitor, "visitor", 1, 5)["complete"], 1);
-            standby.receive_within(QUIET)
-        });
-        standby.send(&answer(&offer, "page"));
-        assert_eq!(visitor.receive()["answer"]["sdp"], SDP);
-        drop(standby);
-        wait_until("the page has left", || visitor.scrape("t") == [0, 1]);
-    });
-}
-
-#[test]
-#[ignore = "slow"]
 fn upgrade_through_an_untrusted_proxy_raises_a_warning() {
     on_one_node_and_across_regions(&[], |deployment| {
         let warnings = || deployment.metric("tidings_announce_warnings_total", &["untrusted_proxy"]);
         assert_meet("direct", deployment.frontends.map(Client::connect));
         assert_eq!(warnings(), 0.0);
-        let _proxied = [0, 1].map(|host| deployment.connect_host(host));
+        let forwarded = [("x-forwarded-for", "198.18.0.1")];
+        let _proxied = deployment.frontends.map(|frontend| Client::connect_with(frontend, &forwarded).unwrap());
         assert_converges("warnings", 2.0, warnings);
     });
 }

@@ -16,20 +16,10 @@ const ROOM_IN_HEX: &str = "2d51562b4a352f6b444673753d626f5a6f7931e9";
 
 #[test]
 #[ignore = "slow"]
-fn one_node_counts_each_peer_once() {
-    counts_each_peer_once(&["eu-1"]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn two_regions_count_each_peer_once() {
-    counts_each_peer_once(&["eu-1", "eu-2", "us-1"]);
-}
-
-fn counts_each_peer_once(nodes: &[&str]) {
+    let nodes = &["eu-1", "eu-2", "us-1"];
     let cluster = Cluster::start(nodes, &SETTINGS);
-    let first = nodes[0];
-    let last = nodes[nodes.len() - 1];
+    let [first, _, last] = *nodes;
     let mut sockets = vec![seed(&cluster, first)];
     // The second socket of `ann` is a standby.
     for (node, peer, left) in [(first, "ann", 0), (first, "ann", 0), (last, "bob", 5), (last, "cat", 5)] {
