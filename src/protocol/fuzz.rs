@@ -2,9 +2,8 @@
 //!
 //! Not part of the API. They live in this crate so that `fuzz/` can build them without the server.
 
-use crate::bencode::Value;
 use crate::query::{AnnounceQuery, ScrapeQuery};
-use crate::{Family, Torrent, udp};
+use crate::{Family, Torrent, client, udp};
 
 /// Valid requests round-trip, and error replies are no longer than the request.
 pub fn udp_request(datagram: &[u8]) {
@@ -54,40 +53,9 @@ pub fn http_query(query: &[u8]) {
     }
 }
 
-/// Accepted input is canonical: encoding the value reproduces it.
+/// The readers of torrents and of HTTP responses may fail, but must not panic.
 pub fn bencode(input: &[u8]) {
-    // These may fail, but must not panic.
     let _ = Torrent::decode(input).or(Torrent::parse(&String::from_utf8_lossy(input)));
-    if let Ok(value) = crate::bencode::parse(input) {
-        let mut out = Vec::new();
-        write(&mut out, &value);
-        assert_eq!(out, input);
-    }
-}
-
-fn write(out: &mut Vec<u8>, value: &Value<'_>) {
-    match value {
-        Value::Int(int) => out.extend(format!("i{int}e").bytes()),
-        Value::Bytes(bytes) => write_bytes(out, bytes),
-        Value::List(values) => {
-            out.push(b'l');
-            for value in values {
-                write(out, value);
-            }
-            out.push(b'e');
-        }
-        Value::Dict(entries) => {
-            out.push(b'd');
-            for (key, value) in entries {
-                write_bytes(out, key);
-                write(out, value);
-            }
-            out.push(b'e');
-        }
-    }
-}
-
-fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend(format!("{}:", bytes.len()).bytes());
-    out.extend_from_slice(bytes);
+    let _ = client::read_announce(input);
+    let _ = client::read_scrape(input);
 }

@@ -1,22 +1,22 @@
 //! Bencode (BEP 3): writers for HTTP tracker responses, and a strict parser.
 //!
 //! ```
-//! use tidings_protocol::bencode::{self, Value};
-//! use tidings_protocol::{Counts, InfoHash};
+//! use tidings_protocol::{Counts, InfoHash, bencode};
+//! use torrust_bencode::BRefAccess;
 //!
 //! let mut body = Vec::new();
 //! bencode::write_scrape(&mut body, &mut vec![(InfoHash([7; 20]), Counts { seeders: 3, ..Counts::default() })]);
 //!
 //! let reply = bencode::parse(&body)?;
-//! let seeders = reply.get("files").and_then(|files| files.get([7; 20])?.get("complete"));
-//! assert_eq!(seeders, Some(&Value::Int(3)));
+//! let swarm = bencode::get(&reply, "files").and_then(|files| bencode::get(files, [7; 20]));
+//! assert_eq!(swarm.and_then(|swarm| bencode::get(swarm, "complete")?.int()), Some(3));
 //! # Ok::<(), bencode::Error>(())
 //! ```
 
 mod reader;
 mod reply;
 
-pub use reader::{Error, MAX_DEPTH, Value, parse};
+pub use reader::{Error, get, parse};
 pub use reply::{
     AnnounceReply, RetryIn, write_announce, write_failure, write_scrape, write_scrape_begin, write_scrape_end,
     write_scrape_entry,

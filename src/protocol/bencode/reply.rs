@@ -178,8 +178,9 @@ pub fn write_scrape_end(out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use torrust_bencode::{BRefAccess, RefKind};
 
-    use super::super::{Value, parse};
+    use super::super::{get, parse};
     use super::*;
 
     const COUNTS: Counts = Counts { seeders: 3, leechers: 5, partial_seeds: 2, completed: 7 };
@@ -261,8 +262,8 @@ mod tests {
                 },
             );
             let value = parse(&out).unwrap();
-            assert_eq!(value.get("warning message"), Some(&Value::Bytes(b"this torrent is awaiting moderation")));
-            value.get("external ip").and_then(Value::as_bytes).unwrap().to_vec()
+            assert_eq!(get(&value, "warning message").unwrap().str(), Some("this torrent is awaiting moderation"));
+            get(&value, "external ip").unwrap().bytes().unwrap().to_vec()
         };
         assert_eq!(reply("192.0.2.1"), [192, 0, 2, 1]);
         assert_eq!(reply("::ffff:192.0.2.1"), [192, 0, 2, 1]);
@@ -312,9 +313,9 @@ mod tests {
             let mut out = Vec::new();
             write_scrape(&mut out, &mut swarms.iter().map(|&(hash, counts)| (InfoHash(hash), counts)).collect());
             let reply = parse(&out).unwrap();
-            let Some(Value::Dict(files)) = reply.get("files") else { panic!("no files") };
+            let files = get(&reply, "files").unwrap().dict().unwrap().to_list();
             for (hash, _) in &swarms {
-                prop_assert_eq!(files.iter().filter(|(key, _)| key == hash).count(), 1);
+                prop_assert_eq!(files.iter().filter(|(key, _)| **key == hash).count(), 1);
             }
             prop_assert!(files.len() <= swarms.len());
         }
@@ -340,14 +341,15 @@ mod tests {
             let mut out = Vec::new();
             write_announce(&mut out, &reply);
             let value = parse(&out).unwrap();
-            prop_assert_eq!(value.get("complete").and_then(Value::as_int), Some(counts.seeders.into()));
-            match value.get("peers").unwrap() {
-                Value::List(entries) => prop_assert_eq!((entries.len(), compact), (peers.len(), false)),
-                Value::Bytes(bytes) if v6 => {
+            prop_assert_eq!(get(&value, "complete").unwrap().int(), Some(counts.seeders.into()));
+            match get(&value, "peers").unwrap().kind() {
+                RefKind::List(entries) => prop_assert_eq!((entries.len(), compact), (peers.len(), false)),
+                RefKind::Bytes(bytes) if v6 => {
                     prop_assert!(bytes.is_empty() && compact);
-                    prop_assert_eq!(value.get("peers6").and_then(Value::as_bytes), Some(&list.compact[..]));
+                    prop_assert_eq!(get(&value, "peers6").unwrap().bytes(), Some(&list.compact[..]));
                 }
-                bytes => prop_assert_eq!((bytes.as_bytes(), compact), (Some(&list.compact[..]), true)),
+                RefKind::Bytes(bytes) => prop_assert_eq!((bytes, compact), (&list.compact[..], true)),
+                _ => panic!("peers is neither a list nor a string"),
             }
         }
     }

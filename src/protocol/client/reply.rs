@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::bencode::{self, Value};
+use torrust_bencode::ext::BRefAccessExt;
+use torrust_bencode::{BRefAccess, BencodeRef};
+
+use crate::bencode::{self, get};
 use crate::udp::Peers;
 use crate::{Counts, Family};
 
@@ -69,13 +72,7 @@ pub enum ReplyError {
 /// Fails if the body is not canonical bencode, has a `failure reason`, or has a missing or invalid key.
 pub fn read_announce(body: &[u8]) -> Result<AnnounceResponse<'_>, ReplyError> {
     let reply = accepted(body)?;
-    let warning = match reply.get("warning message") {
-        Some(text) => {
-            Some(String::from_utf8_lossy(text.as_bytes().ok_or(ReplyError::InvalidString("warning message"))?))
-        }
-        None => None,
-    };
-    let optional = |key| reply.get(key).is_some().then(|| count(&reply, key)).transpose();
+    let optional = |key| get(&reply, key).is_some().then(|| count(&reply, key)).transpose();
     Ok(AnnounceResponse {
         interval: count(&reply, "interval")?,
         min_interval: optional("min interval")?,
@@ -83,7 +80,7 @@ pub fn read_announce(body: &[u8]) -> Result<AnnounceResponse<'_>, ReplyError> {
         leechers: optional("incomplete")?,
         peers: compact(&reply, "peers", Family::V4)?,
         peers6: compact(&reply, "peers6", Family::V6)?,
-        warning,
+        warning: text(&reply, "warning message")?,
         stale: optional("tracker stale")?.is_some_and(|stale| stale != 0),
     })
 }
@@ -94,8 +91,8 @@ pub fn read_announce(body: &[u8]) -> Result<AnnounceResponse<'_>, ReplyError> {
 /// Fails if the body is not canonical bencode, has a `failure reason`, or lacks a key that BEP 48 requires.
 pub fn read_scrape(body: &[u8]) -> Result<Vec<([u8; 20], Counts)>, ReplyError> {
     let reply = accepted(body)?;
-    let Some(Value::Dict(files)) = reply.get("files") else { return Err(ReplyError::Missing("files")) };
-    let read = |(key, file): &(&[u8], Value<'_>)| {
+    let files = get(&reply, "files").and_then(BencodeRef::dict).ok_or(ReplyError::Missing("files"))?;
+    let read = |(key, file): (&&[u8], &BencodeRef<'_>)| {
         let info_hash = (*key).try_into().map_err(|_| ReplyError::NoInfoHash(key.len()))?;
         let counts = Counts {
             seeders: count(file, "complete")?,
@@ -105,29 +102,32 @@ pub fn read_scrape(body: &[u8]) -> Result<Vec<([u8; 20], Counts)>, ReplyError> {
         };
         Ok((info_hash, counts))
     };
-    files.iter().map(read).collect()
+    files.to_list().into_iter().map(read).collect()
 }
 
 /// Parses a body and turns a `failure reason` into an error.
-fn accepted(body: &[u8]) -> Result<Value<'_>, ReplyError> {
+fn accepted(body: &[u8]) -> Result<BencodeRef<'_>, ReplyError> {
     let reply = bencode::parse(body)?;
-    match reply.get("failure reason") {
+    match text(&reply, "failure reason")? {
         None => Ok(reply),
-        Some(reason) => {
-            let reason = reason.as_bytes().ok_or(ReplyError::InvalidString("failure reason"))?;
-            Err(ReplyError::Rejected(String::from_utf8_lossy(reason).into_owned()))
-        }
+        Some(reason) => Err(ReplyError::Rejected(reason.into_owned())),
     }
 }
 
-fn count(value: &Value<'_>, key: &'static str) -> Result<u32, ReplyError> {
-    let int = value.get(key).ok_or(ReplyError::Missing(key))?;
-    int.as_int().and_then(|int| u32::try_from(int).ok()).ok_or(ReplyError::InvalidCount(key))
+fn text<'a>(reply: &BencodeRef<'a>, key: &'static str) -> Result<Option<Cow<'a, str>>, ReplyError> {
+    let Some(value) = get(reply, key) else { return Ok(None) };
+    let bytes = value.bytes_ext().ok_or(ReplyError::InvalidString(key))?;
+    Ok(Some(String::from_utf8_lossy(bytes)))
 }
 
-fn compact<'a>(reply: &Value<'a>, key: &'static str, family: Family) -> Result<Option<Peers<'a>>, ReplyError> {
-    let Some(value) = reply.get(key) else { return Ok(None) };
-    let bytes = value.as_bytes().ok_or(ReplyError::NotCompact(key))?;
+fn count(value: &BencodeRef<'_>, key: &'static str) -> Result<u32, ReplyError> {
+    let int = get(value, key).ok_or(ReplyError::Missing(key))?;
+    int.int().and_then(|int| u32::try_from(int).ok()).ok_or(ReplyError::InvalidCount(key))
+}
+
+fn compact<'a>(reply: &BencodeRef<'a>, key: &'static str, family: Family) -> Result<Option<Peers<'a>>, ReplyError> {
+    let Some(value) = get(reply, key) else { return Ok(None) };
+    let bytes = value.bytes_ext().ok_or(ReplyError::NotCompact(key))?;
     let stride = family.stride();
     Peers::from_compact(family, bytes).map(Some).ok_or(ReplyError::Stride { key, len: bytes.len(), stride })
 }

@@ -1,10 +1,12 @@
 //! Announces and scrapes.
 
+use tidings_protocol::client::read_scrape;
 use tidings_protocol::{Counts, InfoHash, bencode};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::http::{Connection, Reply};
 use tidings_tracker::access::{FileLists, TorrentList};
 use tidings_tracker::router::FullScrapeError;
+use torrust_bencode::BRefAccess;
 
 use super::harness::{HASH, Tracker, context, options};
 
@@ -281,10 +283,10 @@ fn scrapes_count_one_or_many_swarms() {
     let other = "a".repeat(20);
     let reply = client.get(&format!("/scrape?info_hash={other}&info_hash={HASH}&info_hash={other}"));
     let parsed = bencode::parse(&reply.body).unwrap();
-    let files = parsed.get("files").unwrap();
+    let files = bencode::get(&parsed, "files").unwrap();
     let hash: InfoHash = "123456789abcdef123456789abcdef123456789a".parse().unwrap();
-    assert_eq!(files.get(hash.0).unwrap().get("complete").unwrap().as_int(), Some(1));
-    assert_eq!(files.get(&other).unwrap().get("complete").unwrap().as_int(), Some(0));
+    assert_eq!(bencode::get(bencode::get(files, hash.0).unwrap(), "complete").unwrap().int(), Some(1));
+    assert_eq!(bencode::get(bencode::get(files, &other).unwrap(), "complete").unwrap().int(), Some(0));
 }
 
 #[test]
@@ -323,9 +325,7 @@ fn streams_full_scrape_when_enabled() {
     let tracker = Tracker::with(context);
     let mut client = tracker.connect();
     let body = client.full_scrape("").unwrap().body;
-    let parsed = bencode::parse(&body).unwrap();
-    let bencode::Value::Dict(files) = parsed.get("files").unwrap() else { panic!() };
-    assert_eq!(files.len(), 10_000);
+    assert_eq!(read_scrape(&body).unwrap().len(), 10_000);
 }
 
 #[test]

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use socket2::Socket;
-use tidings_protocol::{Announce, Event, InfoHash, PeerAddr, bencode};
+use tidings_protocol::client::read_scrape;
+use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::http::{self, Connection};
 use tidings_testkit::route::Route;
@@ -148,7 +149,5 @@ fn request_unread(tracker: SocketAddr) -> TcpStream {
 /// Number of swarms in a full scrape; `None` if it fails or is truncated.
 fn files(client: &mut Connection) -> Option<usize> {
     let body = client.full_scrape("")?.body;
-    let parsed = bencode::parse(&body).ok()?;
-    let bencode::Value::Dict(files) = parsed.get("files")? else { panic!() };
-    Some(files.len())
+    Some(read_scrape(&body).ok()?.len())
 }

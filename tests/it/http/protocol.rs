@@ -115,8 +115,7 @@ fn trap_33_accepts_100_hash_scrape() {
     let tracker = Tracker::new();
     let hashes: String = (0..100).map(|n| format!("info_hash={}%{n:02X}&", "%FF".repeat(19))).collect();
     let reply = tracker.get(&format!("/scrape?{hashes}"));
-    let parsed = tidings_protocol::bencode::parse(&reply.body).unwrap();
-    let tidings_protocol::bencode::Value::Dict(files) = parsed.get("files").unwrap() else { panic!() };
+    let files = tidings_protocol::client::read_scrape(&reply.body).unwrap();
     assert_eq!(files.len(), 100);
 }
 

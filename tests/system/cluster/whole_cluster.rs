@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use tidings_protocol::bencode::{self, Value};
+use tidings_protocol::client::read_scrape;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http::{self, Connection};
 use tidings_testkit::wait::assert_converges;
@@ -24,10 +24,8 @@ fn announce(node: SocketAddr, torrent: u8, client: &str, rest: &str) -> http::Re
 /// Uses HTTP/1.0, so that the body is not chunked.
 fn full_scrape(node: SocketAddr, client: &str) -> BTreeSet<u8> {
     let body = &Connection::open(node).full_scrape(&format!("x-forwarded-for: {client}\r\n")).unwrap().body;
-    match bencode::parse(body).unwrap().get("files") {
-        Some(Value::Dict(files)) => files.iter().map(|(info_hash, _)| info_hash[0]).collect(),
-        _ => panic!("{}", body.escape_ascii()),
-    }
+    let files = read_scrape(body).unwrap_or_else(|error| panic!("{error}: {}", body.escape_ascii()));
+    files.iter().map(|(info_hash, _)| info_hash[0]).collect()
 }
 
 fn torrents(node: SocketAddr) -> u64 {
