@@ -60,15 +60,6 @@ pub fn parse_head(input: &[u8]) -> Result<Option<Head>, HeadError> {
     Ok(Some(Head { keep_alive, body, total: length.map(|length| body + length) }))
 }
 
-/// The value of the first header with this name in a head that [`parse_head`] found complete.
-pub fn header<'a>(input: &'a [u8], name: &str) -> Option<&'a str> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-    let mut response = Response::new(&mut headers);
-    response.parse(input).ok()?;
-    let header = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-    std::str::from_utf8(header.value).ok().map(str::trim)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,7 +72,6 @@ mod tests {
         }
         let parsed = parse_head(head).unwrap().unwrap();
         assert_eq!(parsed, Head { keep_alive: true, body: head.len(), total: Some(head.len() + 5) });
-        assert_eq!((header(head, "x-node"), header(head, "x")), (Some("eu-1"), None));
         assert!(!parse_head(b"HTTP/1.0 200 OK\r\n\r\n").unwrap().unwrap().keep_alive);
         assert!(!parse_head(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n").unwrap().unwrap().keep_alive);
         for (bad, text) in [

@@ -1,15 +1,25 @@
 //! A sequential HTTP/1.1 client with optional TLS.
 
-use std::io;
+use std::error::Error;
+use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::{io, iter};
 
+use futures_util::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
+use hyper::{HeaderMap, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::head::{Head, HeadError, header, parse_head};
+use super::head::HeadError;
 use super::tls::Tls;
 
 /// Far more than an announce response needs.
@@ -19,6 +29,9 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// The sender of requests, and the half that does their I/O while it is polled.
+type Connection = (http1::SendRequest<String>, http1::Connection<TokioIo<Box<dyn Stream>>, String>);
 
 /// A connection to one tracker, reopened when the tracker closes it between requests.
 ///
@@ -41,11 +54,10 @@ pub struct HttpClient {
     tls: Option<Tls>,
     /// Sent first on every connection, before the TLS handshake.
     preface: &'static [u8],
-    /// CRLF-terminated header lines.
-    headers: String,
+    headers: Vec<(String, String)>,
     local: Option<IpAddr>,
-    stream: Option<Box<dyn Stream>>,
-    /// The stream has already carried a response.
+    connection: Option<Connection>,
+    /// The connection has already carried a response.
     reused: bool,
     certificates: Vec<CertificateDer<'static>>,
     expired: Option<u64>,
@@ -54,8 +66,8 @@ pub struct HttpClient {
 /// A response with status 200.
 #[derive(Debug)]
 pub struct HttpReply {
-    input: Vec<u8>,
-    body: usize,
+    headers: HeaderMap,
+    body: Vec<u8>,
 }
 
 /// An HTTP request failed.
@@ -67,35 +79,54 @@ pub enum HttpError {
     /// The TLS handshake failed.
     #[error("TLS: {0}")]
     Tls(io::Error),
-    /// The status line or headers are unusable.
+    /// The target or a header has a character that HTTP does not allow.
+    #[error("invalid request: {0}")]
+    Request(#[from] hyper::http::Error),
+    /// The response is not valid HTTP/1.
+    #[error("not an HTTP response: {0}")]
+    Malformed(hyper::Error),
+    /// The status or the headers are unusable.
     #[error(transparent)]
     Head(#[from] HeadError),
-    /// The server closed the connection without sending anything.
+    /// The server closed the connection before the headers were complete.
     #[error("connection closed without a response")]
     Closed,
-    /// The server closed the connection before the response was complete.
+    /// The server closed the connection before the body was complete.
     #[error("truncated response")]
     Truncated,
     /// This many bytes follow the body declared by `Content-Length`.
     #[error("{0} trailing bytes after the response")]
     Trailing(usize),
-    /// The response exceeds 64 KiB.
+    /// The body exceeds 64 KiB.
     #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
     TooLong,
+}
+
+impl From<hyper::Error> for HttpError {
+    fn from(error: hyper::Error) -> Self {
+        let mut causes = iter::successors(error.source(), |&cause| cause.source());
+        match causes.find_map(|cause| cause.downcast_ref::<io::Error>()) {
+            Some(cause) if cause.kind() != io::ErrorKind::UnexpectedEof => {
+                Self::Io(io::Error::new(cause.kind(), cause.to_string()))
+            }
+            None if error.is_parse() => Self::Malformed(error),
+            _ => Self::Closed,
+        }
+    }
 }
 
 impl HttpClient {
     /// Creates an unconnected client. `authority` is the `Host` header; `tls` selects HTTPS.
     pub fn new(addr: SocketAddr, authority: &str, tls: Option<Tls>) -> Self {
-        let headers =
-            format!("Host: {authority}\r\nUser-Agent: {}\r\n", concat!("tidings/", env!("CARGO_PKG_VERSION")));
+        let agent = concat!("tidings/", env!("CARGO_PKG_VERSION"));
+        let headers = vec![(HOST.to_string(), authority.to_owned()), (USER_AGENT.to_string(), agent.to_owned())];
         Self {
             addr,
             tls,
             preface: b"",
             headers,
             local: None,
-            stream: None,
+            connection: None,
             reused: false,
             certificates: Vec::new(),
             expired: None,
@@ -109,7 +140,7 @@ impl HttpClient {
 
     /// Adds a header to all subsequent requests.
     pub fn add_header(&mut self, name: &str, value: &str) {
-        self.headers += &format!("{name}: {value}\r\n");
+        self.headers.push((name.to_owned(), value.to_owned()));
     }
 
     /// The local address, once connected.
@@ -137,7 +168,7 @@ impl HttpClient {
         stream.write_all(self.preface).await?;
         self.local = Some(stream.local_addr()?.ip());
         self.reused = false;
-        self.stream = Some(match &self.tls {
+        let stream: Box<dyn Stream> = match &self.tls {
             None => Box::new(stream),
             Some(tls) => {
                 let connector = TlsConnector::from(tls.config.clone());
@@ -148,7 +179,8 @@ impl HttpClient {
                 self.certificates = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
                 Box::new(stream)
             }
-        });
+        };
+        self.connection = Some(http1::handshake(TokioIo::new(stream)).await?);
         Ok(())
     }
 
@@ -158,29 +190,42 @@ impl HttpClient {
     /// Fails on I/O and TLS errors, a status other than 200, and malformed or oversized responses.
     pub async fn get(&mut self, target: &[u8]) -> Result<HttpReply, HttpError> {
         // Taken out, so that a dropped request closes its connection.
-        if let Some(stream) = self.stream.take() {
+        if let Some(connection) = self.connection.take() {
             let reused = self.reused;
-            match self.send(stream, target).await {
+            match self.send(connection, target).await {
                 // A tracker may close an idle connection at any time: retry once, as HTTP clients do.
                 Err(HttpError::Closed | HttpError::Io(_)) if reused => {}
                 result => return result,
             }
         }
         self.connect().await?;
-        let stream = self.stream.take().ok_or(HttpError::Closed)?;
-        self.send(stream, target).await
+        let connection = self.connection.take().ok_or(HttpError::Closed)?;
+        self.send(connection, target).await
     }
 
-    async fn send(&mut self, mut stream: Box<dyn Stream>, target: &[u8]) -> Result<HttpReply, HttpError> {
-        let request = [b"GET ", target, b" HTTP/1.1\r\n", self.headers.as_bytes(), b"\r\n"].concat();
-        stream.write_all(&request).await?;
-        stream.flush().await?;
-        let (reply, keep_alive) = read(&mut stream).await?;
-        if keep_alive {
-            self.stream = Some(stream);
-            self.reused = true;
-        }
-        Ok(reply)
+    /// Sends one request, and keeps the connection if it stays open. The future is boxed, so that hyper's client is
+    /// compiled only in this crate.
+    fn send<'a>(&'a mut self, connection: Connection, target: &'a [u8]) -> BoxFuture<'a, Result<HttpReply, HttpError>> {
+        let (mut sender, mut driver) = connection;
+        Box::pin(async move {
+            let request =
+                self.headers.iter().fold(Request::get(target), |request, (name, value)| request.header(name, value));
+            let response = sender.send_request(request.body(String::new())?);
+            let mut reply = pin!(async { read(response.await?).await });
+            tokio::select! {
+                biased;
+                // hyper gives up the connection if bytes follow the response. Its other errors also reach `reply`.
+                _ = poll_fn(|cx| driver.poll_without_shutdown(cx)) => {}
+                reply = &mut reply => {
+                    self.connection = reply.is_ok().then_some((sender, driver));
+                    self.reused = true;
+                    return reply;
+                }
+            }
+            let trailing = driver.into_parts().read_buf.len();
+            let reply = reply.await?;
+            if trailing == 0 { Ok(reply) } else { Err(HttpError::Trailing(trailing)) }
+        })
     }
 }
 
@@ -194,42 +239,98 @@ fn expired(error: &io::Error) -> Option<u64> {
     }
 }
 
-/// Reads one response; true if the connection can carry another one.
-async fn read(stream: &mut Box<dyn Stream>) -> Result<(HttpReply, bool), HttpError> {
-    let mut input = Vec::new();
-    loop {
-        let ended = match stream.read_buf(&mut input).await {
-            Ok(len) => len == 0,
-            // Many servers close without a TLS close_notify; a truncated response is found below.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
-            Err(error) => return Err(error.into()),
-        };
-        if input.len() > MAX_RESPONSE_BYTES {
+/// Reads a response, unless some BitTorrent clients could not use it.
+async fn read(response: Response<Incoming>) -> Result<HttpReply, HttpError> {
+    let (head, mut frames) = response.into_parts();
+    if head.status != StatusCode::OK {
+        return Err(HeadError::Status(head.status.as_u16()).into());
+    }
+    if let Some(encoding) = head.headers.get(TRANSFER_ENCODING) {
+        return Err(HeadError::Encoding(String::from_utf8_lossy(encoding.as_bytes()).into_owned()).into());
+    }
+    let mut body = Vec::new();
+    while let Some(frame) = frames.frame().await {
+        match frame.map_err(HttpError::from) {
+            Ok(frame) => body.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Err(HttpError::Closed) if head.headers.contains_key(CONTENT_LENGTH) => return Err(HttpError::Truncated),
+            // Many servers end such a body without a TLS close_notify.
+            Err(HttpError::Closed) => break,
+            Err(error) => return Err(error),
+        }
+        if body.len() > MAX_RESPONSE_BYTES {
             return Err(HttpError::TooLong);
         }
-        match parse_head(&input)? {
-            Some(Head { body, total: None, .. }) if ended => return Ok((HttpReply { input, body }, false)),
-            Some(Head { total: Some(total), .. }) if input.len() > total => {
-                return Err(HttpError::Trailing(input.len() - total));
-            }
-            Some(Head { keep_alive, body, total: Some(total) }) if input.len() == total => {
-                return Ok((HttpReply { input, body }, keep_alive && !ended));
-            }
-            _ if ended && input.is_empty() => return Err(HttpError::Closed),
-            _ if ended => return Err(HttpError::Truncated),
-            _ => {}
-        }
     }
+    Ok(HttpReply { headers: head.headers, body })
 }
 
 impl HttpReply {
     /// The raw response body, normally bencoded.
     pub fn body(&self) -> &[u8] {
-        &self.input[self.body..]
+        &self.body
     }
 
     /// The value of the first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        header(&self.input[..self.body], name)
+        self.headers.get(name)?.to_str().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Node: eu-1\r\n\r\nde";
+
+    /// Returns a client whose server answers `per_connection` requests on each of its `connections`, and closes it.
+    async fn client(response: String, connections: usize, per_connection: usize) -> HttpClient {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            for _ in 0..connections {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                for _ in 0..per_connection {
+                    let mut request = Vec::new();
+                    while !request.ends_with(b"\r\n\r\n") {
+                        request.push(stream.read_u8().await.unwrap());
+                    }
+                    assert!(request.starts_with(b"GET /announce?a=%00 HTTP/1.1\r\nhost: t.example\r\n"));
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        HttpClient::new(addr, "t.example", None)
+    }
+
+    #[tokio::test]
+    async fn reuses_a_connection_and_reopens_a_closed_one() {
+        let until_closed = "HTTP/1.0 200 OK\r\nX-Node: eu-1\r\n\r\nde";
+        for (response, connections, per_connection) in [(OK, 1, 4), (OK, 2, 2), (OK, 4, 1), (until_closed, 4, 1)] {
+            let mut client = client(response.into(), connections, per_connection).await;
+            for _ in 0..4 {
+                let reply = client.get(b"/announce?a=%00").await.unwrap();
+                assert_eq!((reply.body(), reply.header("x-node")), (&b"de"[..], Some("eu-1")));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn rejects_what_some_clients_cannot_use() {
+        for (response, text) in [
+            (String::new(), "connection closed without a response"),
+            ("garbage\r\n\r\n".into(), "not an HTTP response"),
+            (OK.replace("200 OK", "503 Busy"), "HTTP status 503"),
+            (OK.replace("Content-Length: 2", "Transfer-Encoding: chunked"), "Transfer-Encoding: chunked"),
+            (OK.replace(": 2", ": 3"), "truncated response"),
+            (format!("{OK}x"), "1 trailing bytes"),
+            (format!("{OK}x").replace("1.1", "1.0"), "1 trailing bytes"),
+            (format!("HTTP/1.0 200 OK\r\n\r\n{}", "x".repeat(MAX_RESPONSE_BYTES + 1)), "response exceeds"),
+        ] {
+            let error = client(response, 1, 1).await.get(b"/announce?a=%00").await.unwrap_err().to_string();
+            assert!(error.starts_with(text), "{text}: {error}");
+        }
     }
 }

@@ -33,7 +33,7 @@ mod tls;
 mod udp;
 mod url;
 
-pub use head::{Head, HeadError, header, parse_head};
+pub use head::{Head, HeadError, parse_head};
 pub use http::{HttpClient, HttpError, HttpReply};
 pub use reply::{AnnounceResponse, ReplyError, read_announce, read_scrape};
 pub use request::{AnnounceParams, announce_target, announce_target_with_counters, scrape_target, url_data};

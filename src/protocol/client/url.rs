@@ -1,8 +1,10 @@
 //! Announce URL parsing.
 
-use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 use std::{fmt, io};
+
+use url::Url;
 
 /// The transport of an announce URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,25 +67,17 @@ impl FromStr for TrackerUrl {
         };
         let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
         let invalid = || UrlError::Host(authority.to_owned());
-        let (host, port) = match authority.strip_prefix('[') {
-            Some(inner) => {
-                let (host, port) = inner.split_once(']').ok_or_else(invalid)?;
-                host.parse::<Ipv6Addr>().map_err(|_| invalid())?;
-                (host, if port.is_empty() { None } else { Some(port.strip_prefix(':').ok_or_else(invalid)?) })
-            }
-            None => authority.split_once(':').map_or((authority, None), |(host, port)| (host, Some(port))),
-        };
-        let is_host =
-            |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_') || (authority.starts_with('[') && c == ':');
-        if host.is_empty() || !host.chars().all(is_host) {
+        // `Url` would also accept a user name, an empty port and more punctuation.
+        if authority.ends_with(':') || authority.contains(|c: char| !c.is_alphanumeric() && !".-_:[]".contains(c)) {
             return Err(invalid());
         }
-        let port = match (port, scheme) {
-            (Some(port), _) => port.parse().ok().filter(|port| *port != 0).ok_or_else(invalid)?,
-            (None, Scheme::Udp) => return Err(UrlError::NoPort),
-            (None, Scheme::Http) => 80,
-            (None, Scheme::Https) => 443,
-        };
+        // The path is left out, because `Url` would normalise it.
+        let origin = Url::parse(&text[..text.len() - path.len()]).map_err(|_| invalid())?;
+        let host = origin.host_str().ok_or_else(invalid)?.trim_matches(['[', ']']);
+        let port = origin.port_or_known_default().ok_or(UrlError::NoPort)?;
+        if port == 0 {
+            return Err(invalid());
+        }
         if path.contains(|c: char| !c.is_ascii_graphic() || c == '#') {
             return Err(UrlError::Path);
         }
