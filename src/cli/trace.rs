@@ -222,7 +222,8 @@ fn show_trace(common: &Common, report: &TraceReport) -> Result<(), Failure> {
     let TraceReport { trace, spans, dropped_spans, missing, retention_disabled } = report;
     let mut joined = trace_tree::join(spans, trace);
     if let Some(file) = &common.export {
-        let mut text = serde_json::to_vec(&otlp::export(spans)).context("cannot write OTLP JSON")?;
+        let data = otlp::export(spans).context("a node reported an invalid trace ID or span ID")?;
+        let mut text = serde_json::to_vec(&data).context("cannot write OTLP JSON")?;
         text.push(b'\n');
         files::replace(file, &text).with_context(|| format!("cannot write {}", file.display()))?;
     }
