@@ -150,18 +150,6 @@ impl AccessLists {
         Some(format!("it is in acl.blocked_networks_file, which covers {network}"))
     }
 
-    /// Whether [`Self::permits`] can return `false`.
-    #[inline]
-    pub(crate) fn filters_torrents(&self) -> bool {
-        !matches!(self.files.torrents, TorrentList::Off) || !self.replicated.denied.is_empty()
-    }
-
-    /// Prefetches the filter words that [`Self::permits`] reads, so that the cache misses of a batch overlap.
-    pub fn prefetch(&self, info_hashes: &[InfoHash]) {
-        self.files.torrents.prefetch(info_hashes);
-        self.replicated.denied.prefetch(info_hashes);
-    }
-
     /// Whether the peer id has no blocked prefix. `peer_id` is called only if any prefix is blocked.
     #[inline]
     pub(crate) fn permits_peer_id(&self, peer_id: impl FnOnce() -> Option<[u8; 20]>) -> bool {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use itertools::Itertools;
 use serde_bytes::ByteArray;
 use tidings_protocol::InfoHash;
 
@@ -137,8 +138,7 @@ impl Layer {
     /// Combines this layer with the one above it.
     fn merged(&self, above: &Self, is_lowest: bool) -> Self {
         let merge = |below: &InfoHashes, without: &InfoHashes, above: &InfoHashes| {
-            let left = below.iter().filter(|hash| !without.contains(hash));
-            InfoHashes::merged(left, above.iter(), below.len() + above.len())
+            below.iter().filter(|hash| !without.contains(hash)).merge(above.iter()).collect()
         };
         let added = merge(&self.added, &above.removed, &above.added);
         let removed =
@@ -164,13 +164,6 @@ impl LayeredHashes {
             }
         }
         false
-    }
-
-    /// Warms the cache for lookups of `hashes`.
-    pub fn prefetch(&self, hashes: &[InfoHash]) {
-        for layer in &self.layers {
-            layer.added.prefetch(hashes);
-        }
     }
 
     fn add(&mut self, hashes: Vec<InfoHash>) {

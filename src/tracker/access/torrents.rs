@@ -34,13 +34,6 @@ impl TorrentList {
         }
     }
 
-    /// Prefetches the filter words that [`Self::permits`] reads for these hashes.
-    pub fn prefetch(&self, info_hashes: &[InfoHash]) {
-        if let Self::Allow(hashes) | Self::Deny(hashes) = self {
-            hashes.prefetch(info_hashes);
-        }
-    }
-
     /// Whether requests for `info_hash` are served.
     #[inline]
     pub fn permits(&self, info_hash: &InfoHash) -> bool {

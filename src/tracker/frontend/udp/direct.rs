@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings_common::clock::Now;
 use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
 use tidings_common::task::BoxFuture;
-use tidings_protocol::{Family, InfoHash, Source, udp};
+use tidings_protocol::{Family, Source, udp};
 use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
@@ -60,8 +60,6 @@ pub struct UdpFrontend {
     polled: Polled,
     /// Announces of the current batch.
     announces: RoutedBatch,
-    /// Scratch buffer for prefetching access list entries.
-    info_hashes: Vec<InfoHash>,
     scrapes: Pool,
     authorized_announces: Pool,
     /// Samples announces for tracing.
@@ -101,7 +99,6 @@ impl UdpFrontend {
             outbox,
             receiver,
             announces: RoutedBatch::default(),
-            info_hashes: Vec::new(),
             scrapes: Pool::new(MAX_SCRAPES),
             authorized_announces: Pool::new(MAX_AUTHORIZED_ANNOUNCES),
         })
@@ -248,16 +245,6 @@ impl UdpFrontend {
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
         let handler = Handler::new(&context, now, waited, context.reply_bytes);
-        if handler.lists().filters_torrents() {
-            self.info_hashes.clear();
-            for at in datagrams.clone() {
-                let (data, _) = self.receiver.datagram(at);
-                if let Some(info_hash) = udp::announced_hash(data) {
-                    self.info_hashes.push(info_hash);
-                }
-            }
-            handler.lists().prefetch(&self.info_hashes);
-        }
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();

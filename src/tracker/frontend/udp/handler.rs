@@ -16,7 +16,7 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
 use super::repeats::Repeats;
-use crate::access::{AccessLists, Cost, Payer, RawAnnounce, Refusal};
+use crate::access::{Cost, Payer, RawAnnounce, Refusal};
 use crate::gate::{Address, AnnounceUrl, Channel, Credential, Exchange, Gate, Operation, Sender};
 use crate::outcomes::{self, TraceSlot};
 
@@ -102,10 +102,6 @@ impl<'a> Handler<'a> {
             seeks_trace: context.outcomes.watches.any(now.uptime) || context.traces.is_sample_due(now.uptime),
             gateway: context.outcomes.gateway(),
         }
-    }
-
-    pub(super) fn lists(&self) -> &AccessLists {
-        self.gate.admission().lists()
     }
 
     /// Parses, authenticates and admits a datagram from the canonical address `ip`.
