@@ -92,9 +92,9 @@ fn serve(
     control.block_on(async {
         // Installed first, so that a signal during startup causes a clean exit.
         let mut signals = Signals::new().context("cannot install signal handlers")?;
-        if let [first, others @ ..] = &config::service_links(std::env::vars_os())[..] {
-            let more = others.len();
-            tracing::info!("ignoring Kubernetes service link variables: {first} and {more} more");
+        // This is not among the `warnings`, which raise a health condition, because a pod may be unable to unset them.
+        if let Some(warning) = config::ignored_variables(std::env::vars_os()) {
+            tracing::warn!("{warning}");
         }
         let lowered = fit_connections(&mut settings, raise_descriptor_limit());
         let mut warnings = Warnings::default();

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
+use itertools::Itertools;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
@@ -11,7 +12,6 @@ use toml::{Spanned, Value};
 use super::error::{Error, Origin, Problem};
 use super::reference::{SECTIONS, Section, default_of, example_of};
 use super::sample_ratio::AUTO;
-use super::service_links::is_service_link;
 use super::suggest;
 
 /// A value for one key, with its source.
@@ -79,13 +79,12 @@ fn by_line<'i>(table: DeTable<'i>) -> Vec<(Spanned<toml::de::DeString<'i>>, Span
     entries
 }
 
-/// Parses `TIDINGS_SECTION__KEY` variables, skipping Kubernetes service links.
+/// Parses `TIDINGS_SECTION__KEY` variables. Names without `__` are left to [`ignored_variables`].
 pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Vec<Assignment>, Error> {
     let mut assignments = Vec::new();
     for (name, value) in variables {
         let name = name.to_string_lossy();
-        let is_ours = name.starts_with("TIDINGS_") && !OTHER_VARIABLES.contains(&&*name);
-        if !is_ours || is_service_link(&name, &value) {
+        if !name.starts_with("TIDINGS_") || !name.contains("__") {
             continue;
         }
         let origin = Origin::Variable(name.to_string());
@@ -98,6 +97,16 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
         assignments.push(Assignment { section, key, value: parse_value(section, key, text), origin });
     }
     Ok(assignments)
+}
+
+/// Returns one warning that names the unknown `TIDINGS_*` variables without `__`, if there are any. They are not
+/// errors, because Kubernetes and Docker set such variables for every service whose name starts with `tidings`.
+pub fn ignored_variables(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
+    let is_ignored =
+        |name: &String| name.starts_with("TIDINGS_") && !name.contains("__") && !OTHER_VARIABLES.contains(&&**name);
+    let names = variables.into_iter().map(|(name, _)| name.to_string_lossy().into_owned());
+    let names = names.filter(is_ignored).sorted().join(", ");
+    (!names.is_empty()).then(|| format!("ignoring variables that are not named TIDINGS_SECTION__KEY: {names}"))
 }
 
 /// Parses `--set section.key=value` flags.

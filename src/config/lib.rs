@@ -14,7 +14,6 @@ mod private;
 mod range;
 mod reference;
 mod sample_ratio;
-mod service_links;
 mod settings;
 mod size;
 mod suggest;
@@ -24,12 +23,12 @@ pub use capacity::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, file_to_watch, load_node};
+pub use layers::ignored_variables;
 pub use load::{load, load_text};
 pub use origins::AllowedOrigins;
 pub use private::{DonorBenefits, Donors, Private, Unit3d};
 pub use reference::{COMMON_SETTINGS, KeyDocs, SECTIONS, Section, common_file, default_file};
 pub use sample_ratio::SampleRatio;
-pub use service_links::service_links;
 pub use settings::{
     AccessMode, Ack, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,
     Replicate, Settings, Slo, Telemetry, Tls,

@@ -77,11 +77,11 @@ fn override_errors_name_their_source() {
         );
     }
     assert_eq!(
-        run(&["serve"], &[("TIDINGS_ADMIN_LISTEN", "off")]),
+        run(&["serve"], &[("TIDINGS_ADMIN__LISTN", "off")]),
         (
             2,
             String::new(),
-            "error: TIDINGS_ADMIN_LISTEN: unknown setting: did you mean TIDINGS_ADMIN__LISTEN?\n".into()
+            "error: TIDINGS_ADMIN__LISTN: unknown setting: did you mean TIDINGS_ADMIN__LISTEN?\n".into()
         )
     );
 }
@@ -199,7 +199,7 @@ fn broken_pipe_is_not_an_error() {
 }
 
 #[test]
-fn ignores_kubernetes_service_links() {
+fn warns_once_of_variables_such_as_kubernetes_service_links() {
     let links = [
         ("TIDINGS_SERVICE_HOST", "10.96.0.9"),
         ("TIDINGS_SERVICE_PORT", "6969"),
@@ -212,7 +212,10 @@ fn ignores_kubernetes_service_links() {
     ];
     let tracker = TrackerProcess::start_with(None, &[], &links);
     let log = tracker.log();
-    assert_eq!(log.lines().filter(|line| line.contains("Kubernetes service link variables")).count(), 1, "{log}");
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("ignoring variables")).collect();
+    let [warning] = warnings[..] else { panic!("{log}") };
+    assert!(warning.contains("WARN") && links.iter().all(|(name, _)| warning.contains(name)), "{log}");
+    assert!(!log.contains("10.96.0."), "{log}");
 
     let (code, _, errors) = run(&["serve"], &[&links[..], &[("TIDINGS_NOED__REGION", "eu")]].concat());
     assert!(code == 2 && errors.contains("did you mean TIDINGS_NODE__REGION?"), "{code}: {errors}");
