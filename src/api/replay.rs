@@ -105,7 +105,7 @@ impl AddAssign for ReplayCounts {
     }
 }
 
-/// Up to 32 bytes that serialize as lowercase hexadecimal digits in text formats, without allocating.
+/// Bytes that serialize as lowercase hexadecimal digits in text formats, without allocating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hex<const N: usize>(pub [u8; N]);
 
@@ -114,11 +114,7 @@ impl<const N: usize> Serialize for Hex<N> {
         if !serializer.is_human_readable() {
             return serializer.serialize_bytes(&self.0);
         }
-        let mut digits = [[0; 2]; 32];
-        for (pair, byte) in digits[..N].iter_mut().zip(self.0) {
-            *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
-        }
-        serializer.serialize_str(str::from_utf8(digits[..N].as_flattened()).map_err(serde::ser::Error::custom)?)
+        serializer.serialize_str(const_hex::Buffer::<N>::new().format(&self.0))
     }
 }
 
@@ -132,20 +128,6 @@ impl<'de, const N: usize> Deserialize<'de> for Hex<N> {
     }
 }
 
-/// The value of each ASCII digit, and 255 for other bytes. The `hex` crate branches on every digit, which costs more
-/// than the rest of an event when the digits are random.
-const DIGIT_VALUES: [u8; 256] = {
-    let mut values = [u8::MAX; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        if let Some(value) = (byte as u8 as char).to_digit(16) {
-            values[byte] = value as u8;
-        }
-        byte += 1;
-    }
-    values
-};
-
 impl<const N: usize> Visitor<'_> for Hex<N> {
     type Value = Self;
 
@@ -154,12 +136,9 @@ impl<const N: usize> Visitor<'_> for Hex<N> {
     }
 
     fn visit_str<E: Error>(mut self, text: &str) -> Result<Self, E> {
-        let mut all = 0;
-        for (byte, pair) in self.0.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
-            let [high, low] = pair.map(|digit| DIGIT_VALUES[usize::from(digit)]);
-            (*byte, all) = (high << 4 | low, all | high | low);
-        }
-        if text.len() == 2 * N && all < 16 {
+        // The `hex` crate branches on every digit, which costs more than the rest of an event when the digits are
+        // random. `const_hex` does not, but it would skip a leading `0x`.
+        if text.len() == 2 * N && const_hex::decode_to_slice(text, &mut self.0).is_ok() {
             Ok(self)
         } else {
             Err(E::custom(format_args!("expected {} hexadecimal digits", 2 * N)))
