@@ -4,14 +4,14 @@
 //! the records cannot tell one client from two, they count as one.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
 
+use foldhash::quality::FixedState;
 use tidings_protocol::Counts;
 
 use super::{Store, Swarm};
 use crate::record::{AddressFamily, Record};
 use crate::stamp::{Role, Stamp};
-use crate::{Partition, SwarmKey, mix};
+use crate::{Partition, SwarmKey};
 
 /// Maximum number of public peers in each family that are matched by port. It bounds the work of an announce.
 pub(crate) const MAX_MATCHED: usize = 32;
@@ -90,9 +90,9 @@ fn match_by_client(
     fn client<F: AddressFamily>(record: &Record<F>) -> Option<(u64, Stamp)> {
         Some((u64::from_be_bytes(F::client(&record.key)?.to_bytes()), record.stamp))
     }
-    let mut latest = HashMap::with_capacity_and_hasher(peers, BuildHasherDefault::<Mixer>::default());
+    let mut latest = HashMap::with_capacity_and_hasher(peers, FixedState::with_seed(seed));
     for (client, stamp) in ours.peers.live().filter_map(client).chain(theirs.peers.live().filter_map(client)) {
-        let known = latest.entry(client ^ seed).or_insert(stamp);
+        let known = latest.entry(client).or_insert(stamp);
         *known = stamp.max(*known);
     }
     let mut counts = Counts::default();
@@ -126,24 +126,4 @@ fn match_by_port(ours: &Swarm<impl AddressFamily>, theirs: &Swarm<impl AddressFa
     }
     // Which leechers were matched depends on the order of the records, and that differs between copies.
     Counts { partial_seeds: ours.peers.counts().partial_seeds.max(theirs.peers.counts().partial_seeds), ..counts }
-}
-
-/// Hashes a seeded `u64`, several times as fast as the default hasher.
-#[derive(Default)]
-struct Mixer(u64);
-
-impl Hasher for Mixer {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(u64::from(*byte));
-        }
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = mix(self.0 ^ number);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
 }
