@@ -1,5 +1,7 @@
 //! Membership events, derived by comparing successive member lists.
 
+use itertools::{EitherOrBoth, Itertools};
+
 use crate::membership::member::{Member, Members};
 
 /// A member state change. Changes to held partitions are too frequent to be reported.
@@ -22,24 +24,14 @@ pub(crate) enum MemberEvent {
 /// Returns the events between two member lists, sorted by node id.
 pub(crate) fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
     let mut events = Vec::new();
-    let mut before = old.0.iter().peekable();
-    let mut after = new.0.iter().peekable();
-    loop {
-        match (before.peek(), after.peek()) {
-            (None, None) => return events,
-            (Some(was), now) if now.is_none_or(|now| was.id < now.id) => {
-                events.extend(before.next().cloned().map(MemberEvent::Left));
-            }
-            (was, Some(now)) if was.is_none_or(|was| now.id < was.id) => {
-                events.extend(after.next().cloned().map(MemberEvent::Joined));
-            }
-            _ => {
-                if let (Some(was), Some(now)) = (before.next(), after.next()) {
-                    changed(was, now, &mut events);
-                }
-            }
+    for pair in old.0.iter().merge_join_by(new.0.iter(), |was, now| was.id.cmp(&now.id)) {
+        match pair {
+            EitherOrBoth::Left(was) => events.push(MemberEvent::Left(was.clone())),
+            EitherOrBoth::Right(now) => events.push(MemberEvent::Joined(now.clone())),
+            EitherOrBoth::Both(was, now) => changed(was, now, &mut events),
         }
     }
+    events
 }
 
 fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
