@@ -11,10 +11,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
+use itertools::Itertools;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::Deserialize;
+use strum::{IntoStaticStr, VariantArray};
 use tidings_common::clock::Clock;
 use tidings_protocol::client::{Scheme, TrackerUrl, UrlError};
 use tidings_telemetry::exposition::{Exposition, Format};
@@ -185,7 +187,7 @@ const MAX_TARGET_BYTES: usize = 1024;
 pub(crate) enum QueryError {
     #[error("missing target parameter; example: /probe?module=udp_announce&target=udp://HOST:PORT")]
     MissingTarget,
-    #[error("unknown module {name:?}; expected one of {}", Module::ALL.map(Module::label).join(", "))]
+    #[error("unknown module {name:?}; expected one of {}", Module::VARIANTS.iter().map(Module::into_str).join(", "))]
     UnknownModule { name: String },
     #[error("target exceeds {MAX_TARGET_BYTES} bytes")]
     TargetTooLong,
@@ -198,7 +200,8 @@ pub(crate) enum QueryError {
 }
 
 /// A kind of probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub(crate) enum Module {
     UdpAnnounce,
     HttpAnnounce,
@@ -214,27 +217,9 @@ pub(crate) enum Module {
 }
 
 impl Module {
-    const ALL: [Self; 7] = [
-        Self::UdpAnnounce,
-        Self::HttpAnnounce,
-        Self::HttpsAnnounce,
-        Self::Scrape,
-        Self::Replication,
-        Self::Dns,
-        Self::Certificate,
-    ];
-
     /// Name used in URLs and metric labels.
     pub(crate) const fn label(self) -> &'static str {
-        match self {
-            Self::UdpAnnounce => "udp_announce",
-            Self::HttpAnnounce => "http_announce",
-            Self::HttpsAnnounce => "https_announce",
-            Self::Scrape => "scrape",
-            Self::Replication => "replication",
-            Self::Dns => "dns",
-            Self::Certificate => "certificate",
-        }
+        self.into_str()
     }
 
     /// Default module for a URL scheme.
@@ -247,7 +232,7 @@ impl Module {
     }
 
     pub(crate) fn parse(name: &str) -> Result<Self, QueryError> {
-        let found = Self::ALL.into_iter().find(|module| module.label() == name);
+        let found = Self::VARIANTS.iter().copied().find(|module| module.label() == name);
         found.ok_or_else(|| QueryError::UnknownModule { name: name.to_owned() })
     }
 
@@ -287,7 +272,7 @@ mod tests {
 
     #[test]
     fn module_names_round_trip() {
-        for module in Module::ALL {
+        for &module in Module::VARIANTS {
             assert_eq!(Module::parse(module.label()).unwrap(), module);
         }
         assert!(Module::parse("icmp").unwrap_err().to_string().contains("udp_announce, http_announce"));

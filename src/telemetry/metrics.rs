@@ -13,7 +13,8 @@ pub struct Metric {
     pub help: &'static str,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Kind {
     /// A monotonically increasing count.
     Counter,
@@ -26,11 +27,7 @@ pub enum Kind {
 impl Kind {
     /// Returns the name used in `# TYPE` lines.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
+        self.into_str()
     }
 }
 

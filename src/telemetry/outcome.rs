@@ -1,7 +1,8 @@
 //! What became of a client request, in the terms that metrics, traces and lookups share.
 
 /// The type of a client request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Action {
     /// A request for a connection ID (BEP 15), or for a WebSocket.
     Connect,
@@ -24,20 +25,13 @@ impl Action {
 
     /// Returns the value of the metric label `action`, which is also the name of the request's span.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::Announce => "announce",
-            Self::Scrape => "scrape",
-            Self::Handshake => "handshake",
-            Self::Offer => "offer",
-            Self::Answer => "answer",
-            Self::Other => "other",
-        }
+        self.into_str()
     }
 }
 
 /// The class of a [`Reason`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Outcome {
     /// The client got what it asked for.
     Ok,
@@ -52,12 +46,7 @@ pub enum Outcome {
 impl Outcome {
     /// Returns the value of the metric label `outcome`.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Refused => "refused",
-            Self::Invalid => "invalid",
-            Self::Failed => "failed",
-        }
+        self.into_str()
     }
 }
 

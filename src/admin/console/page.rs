@@ -1,12 +1,14 @@
 //! Layout and navigation shared by all console pages.
 
 use maud::{Markup, html};
+use strum::{IntoStaticStr, VariantArray};
 use tidings_config::Settings;
 
 use crate::response::document;
 
 /// A page of the console.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(const_into_str)]
 pub(super) enum View {
     Overview,
     Partitions,
@@ -20,17 +22,6 @@ pub(super) enum View {
 }
 
 impl View {
-    pub(super) const ALL: [Self; 8] = [
-        Self::Overview,
-        Self::Partitions,
-        Self::Network,
-        Self::Swarms,
-        Self::Lookup,
-        Self::Users,
-        Self::Events,
-        Self::Traces,
-    ];
-
     /// The last segment of the page's path.
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -46,23 +37,14 @@ impl View {
     }
 
     const fn title(self) -> &'static str {
-        match self {
-            Self::Overview => "Overview",
-            Self::Partitions => "Partitions",
-            Self::Network => "Network",
-            Self::Swarms => "Swarms",
-            Self::Lookup => "Lookup",
-            Self::Users => "Users",
-            Self::Events => "Events",
-            Self::Traces => "Traces",
-        }
+        self.into_str()
     }
 }
 
 /// Renders a full page. `live` is the path of the event stream that updates its content, if any.
 pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content: &Markup) -> Markup {
     let node = &settings.node.id;
-    let views = View::ALL.into_iter().filter(|view| *view != View::Users || settings.private.enabled);
+    let views = View::VARIANTS.iter().copied().filter(|view| *view != View::Users || settings.private.enabled);
     let head = html! {
         link rel="icon" href="/console/icon.svg";
         link rel="stylesheet" href="/console/console.css";

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures_util::stream::{self, Stream};
 use maud::{Markup, html};
+use strum::VariantArray;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +57,8 @@ pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
         .route("/console/users", get(users))
         .route("/console/traces/{id}", get(trace));
     // These pages are not live, because an update would reset their forms.
-    for view in View::ALL.into_iter().filter(|view| !matches!(view, View::Swarms | View::Lookup | View::Users)) {
+    for view in View::VARIANTS.iter().copied().filter(|view| !matches!(view, View::Swarms | View::Lookup | View::Users))
+    {
         let shown = move |State(console): State<Arc<Console>>, headers: HeaderMap, RawQuery(query)| async move {
             console.page(view, &PageRequest::new(&headers, query)).await
         };

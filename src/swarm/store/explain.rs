@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::ops::AddAssign;
 
 use foldhash::{HashMap, HashSet};
+use strum::{IntoStaticStr, VariantArray};
 use tidings_protocol::PeerAddr;
 
 use super::Store;
@@ -34,7 +35,8 @@ pub struct Requester<F: AddressFamily> {
 }
 
 /// Why a peer is missing from a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Withheld {
     Itself,
     Blocked,
@@ -52,36 +54,9 @@ pub enum Withheld {
 }
 
 impl Withheld {
-    /// All variants, in declaration order.
-    const ALL: [Self; 11] = [
-        Self::Itself,
-        Self::Blocked,
-        Self::Uploader,
-        Self::PrivateAddress,
-        Self::ExternalPort,
-        Self::Share,
-        Self::SearchLimit,
-        Self::NumWant,
-        Self::ReplySize,
-        Self::OtherFamily,
-        Self::Residency,
-    ];
-
     /// Returns the name in spans and lookups.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Itself => "itself",
-            Self::Blocked => "blocked",
-            Self::Uploader => "uploader",
-            Self::PrivateAddress => "private_address",
-            Self::ExternalPort => "external_port",
-            Self::Share => "share",
-            Self::SearchLimit => "search_limit",
-            Self::NumWant => "num_want",
-            Self::ReplySize => "reply_size",
-            Self::OtherFamily => "other_family",
-            Self::Residency => "residency",
-        }
+        self.into_str()
     }
 
     /// Returns a clause that explains the reason to an operator.
@@ -156,7 +131,7 @@ pub struct Explanation {
     pub largest_prefix: Option<Concentration>,
     /// Whether all counts but `returned` were extrapolated from a sample.
     pub is_estimate: bool,
-    withheld: [PeerCount; Withheld::ALL.len()],
+    withheld: [PeerCount; Withheld::VARIANTS.len()],
 }
 
 impl Explanation {
@@ -167,7 +142,7 @@ impl Explanation {
 
     /// Returns the reasons that apply to any peer.
     pub fn withheld(&self) -> impl Iterator<Item = (Withheld, PeerCount)> {
-        Withheld::ALL.into_iter().zip(self.withheld).filter(|(_, count)| count.peers > 0)
+        Withheld::VARIANTS.iter().copied().zip(self.withheld).filter(|(_, count)| count.peers > 0)
     }
 
     /// Returns the number of the store's seeders that some reply to this requester can have.

@@ -88,7 +88,8 @@ pub struct AnnounceSummary<'a> {
 }
 
 /// The source of a reply, recorded as `tidings.source`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum ReplySource {
     /// A partition owner on this node.
     Local,
@@ -100,16 +101,13 @@ pub enum ReplySource {
 
 impl ReplySource {
     const fn label(self) -> &'static str {
-        match self {
-            Self::Local => "local",
-            Self::Remote => "remote",
-            Self::Cache => "cache",
-        }
+        self.into_str()
     }
 }
 
 /// Why an announce was answered by another node than its owner, recorded as `tidings.bypass`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Bypass {
     Unreachable,
     Suspected,
@@ -124,13 +122,7 @@ impl Bypass {
 
     /// Returns the value of the attribute.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Unreachable => "unreachable",
-            Self::Suspected => "suspected",
-            Self::Behind => "behind",
-            Self::Overdue => "overdue",
-            Self::Failed => "failed",
-        }
+        self.into_str()
     }
 
     /// Returns the reason as a clause about the owner.

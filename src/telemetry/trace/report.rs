@@ -12,8 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::buffer::error;
 
 /// The reason a trace was recorded. If several apply, the last one listed is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum TraceReason {
     /// A membership change, placement change, partition transfer, snapshot, checkpoint, admin request or replication
     /// batch.
@@ -39,17 +42,7 @@ pub enum TraceReason {
 impl TraceReason {
     /// Returns the serialized name.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Cluster => "cluster",
-            Self::Part => "part",
-            Self::Sampled => "sampled",
-            Self::Probe => "probe",
-            Self::Watched => "watched",
-            Self::Warning => "warning",
-            Self::Refused => "refused",
-            Self::Slow => "slow",
-            Self::Failed => "failed",
-        }
+        self.into_str()
     }
 }
 

@@ -41,7 +41,8 @@ impl ReplyKind {
 }
 
 /// Why a reply has its interval.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum IntervalReason {
     Normal,
     Emergency,
@@ -52,12 +53,7 @@ pub enum IntervalReason {
 impl IntervalReason {
     /// Returns the name in spans and lookups.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::Normal => "normal",
-            Self::Emergency => "emergency",
-            Self::Retry => "retry",
-            Self::NoSeeder => "no_seeder",
-        }
+        self.into_str()
     }
 
     /// Returns a clause that explains the reason to an operator.
