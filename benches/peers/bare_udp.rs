@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use socket2::SockRef;
+use tidings_common::clock::Uptime;
 use tidings_common::coalescing::{Coalescing, Queue};
 
 /// Datagrams per system call.
@@ -41,7 +42,7 @@ pub fn run(listen: SocketAddrV4, peers: usize, batch_delay: Duration) -> Result<
             }
             let received_at = started.elapsed();
             let is_drained = received < BATCH;
-            coalescing.record(received, is_drained, received_at);
+            coalescing.record(received, is_drained, Uptime::ZERO + received_at);
             let replies = batch.answer(received, peers);
             batch.send(fd, replies)?;
             if is_drained && let Some(pause) = coalescing.pause() {

@@ -10,7 +10,7 @@ use tidings_cluster::gossip::seal::MAX_PAYLOAD;
 use tidings_cluster::{
     Members, Membership, MembershipConfig, NodeDescriptor, PartitionSet, Placement, StableMember, StableMembers,
 };
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::identity::Label;
 use tidings_swarm::PartitionCount;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ struct VirtualClock(tokio::time::Instant);
 impl Clock for VirtualClock {
     fn now(&self) -> Now {
         let uptime = self.0.elapsed();
-        Now { uptime, wall_millis: 1_700_000_000_000 + uptime.as_millis() as u64 }
+        Now { uptime: Uptime::ZERO + uptime, wall_millis: 1_700_000_000_000 + uptime.as_millis() as u64 }
     }
 }
 

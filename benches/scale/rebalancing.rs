@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_api::MemberState;
+use tidings_common::clock::Uptime;
 use tidings_testkit::sim::World;
 use tidings_testkit::sim::chaos::Chaos;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
@@ -70,10 +71,10 @@ struct Run {
 
 impl Run {
     fn step(&mut self) {
-        *self.world.time.lock() = self.sim.elapsed();
+        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
         self.chaos.step(&mut self.sim);
         self.sim.step().expect("no host fails");
-        *self.world.time.lock() = self.sim.elapsed();
+        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
     }
 
     /// Runs the simulation until a cluster of `nodes` nodes has finished rebalancing.
@@ -113,7 +114,7 @@ pub fn rows(nodes: usize, partitions: u16) -> String {
     (plan.partitions, plan.replicas, plan.gossip_loss) = (partitions, REPLICAS, 0.0);
     (plan.swarms, plan.clients) = (5_000, 50);
     (plan.local_latency, plan.wan) = (Duration::from_millis(2), Path::ideal(Duration::from_millis(60)));
-    (plan.faults_end, plan.end) = (Duration::from_secs(3000), Duration::from_secs(3000));
+    (plan.faults_end, plan.end) = (Uptime::from_secs(3000), Uptime::from_secs(3000));
     // Events are injected manually below.
     plan.events = Vec::new();
     let world = World::new(plan);

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 
 use crate::completeness::LedgerIds;
@@ -99,17 +100,17 @@ pub(crate) struct Remote {
     /// The result of comparing `status` with this node.
     comparison: Comparison,
     /// The uptime at which `status` arrived.
-    heard_at: Duration,
+    heard_at: Uptime,
     /// The two nodes have had the same entries up to this stamp.
     agreed_through: Option<LedgerTime>,
     /// The uptime of the last agreement, or of the end of the last silence.
-    unverified_since: Duration,
+    unverified_since: Uptime,
     /// The uptime of the first difference since the last agreement.
-    differs_since: Option<Duration>,
+    differs_since: Option<Uptime>,
     /// Number of completed pulls since the last agreement or silence.
     pulls: u32,
     /// The uptime at which the last pull ended.
-    pulled_at: Duration,
+    pulled_at: Uptime,
     /// Entries up to this stamp may have been pushed before the last silence had ended.
     met_at: LedgerTime,
     knowledge: Knowledge,
@@ -148,7 +149,7 @@ impl Remotes {
         self.restarted_from > LedgerTime::ZERO
     }
 
-    pub(crate) fn expect(&mut self, nodes: BTreeSet<NodeId>, uptime: Duration) {
+    pub(crate) fn expect(&mut self, nodes: BTreeSet<NodeId>, uptime: Uptime) {
         self.nodes.retain(|id, remote| nodes.contains(id) || remote.is_responsive(uptime));
         self.expected = Some(nodes);
     }
@@ -168,7 +169,7 @@ impl Remotes {
         expected.iter().chain(self.nodes.keys()).map(agreed).fold(now.minus(DELIVERY_TIME), LedgerTime::min)
     }
 
-    pub(crate) fn replicas(&self, uptime: Duration) -> Vec<Replica> {
+    pub(crate) fn replicas(&self, uptime: Uptime) -> Vec<Replica> {
         let describe = |(node, remote): (&NodeId, &Remote)| Replica {
             node: node.clone(),
             profile: remote.status.profile.clone(),
@@ -180,14 +181,14 @@ impl Remotes {
         self.nodes.iter().filter(|(_, remote)| remote.is_responsive(uptime)).map(describe).collect()
     }
 
-    pub(crate) fn is_any_at_another_request(&self, uptime: Duration) -> bool {
+    pub(crate) fn is_any_at_another_request(&self, uptime: Uptime) -> bool {
         self.nodes
             .values()
             .any(|remote| remote.is_responsive(uptime) && remote.comparison == Comparison::DifferentRequests)
     }
 
     /// Whether this node has not yet compared its ledger with one that it hears, or with one of `reachable`.
-    pub(crate) fn is_any_unverified(&self, reachable: &[NodeId], uptime: Duration) -> bool {
+    pub(crate) fn is_any_unverified(&self, reachable: &[NodeId], uptime: Uptime) -> bool {
         let is_silent = |node| !self.nodes.get(node).is_some_and(|remote| remote.is_responsive(uptime));
         reachable.iter().any(is_silent) || self.nodes.values().any(|remote| remote.may_be_ahead(uptime))
     }
@@ -197,8 +198,8 @@ impl Remotes {
     /// Unlike [`Self::is_any_unverified`], this ignores nodes that have just restarted or joined, because they are the
     /// ones that have to catch up. Only a node's status reveals that. So shortly after this node's own restart, any
     /// node in `reachable` that has not sent one counts as ahead.
-    pub(crate) fn is_any_ahead(&self, reachable: &[NodeId], uptime: Duration) -> bool {
-        let has_just_returned = self.has_returned && uptime < RETURN_TIME;
+    pub(crate) fn is_any_ahead(&self, reachable: &[NodeId], uptime: Uptime) -> bool {
+        let has_just_returned = self.has_returned && uptime.since_start() < RETURN_TIME;
         (has_just_returned && reachable.iter().any(|node| !self.nodes.contains_key(node)))
             || self.nodes.values().any(|remote| remote.may_be_ahead(uptime) && !remote.is_behind)
     }
@@ -210,7 +211,7 @@ impl Remotes {
     }
 
     /// Returns the nodes from which a pull is due.
-    pub(crate) fn differing(&self, uptime: Duration) -> impl Iterator<Item = (&NodeId, &Remote)> {
+    pub(crate) fn differing(&self, uptime: Uptime) -> impl Iterator<Item = (&NodeId, &Remote)> {
         self.nodes.iter().filter(move |(_, remote)| remote.needs_pull(uptime))
     }
 
@@ -221,7 +222,7 @@ impl Remotes {
         if is_incremental { remote.agreed_through.unwrap_or(self.restarted_from) } else { LedgerTime::ZERO }
     }
 
-    pub(crate) fn finish_pull(&mut self, node: &NodeId, since: LedgerTime, is_done: bool, uptime: Duration) {
+    pub(crate) fn finish_pull(&mut self, node: &NodeId, since: LedgerTime, is_done: bool, uptime: Uptime) {
         let Some(remote) = self.nodes.get_mut(node) else { return };
         remote.pulled_at = uptime;
         remote.pulls = remote.pulls.saturating_add(is_done.into());
@@ -231,13 +232,7 @@ impl Remotes {
     }
 
     /// Records a node's status, and the result of comparing it with this node.
-    pub(crate) fn receive(
-        &mut self,
-        from: &NodeId,
-        status: Status,
-        comparison: Comparison,
-        uptime: Duration,
-    ) -> &Remote {
+    pub(crate) fn receive(&mut self, from: &NodeId, status: Status, comparison: Comparison, uptime: Uptime) -> &Remote {
         let known = self.nodes.remove(from);
         let agreed_through = known.as_ref().and_then(|known| known.agreed_through);
         let has_restarted =
@@ -255,7 +250,7 @@ impl Remotes {
                 unverified_since: uptime,
                 differs_since: None,
                 pulls: 0,
-                pulled_at: Duration::ZERO,
+                pulled_at: Uptime::ZERO,
                 knowledge: Knowledge::Unknown,
             },
         };
@@ -279,36 +274,36 @@ impl Remotes {
 }
 
 impl Remote {
-    pub(crate) const fn pulled_at(&self) -> Duration {
+    pub(crate) const fn pulled_at(&self) -> Uptime {
         self.pulled_at
     }
 
-    fn is_responsive(&self, uptime: Duration) -> bool {
-        uptime.saturating_sub(self.heard_at) < SILENCE
+    fn is_responsive(&self, uptime: Uptime) -> bool {
+        uptime.duration_since(self.heard_at) < SILENCE
     }
 
     /// Whether it may have entries from before the contact that this node lacks.
-    fn may_be_ahead(&self, uptime: Duration) -> bool {
+    fn may_be_ahead(&self, uptime: Uptime) -> bool {
         let is_uncertain = match self.knowledge {
             Knowledge::Unknown => true,
             // Its journal cannot be fetched, as with a full disk. That is reported as a divergence.
-            Knowledge::Pulled => uptime.saturating_sub(self.unverified_since) < CHECKPOINT_TIME,
+            Knowledge::Pulled => uptime.duration_since(self.unverified_since) < CHECKPOINT_TIME,
             Knowledge::Agreed => false,
         };
         is_uncertain && self.is_responsive(uptime) && !self.status.is_copying
     }
 
-    fn diverged_for(&self, uptime: Duration) -> Option<Duration> {
-        let unverified = uptime.saturating_sub(self.unverified_since);
+    fn diverged_for(&self, uptime: Uptime) -> Option<Duration> {
+        let unverified = uptime.duration_since(self.unverified_since);
         (self.has_differed_for(REPAIR_TIME, uptime) || unverified >= CHECKPOINT_TIME).then_some(unverified)
     }
 
-    fn has_differed_for(&self, time: Duration, uptime: Duration) -> bool {
-        self.differs_since.is_some_and(|since| uptime.saturating_sub(since) >= time)
+    fn has_differed_for(&self, time: Duration, uptime: Uptime) -> bool {
+        self.differs_since.is_some_and(|since| uptime.duration_since(since) >= time)
     }
 
     /// Whether the two nodes differ in entries that no proposed checkpoint covers.
-    pub(crate) fn needs_checkpoint(&self, proposed: CheckpointRequest, now: LedgerTime, uptime: Duration) -> bool {
+    pub(crate) fn needs_checkpoint(&self, proposed: CheckpointRequest, now: LedgerTime, uptime: Uptime) -> bool {
         match self.comparison {
             // A push may merely be slow, and the last checkpoint needs time to take effect.
             Comparison::DifferentJournals => {
@@ -322,13 +317,13 @@ impl Remote {
         }
     }
 
-    fn needs_pull(&self, uptime: Duration) -> bool {
+    fn needs_pull(&self, uptime: Uptime) -> bool {
         let patience = CHECKPOINT_TIME / 2;
         let differs = match self.comparison {
             Comparison::DifferentCheckpoints => true,
             // A node that does not reach the latest checkpoint, as with a full disk, is pulled from as it is.
             Comparison::DifferentRequests => {
-                self.knowledge == Knowledge::Unknown && uptime.saturating_sub(self.unverified_since) >= patience
+                self.knowledge == Knowledge::Unknown && uptime.duration_since(self.unverified_since) >= patience
             }
             Comparison::Equal | Comparison::DifferentJournals => false,
         };
@@ -348,10 +343,10 @@ mod tests {
     fn restarted_node_awaits_the_status_of_each_reachable_node_for_a_while() {
         let reachable = [NodeId::from("a"), NodeId::from("b")];
         let mut remotes = Remotes::new(LedgerTime::ZERO, true);
-        remotes.receive(&reachable[0], Status::default(), Comparison::Equal, Duration::ZERO);
-        assert!(!remotes.is_any_ahead(&reachable[..1], Duration::ZERO));
-        assert!(remotes.is_any_ahead(&reachable, Duration::ZERO), "the first node may have been away too");
-        assert!(!remotes.is_any_ahead(&reachable, RETURN_TIME));
-        assert!(remotes.is_any_unverified(&reachable, RETURN_TIME));
+        remotes.receive(&reachable[0], Status::default(), Comparison::Equal, Uptime::ZERO);
+        assert!(!remotes.is_any_ahead(&reachable[..1], Uptime::ZERO));
+        assert!(remotes.is_any_ahead(&reachable, Uptime::ZERO), "the first node may have been away too");
+        assert!(!remotes.is_any_ahead(&reachable, Uptime::ZERO + RETURN_TIME));
+        assert!(remotes.is_any_unverified(&reachable, Uptime::ZERO + RETURN_TIME));
     }
 }

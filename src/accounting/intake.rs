@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::faults;
 use tokio::sync::{OnceCell, SetOnce};
 
@@ -189,12 +189,12 @@ pub(crate) struct LedgerClock {
 }
 
 impl LedgerClock {
-    pub(crate) const fn new(latest: LedgerTime, lead: Duration, uptime: Duration) -> Self {
-        Self { base: latest.minus(uptime), last: latest, lead, is_set: false }
+    pub(crate) const fn new(latest: LedgerTime, lead: Duration, uptime: Uptime) -> Self {
+        Self { base: latest.minus(uptime.since_start()), last: latest, lead, is_set: false }
     }
 
-    pub(crate) fn read(&self, uptime: Duration) -> LedgerTime {
-        self.base.plus(uptime).max(self.last)
+    pub(crate) fn read(&self, uptime: Uptime) -> LedgerTime {
+        self.base.plus(uptime.since_start()).max(self.last)
     }
 
     /// Returns a stamp above all that were issued or observed.
@@ -210,7 +210,7 @@ impl LedgerClock {
     /// Sets the clock from a wall clock that is known to be right, unless it has been set.
     pub(crate) fn set(&mut self, now: Now) {
         if !std::mem::replace(&mut self.is_set, true) {
-            self.base = self.base.max(self.wall_reading(now).minus(now.uptime));
+            self.base = self.base.max(self.wall_reading(now).minus(now.uptime.since_start()));
         }
     }
 
@@ -221,9 +221,9 @@ impl LedgerClock {
     }
 
     /// Orders all later entries after `stamp`.
-    pub(crate) fn observe(&mut self, stamp: LedgerTime, uptime: Duration) {
+    pub(crate) fn observe(&mut self, stamp: LedgerTime, uptime: Uptime) {
         if !faults::ORDER_BY_WALL_CLOCK.is_on() {
-            self.base = self.base.max(stamp.minus(uptime));
+            self.base = self.base.max(stamp.minus(uptime.since_start()));
             self.last = self.last.max(stamp);
         }
     }
@@ -242,12 +242,12 @@ mod tests {
     const STOPPED: u64 = 1000 * HOUR;
 
     fn restarted(lead_seconds: u64) -> LedgerClock {
-        LedgerClock::new(LedgerTime::from_millis(STOPPED * 1000), Duration::from_secs(lead_seconds), Duration::ZERO)
+        LedgerClock::new(LedgerTime::from_millis(STOPPED * 1000), Duration::from_secs(lead_seconds), Uptime::ZERO)
     }
 
     /// Returns the seconds from the stop to a new stamp.
     fn issue(clock: &mut LedgerClock, uptime_seconds: u64, wall_seconds: u64) -> u64 {
-        let now = Now { uptime: Duration::from_secs(uptime_seconds), wall_millis: wall_seconds * 1000 };
+        let now = Now { uptime: Uptime::from_secs(uptime_seconds), wall_millis: wall_seconds * 1000 };
         clock.issue(now).0 / 1_000_000 - STOPPED
     }
 

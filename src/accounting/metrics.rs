@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
 
 use crate::history::Losses;
@@ -49,7 +49,7 @@ impl Metrics {
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     /// When the batch was closed and sent.
-    pub sealed: Duration,
+    pub sealed: Uptime,
     /// The writes that had ended when the announces were released, in that order.
     pub writes: Vec<Write>,
 }
@@ -60,7 +60,7 @@ pub struct Write {
     /// `None` for this node, which is awaited only if no other has stored the batch.
     pub node: Option<NodeId>,
     /// From the start of the wait to the answer.
-    pub during: Range<Duration>,
+    pub during: Range<Uptime>,
     /// A short label, such as `timeout`; `None` if the batch was stored.
     pub error: Option<&'static str>,
 }

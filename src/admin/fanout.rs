@@ -12,7 +12,7 @@ use tidings_api::{MemberState, MemberStatus};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link, LinkError};
 use tidings_cluster::rpc::{self, Request, ServiceId, TrackerReply, TrackerRequest};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_telemetry::trace::TraceFilter;
 use tidings_tracker::outcomes::Subject;
@@ -200,7 +200,7 @@ async fn query<T: DeserializeOwned>(
     let sent = context.clock.uptime();
     match link.call(Class::Bulk, request, timeout).await {
         Ok(bytes) if bytes.len() <= MAX_REPORT_BYTES => {
-            let latency = context.clock.uptime().saturating_sub(sent);
+            let latency = context.clock.uptime().duration_since(sent);
             let report = rpc::decode(&bytes).map_err(|_| ReportError::UnexpectedReply)?;
             Ok((report, latency))
         }
@@ -223,7 +223,7 @@ pub(crate) async fn scrape(context: &Context, node: &str, info_hash: &InfoHash) 
 pub(crate) struct TtlCache<T> {
     ttl: Duration,
     /// The value, and the uptime at which its refresh completed.
-    entry: Mutex<Option<(Duration, Arc<T>)>>,
+    entry: Mutex<Option<(Uptime, Arc<T>)>>,
 }
 
 impl<T> Default for TtlCache<T> {
@@ -241,7 +241,7 @@ impl<T> TtlCache<T> {
     pub(crate) async fn get(&self, clock: &dyn Clock, refresh: impl Future<Output = T>) -> Arc<T> {
         let mut entry = self.entry.lock().await;
         if let Some((refreshed_at, value)) = &*entry
-            && clock.uptime().saturating_sub(*refreshed_at) < self.ttl
+            && clock.uptime().duration_since(*refreshed_at) < self.ttl
         {
             return value.clone();
         }

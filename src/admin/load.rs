@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_api::{HISTORY_POINTS, HISTORY_STEP_SECONDS, HistoryPoint, MemberState};
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Family, Source};
 use tidings_telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
 use tidings_telemetry::outcome::{Action, Outcome, Reason};
@@ -81,7 +82,7 @@ pub(crate) type ObjectiveCounts = [[u64; 2]; 4];
 /// Cumulative counters at one instant.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
-    pub uptime: Duration,
+    pub uptime: Uptime,
     /// Announces served to this node's clients, from any source.
     pub announces: HistogramSnapshot,
     pub requests: RequestCounts,
@@ -208,7 +209,7 @@ impl LoadMeter {
         let readings = self.readings.lock();
         let Some(last) = readings.back() else { return Load::default() };
         // Readings are a little more or less than a second apart.
-        let covers = |first: &&Reading| last.uptime - first.uptime + READING_INTERVAL / 2 >= window;
+        let covers = |first: &&Reading| last.uptime.duration_since(first.uptime) + READING_INTERVAL / 2 >= window;
         match readings.iter().rev().find(covers).or(readings.front()) {
             Some(first) if last.uptime > first.uptime => last.since(first),
             _ => Load::default(),
@@ -225,7 +226,7 @@ fn push<T>(readings: &mut VecDeque<T>, reading: T, max: usize) {
 
 impl Reading {
     fn since(&self, first: &Self) -> Load {
-        let seconds = (self.uptime - first.uptime).as_secs_f64();
+        let seconds = self.uptime.duration_since(first.uptime).as_secs_f64();
         let announces = self.announces.since(&first.announces);
         let requests = self.requests.since(&first.requests);
         // A brief delay at startup is not starvation.
@@ -336,7 +337,7 @@ mod tests {
         for second in 0..20 {
             let slow = Duration::from_millis(if second < 10 { 800 } else { 2 });
             announces.record(slow, 100);
-            let uptime = Duration::from_secs(second);
+            let uptime = Uptime::from_secs(second);
             meter.add(Reading {
                 uptime,
                 announces: announces.snapshot(),
@@ -355,7 +356,7 @@ mod tests {
         let mut history = LoadHistory::default();
         let mut add = |second: u64, unix_seconds| {
             let lag_seconds = Some(if second == 3_995 { 9.0 } else { 0.5 });
-            let uptime = Duration::from_secs(second);
+            let uptime = Uptime::from_secs(second);
             let failovers = u64::from(second >= 3_995);
             history.add(
                 Reading { uptime, requests: failed(second * 2), failovers, lag_seconds, ..Reading::default() },

@@ -127,7 +127,7 @@ impl Readiness {
         // A probe's announces are forwarded like any others, possibly to another region.
         let limit = CHECK_TIMEOUT + self.context.router.distance_allowance(&self.info_hash());
         let result = timeout(limit, probe).await.unwrap_or(Err(ProbeError::Timeout(limit)));
-        let elapsed = self.context.clock.uptime().saturating_sub(start);
+        let elapsed = self.context.clock.uptime().duration_since(start);
         let duration_millis = elapsed.as_micros() as f64 / 1000.0;
         Check { target, ok: result.is_ok(), duration_millis, error: result.err().map(|error| error.to_string()) }
     }

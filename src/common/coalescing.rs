@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use crate::clock::Uptime;
+
 /// Shortest period over which the arrival rate is measured.
 const MIN_WINDOW: Duration = Duration::from_millis(50);
 /// Number of the longest pauses that fit into that period, at least.
@@ -50,12 +52,12 @@ impl Queue {
     }
 }
 
-/// The arrival rate at one queue, and the pause that follows from it. All times are readings of one monotonic clock.
+/// The arrival rate at one queue, and the pause that follows from it.
 pub struct Coalescing {
     queue: Queue,
     batch_delay: Duration,
     mode: Mode,
-    window_began: Duration,
+    window_began: Uptime,
     /// Requests in the current window.
     received: usize,
     /// Requests since the queue was last empty.
@@ -65,7 +67,7 @@ pub struct Coalescing {
 #[derive(Clone, Copy)]
 enum Mode {
     /// Wakes up for every request, at least until this time.
-    Immediate { until: Duration },
+    Immediate { until: Uptime },
     /// Pauses after each batch. The arrival rate was `rate_before` when that began.
     Pausing { pause: Duration, rate_before: f64 },
 }
@@ -76,8 +78,8 @@ impl Coalescing {
         Self {
             queue,
             batch_delay,
-            mode: Mode::Immediate { until: Duration::ZERO },
-            window_began: Duration::ZERO,
+            mode: Mode::Immediate { until: Uptime::ZERO },
+            window_began: Uptime::ZERO,
             received: 0,
             gathered: 0,
         }
@@ -93,7 +95,7 @@ impl Coalescing {
     }
 
     /// Records a batch of `count` requests, and whether it has emptied the queue.
-    pub fn record(&mut self, count: usize, is_drained: bool, now: Duration) {
+    pub fn record(&mut self, count: usize, is_drained: bool, now: Uptime) {
         self.received += count;
         self.gathered += count;
         if self.gathered > 2 * self.queue.max_gathered() as usize && self.pause().is_some() {
@@ -104,7 +106,7 @@ impl Coalescing {
             self.gathered = 0;
         }
         let window = MIN_WINDOW.max(self.max_pause() * PAUSES_PER_WINDOW);
-        let elapsed = now.saturating_sub(self.window_began);
+        let elapsed = now.duration_since(self.window_began);
         if elapsed >= 2 * window {
             // No pause is that long, so the lull says nothing about what pauses do to the clients.
             self.mode = Mode::Immediate { until: now };
@@ -125,7 +127,7 @@ impl Coalescing {
     }
 
     /// `rate` is in requests per second.
-    fn next_mode(&self, rate: f64, now: Duration) -> Mode {
+    fn next_mode(&self, rate: f64, now: Uptime) -> Mode {
         match (self.mode, self.pause_at(rate)) {
             (Mode::Immediate { until }, _) if now < until => self.mode,
             // The clients wait for each reply before they send again, as scripts and load tests do.
@@ -158,12 +160,12 @@ mod tests {
     /// A frontend and its clock.
     struct Frontend {
         coalescing: Coalescing,
-        now: Duration,
+        now: Uptime,
     }
 
     impl Frontend {
         fn new() -> Self {
-            Self { coalescing: Coalescing::new(Queue::Udp, MAX_PAUSE), now: SECOND }
+            Self { coalescing: Coalescing::new(Queue::Udp, MAX_PAUSE), now: Uptime::from_secs(1) }
         }
 
         /// Receives `rate` datagrams per second for `length`, and returns the number of wake-ups.
@@ -215,7 +217,8 @@ mod tests {
         let queues = [Queue::Udp, Queue::ForwardedUdp, Queue::Http, Queue::Journal];
         let pauses = |batch_delay| {
             queues.map(|queue| {
-                let mut frontend = Frontend { coalescing: Coalescing::new(queue, batch_delay), now: SECOND };
+                let mut frontend =
+                    Frontend { coalescing: Coalescing::new(queue, batch_delay), now: Uptime::from_secs(1) };
                 frontend.open_loop(750, 2 * SECOND);
                 frontend.coalescing.pause().map(|pause| pause.as_millis())
             })
@@ -265,7 +268,8 @@ mod tests {
     fn long_pauses_are_not_taken_for_lulls() {
         for millis in [30, 100, 500] {
             let max_pause = Duration::from_millis(millis);
-            let mut frontend = Frontend { coalescing: Coalescing::new(Queue::Udp, max_pause), now: SECOND };
+            let mut frontend =
+                Frontend { coalescing: Coalescing::new(Queue::Udp, max_pause), now: Uptime::from_secs(1) };
             frontend.open_loop(200, 5 * SECOND);
             assert_eq!(u64::from(frontend.open_loop(200, 15 * SECOND)), 15_000 / millis);
         }

@@ -3,34 +3,36 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::clock::Uptime;
+
 /// Time for which a finished write still counts in [`DiskMonitor::longest`].
 const MEMORY: Duration = Duration::from_secs(10);
 
-/// The state of one sequence of writes. All times are uptimes.
+/// The state of one sequence of writes.
 #[derive(Debug, Default)]
 pub struct DiskMonitor(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     /// Start of the write in progress.
-    began: Option<Duration>,
+    began: Option<Uptime>,
     /// Duration and end of the longest recent write.
     longest: Duration,
-    longest_ended: Duration,
+    longest_ended: Uptime,
     error: Option<String>,
 }
 
 impl DiskMonitor {
     /// Marks the start of a write.
-    pub fn begin(&self, now: Duration) {
+    pub fn begin(&self, now: Uptime) {
         self.state().began = Some(now);
     }
 
     /// Marks the end of the write in progress, if there is one.
-    pub fn end(&self, now: Duration) {
+    pub fn end(&self, now: Uptime) {
         let mut state = self.state();
         let Some(began) = state.began.take() else { return };
-        let took = now.saturating_sub(began);
+        let took = now.duration_since(began);
         if took >= state.longest || now > state.longest_ended + MEMORY {
             state.longest = took;
             state.longest_ended = now;
@@ -48,12 +50,12 @@ impl DiskMonitor {
     }
 
     /// Returns how long the write in progress has lasted; zero if there is none.
-    pub fn current(&self, now: Duration) -> Duration {
-        self.state().began.map_or(Duration::ZERO, |began| now.saturating_sub(began))
+    pub fn current(&self, now: Uptime) -> Duration {
+        self.state().began.map_or(Duration::ZERO, |began| now.duration_since(began))
     }
 
     /// Returns the duration of the longest write that is in progress or has ended within ten seconds.
-    pub fn longest(&self, now: Duration) -> Duration {
+    pub fn longest(&self, now: Uptime) -> Duration {
         let current = self.current(now);
         let state = self.state();
         if now > state.longest_ended + MEMORY { current } else { current.max(state.longest) }
@@ -71,13 +73,13 @@ mod tests {
     #[test]
     fn remembers_a_long_write_for_ten_seconds() {
         let disk = DiskMonitor::default();
-        let second = Duration::from_secs;
+        let second = Uptime::from_secs;
         disk.begin(second(1));
-        assert_eq!([disk.current(second(3)), disk.longest(second(3))], [second(2); 2]);
+        assert_eq!([disk.current(second(3)), disk.longest(second(3))], [Duration::from_secs(2); 2]);
         disk.end(second(4));
         disk.begin(second(5));
         disk.end(second(5));
-        assert_eq!([disk.current(second(14)), disk.longest(second(14))], [Duration::ZERO, second(3)]);
+        assert_eq!([disk.current(second(14)), disk.longest(second(14))], [Duration::ZERO, Duration::from_secs(3)]);
         assert_eq!(disk.longest(second(15)), Duration::ZERO);
     }
 }

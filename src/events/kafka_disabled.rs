@@ -1,9 +1,8 @@
 //! Stands in for the `kafka` module in builds without librdkafka.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_config::EventForm;
 
 use crate::log::Log;
@@ -16,7 +15,7 @@ impl Forwarder {
         Err(KafkaError::Unsupported)
     }
 
-    pub(crate) fn step(&mut self, _: &Log, _: Duration, _: &Metrics) -> u64 {
+    pub(crate) fn step(&mut self, _: &Log, _: Uptime, _: &Metrics) -> u64 {
         match *self {}
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidings_common::clock::Uptime;
 use tidings_tracker::partition::{AnnounceSink, ExportedAnnounce};
 
 /// Maximum number of announces that wait for the disk, at about 150 bytes each.
@@ -45,7 +46,7 @@ pub struct Metrics {
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The last uptime at which some did, or none had to.
-    pub(crate) at: Duration,
+    pub(crate) at: Uptime,
     /// The latest error that no success has followed.
     pub(crate) error: Option<String>,
 }
@@ -58,7 +59,7 @@ impl Metrics {
     }
 
     /// Returns the cause if the export has made no progress in the minute before the uptime `now`.
-    pub(crate) fn stall(&self, now: Duration) -> Option<String> {
+    pub(crate) fn stall(&self, now: Uptime) -> Option<String> {
         let progress = self.progress.lock();
         let cause = progress.error.as_deref().unwrap_or("the disk or the broker is silent, or a replica is missing");
         (now >= progress.at + STALL_TIMEOUT).then(|| cause.into())

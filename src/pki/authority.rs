@@ -1,7 +1,7 @@
 //! The cluster's certificate authority: issues node certificates and revocation lists (RFC 5280).
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
@@ -11,7 +11,7 @@ use rcgen::{
 use tidings_cluster::NodeId;
 use tidings_cluster::key_dir::CA;
 use tidings_cluster::node_verifier::{NodeRevocation, node_name};
-use tidings_common::clock::{Clock, SystemClock};
+use tidings_common::clock::{Clock, SystemClock, since_epoch};
 
 use super::error::PkiError;
 use super::files::read;
@@ -43,17 +43,17 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// Generates a self-signed CA. `now` is the time since the Unix epoch.
-    pub(super) fn new(now: Duration) -> Result<Self, PkiError> {
+    /// Generates a self-signed CA.
+    pub(super) fn new(now: SystemTime) -> Result<Self, PkiError> {
         Self::with_key(KeyPair::generate()?, now)
     }
 
     /// Derives an Ed25519 CA from 32 bytes. Only its name and key identify a CA, so `now` need not match between hosts.
-    pub(super) fn from_seed(seed: &[u8], now: Duration) -> Result<Self, PkiError> {
+    pub(super) fn from_seed(seed: &[u8], now: SystemTime) -> Result<Self, PkiError> {
         Self::with_key(KeyPair::try_from([ED25519_PKCS8_PREFIX, seed].concat())?, now)
     }
 
-    fn with_key(key: KeyPair, now: Duration) -> Result<Self, PkiError> {
+    fn with_key(key: KeyPair, now: SystemTime) -> Result<Self, PkiError> {
         let mut certificate = params();
         set_validity(&mut certificate, now, CA_VALIDITY);
         let certificate = certificate.self_signed(&key)?.pem();
@@ -72,13 +72,13 @@ impl Authority {
         Ok(Self { certificate, key: text, issuer: Issuer::new(params(), key), revocations })
     }
 
-    /// Returns the lowest `notBefore` that no revocation of a node covers, as time since the Unix epoch.
-    pub(super) fn revoked_until(&self, id: &NodeId) -> Duration {
-        Duration::from_secs(self.revocations.iter().filter_map(|it| it.end_for(id)).max().unwrap_or_default())
+    /// Returns the lowest `notBefore` that no revocation of a node covers, in seconds since the Unix epoch.
+    pub(super) fn revoked_until(&self, id: &NodeId) -> u64 {
+        self.revocations.iter().filter_map(|it| it.end_for(id)).max().unwrap_or_default()
     }
 
     /// Returns a new node certificate and its private key, both PEM-encoded.
-    pub(super) fn issue(&self, id: &NodeId, now: Duration, validity: Duration) -> Result<(String, String), PkiError> {
+    pub(super) fn issue(&self, id: &NodeId, now: SystemTime, validity: Duration) -> Result<(String, String), PkiError> {
         let key = KeyPair::generate()?;
         Ok((self.sign(id, &key, now, validity)?, key.serialize_pem()))
     }
@@ -88,13 +88,14 @@ impl Authority {
         &self,
         id: &NodeId,
         key: &impl PublicKeyData,
-        now: Duration,
+        now: SystemTime,
         validity: Duration,
     ) -> Result<String, PkiError> {
         let mut params = CertificateParams::new([node_name(id)])?;
         set_validity(&mut params, now, validity);
         // The node may have been revoked while the clock was ahead.
-        params.not_before = params.not_before.max(date_time_ymd(1970, 1, 1) + self.revoked_until(id).min(now));
+        let unrevoked = Duration::from_secs(self.revoked_until(id)).min(since_epoch(now));
+        params.not_before = params.not_before.max(date_time_ymd(1970, 1, 1) + unrevoked);
         params.serial_number = Some(serial());
         params.distinguished_name = name(id.as_str());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -103,7 +104,7 @@ impl Authority {
     }
 
     /// Returns a short-lived TLS server certificate and its private key, both PEM-encoded.
-    pub(super) fn issue_server(&self, host: &str, now: Duration) -> Result<(String, String), PkiError> {
+    pub(super) fn issue_server(&self, host: &str, now: SystemTime) -> Result<(String, String), PkiError> {
         let mut params = CertificateParams::new([host.to_owned()])?;
         set_validity(&mut params, now, DAY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -117,8 +118,8 @@ impl Authority {
 
     /// Returns a PEM-encoded CRL. It never expires: revocation is permanent, and availability must not depend on
     /// timely CRL updates.
-    pub(super) fn revocation_list(&self, serials: &[Vec<u8>], now: Duration) -> Result<String, PkiError> {
-        let this_update = date_time_ymd(1970, 1, 1) + now;
+    pub(super) fn revocation_list(&self, serials: &[Vec<u8>], now: SystemTime) -> Result<String, PkiError> {
+        let this_update = date_time_ymd(1970, 1, 1) + since_epoch(now);
         let revoked = |serial: &Vec<u8>| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
             revocation_time: this_update,
@@ -129,7 +130,7 @@ impl Authority {
             this_update,
             next_update: date_time_ymd(NO_EXPIRY_YEAR, 12, 31),
             // Must increase with every CRL, even one with fewer entries.
-            crl_number: SerialNumber::from(now.as_millis() as u64),
+            crl_number: SerialNumber::from(since_epoch(now).as_millis() as u64),
             issuing_distribution_point: None,
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
@@ -138,9 +139,14 @@ impl Authority {
     }
 }
 
-/// The time since the Unix epoch.
-pub(super) fn now() -> Duration {
-    Duration::from_millis(SystemClock::start().now().wall_millis)
+/// Returns the wall-clock time, in whole milliseconds.
+pub(super) fn now() -> SystemTime {
+    SystemClock::start().now().wall_time()
+}
+
+/// Returns the whole seconds from the Unix epoch to `time`, or zero if `time` is earlier.
+pub(super) fn unix_seconds(time: SystemTime) -> u64 {
+    since_epoch(time).as_secs()
 }
 
 /// The CA's parameters are constant, so the issuer can be reconstructed from the private key alone.
@@ -157,10 +163,10 @@ pub(super) fn keys(dir: &Path) -> impl Iterator<Item = &'static str> {
     [CA_KEY, CA_NEXT_KEY, CA_OLD_KEY].into_iter().filter(move |name| dir.join(name).exists())
 }
 
-fn set_validity(params: &mut CertificateParams, now: Duration, validity: Duration) {
+fn set_validity(params: &mut CertificateParams, now: SystemTime, validity: Duration) {
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(MAX_CLOCK_SKEW);
-    params.not_after = epoch + now + validity;
+    params.not_before = epoch + since_epoch(now - MAX_CLOCK_SKEW);
+    params.not_after = epoch + since_epoch(now) + validity;
 }
 
 /// A random serial number, positive and without leading zeros (RFC 5280, section 4.1.2.2).

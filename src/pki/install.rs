@@ -12,7 +12,7 @@ use tidings_common::clock::SystemClock;
 use tidings_common::files::Staged;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::authority::{Authority, CA_KEY, now};
+use super::authority::{Authority, CA_KEY, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, make_dir, publish, read, remove, stage};
 use super::issuer::{Credentials, refresh};
@@ -60,7 +60,7 @@ pub fn renew_own(dir: &Path, id: &str, validity: Duration) -> Result<String, Pki
     // A clock that is behind the CA's own creation has not been set yet.
     let is_future = |der: &CertificateDer<'_>| {
         X509Certificate::from_der(der)
-            .is_ok_and(|(_, it)| it.validity().not_before.timestamp() > now().as_secs().cast_signed())
+            .is_ok_and(|(_, it)| it.validity().not_before.timestamp() > unix_seconds(now()).cast_signed())
     };
     if pin::certificates(&read(&dir.join(CA))?).iter().all(is_future) {
         return Ok(String::new());

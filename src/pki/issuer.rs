@@ -10,7 +10,7 @@ use tidings_cluster::NodeId;
 use tidings_cluster::node_verifier::{NodeRevocation, server_name, verify_node};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::authority::{Authority, CA_KEY, now};
+use super::authority::{Authority, CA_KEY, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{make_dir, read, replace};
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, append, read_ledger, record_issued};
@@ -115,7 +115,7 @@ pub fn enroll(
     }
     // A join that failed after this point can be repeated from the same host, for a short time.
     let expiries = valid_certificates(dir, id)?;
-    let is_recent = |expiry: &u64| Duration::from_secs(*expiry) + RETRY_PERIOD > now() + validity;
+    let is_recent = |expiry: &u64| *expiry > unix_seconds(now() + validity - RETRY_PERIOD);
     let join = (id.to_owned(), host);
     let is_retry = !is_member && token.joins.contains(&join) && expiries.iter().all(is_recent);
     if !is_retry && !expiries.is_empty() {
@@ -134,7 +134,7 @@ fn valid_certificates(dir: &Path, id: &str) -> Result<Vec<u64>, PkiError> {
     let mut issued = read_ledger(&dir.join(ISSUED))?;
     let revoked = read_ledger(&dir.join(REVOKED))?;
     issued.retain(|it| it.node.eq_ignore_ascii_case(id) && revoked.iter().all(|other| other.serial != it.serial));
-    Ok(issued.iter().map(|it| it.expires).filter(|expires| *expires > now().as_secs()).collect())
+    Ok(issued.iter().map(|it| it.expires).filter(|expires| *expires > unix_seconds(now())).collect())
 }
 
 fn issue(
@@ -169,7 +169,7 @@ pub fn refresh(
 
     let authority = Authority::load(dir, CA_KEY)?;
     let is_fresh = |der: &CertificateDer<'_>| {
-        let due = (now() + validity - validity / 10).as_secs().cast_signed();
+        let due = unix_seconds(now() + validity - validity / 10).cast_signed();
         pin::verify(der, &pin::certificates(&authority.certificate), &[authority.pin()]).is_ok()
             && X509Certificate::from_der(der).is_ok_and(|(_, it)| {
                 it.validity().not_after.timestamp() > due && it.public_key() == parsed.public_key()
@@ -215,6 +215,7 @@ fn check_unrevoked(dir: &Path, id: &str, certificate: &X509Certificate<'_>) -> R
 #[cfg(test)]
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
+    use std::time::SystemTime;
 
     use rcgen::KeyPair;
     use tidings_cluster::KeyDir;
@@ -256,10 +257,10 @@ mod tests {
     fn wrong_clock_neither_stretches_a_token_nor_saves_it_from_revocation() {
         let (dir, secret) = cluster();
         let dir = dir.path();
-        let set_times = |created: Duration| {
+        let set_times = |created: SystemTime| {
             let mut tokens = read_tokens(dir).unwrap();
-            tokens[0].created_unix_seconds = created.as_secs();
-            tokens[0].expires_unix_seconds = (created + DAY).as_secs();
+            tokens[0].created_unix_seconds = unix_seconds(created);
+            tokens[0].expires_unix_seconds = unix_seconds(created + DAY);
             write_tokens(dir, &tokens).unwrap();
         };
         set_times(now() + DAY * 60);

@@ -14,7 +14,7 @@ use tidings_common::clock::SystemClock;
 use tidings_common::files::{Staged, TEMPORARY};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::authority::{Authority, CA_KEY, now};
+use super::authority::{Authority, CA_KEY, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, publish, read, stage};
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, read_ledger, record_issued};
@@ -240,7 +240,7 @@ pub fn renew(dir: &Path, nodes: &[String], validity: Duration) -> Result<Vec<Str
 
 /// Like [`renew`], but only for certificates with at most a third of `validity` remaining.
 pub fn renew_due(dir: &Path, nodes: &[String], validity: Duration) -> Result<Vec<String>, PkiError> {
-    let soon = (now() + validity / 3).as_secs() as i64;
+    let soon = unix_seconds(now() + validity / 3) as i64;
     let mut due = Vec::new();
     for id in if nodes.is_empty() { members(dir)? } else { nodes.to_vec() } {
         // Unreadable certificates are renewed too. Revoked nodes are only readmitted by an explicit renewal.

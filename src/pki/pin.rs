@@ -1,13 +1,12 @@
 //! Trust in a CA by the digest of its public key, as in RFC 7469.
 
-use std::time::Duration;
-
 use ring::digest::{SHA256, digest};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
+use tidings_common::clock::since_epoch;
 
 use super::authority::now;
 
@@ -39,6 +38,6 @@ pub fn verify(leaf: &CertificateDer<'_>, candidates: &[CertificateDer<'_>], pins
         return Err(CertificateError::UnknownIssuer.into());
     }
     let algorithms = tidings_common::tls::client_provider().signature_verification_algorithms.all;
-    let now = UnixTime::since_unix_epoch(Duration::from_secs(now().as_secs()));
+    let now = UnixTime::since_unix_epoch(since_epoch(now()));
     verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &roots, &[], now, algorithms)
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
@@ -14,7 +14,7 @@ use tidings_cluster::key_dir::{CERT, CRL};
 use tidings_cluster::node_verifier::NodeRevocation;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::authority::{Authority, CA_KEY, CA_VALIDITY, MAX_CLOCK_SKEW, keys, now};
+use super::authority::{Authority, CA_KEY, CA_VALIDITY, MAX_CLOCK_SKEW, keys, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, replace};
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, append, read_ledger};
@@ -51,10 +51,10 @@ pub fn revoke_node(dir: &Path, id: &str) -> Result<Vec<TokenRecord>, PkiError> {
     // An issuer that has forgotten the node has also forgotten its token.
     let tokens = if has_issued(dir, id)? { revoke_tokens_of(dir, id)? } else { revoke_all_tokens(dir)? };
     // The ledger has the certificates of this very second. An earlier revocation may have a later date.
-    let after_last = Authority::load(dir, CA_KEY)?.revoked_until(&id.into()) + Duration::from_secs(1);
-    let revocation = NodeRevocation::new(&id.into(), now().saturating_sub(MAX_CLOCK_SKEW).max(after_last).as_secs());
+    let after_last = Authority::load(dir, CA_KEY)?.revoked_until(&id.into()).saturating_add(1);
+    let revocation = NodeRevocation::new(&id.into(), unix_seconds(now() - MAX_CLOCK_SKEW).max(after_last));
     let entry =
-        LedgerEntry { serial: revocation.to_serial(), node: id.into(), expires: (now() + CA_VALIDITY).as_secs() };
+        LedgerEntry { serial: revocation.to_serial(), node: id.into(), expires: unix_seconds(now() + CA_VALIDITY) };
     append(&dir.join(REVOKED), &[entry])?;
     let issued = read_ledger(&dir.join(ISSUED))?.into_iter().map(|it| it.node);
     let spellings: BTreeSet<_> = issued.filter(|node| node.eq_ignore_ascii_case(id)).collect();
@@ -92,7 +92,7 @@ fn entry_for(serial: Vec<u8>, issued: &[LedgerEntry]) -> LedgerEntry {
     let revocation = NodeRevocation::from_serial(&serial);
     let is_subject = |it: &&LedgerEntry| revocation.is_some_and(|revoked| revoked.covers(&it.node.as_str().into(), 0));
     let node = issued.iter().find(is_subject).map_or(UNKNOWN_NODE, |it| &it.node).to_owned();
-    LedgerEntry { serial, node, expires: (now() + CA_VALIDITY).as_secs() }
+    LedgerEntry { serial, node, expires: unix_seconds(now() + CA_VALIDITY) }
 }
 
 /// Whether the ledger has any certificate of a node.
@@ -112,7 +112,7 @@ pub fn certified_nodes(dir: &Path) -> Result<Vec<CertifiedNode>, PkiError> {
     let revoked: HashSet<_> = read_ledger(&dir.join(REVOKED))?.into_iter().map(|it| it.serial).collect();
     let mut expiries = BTreeMap::new();
     for LedgerEntry { serial, node, expires } in read_ledger(&dir.join(ISSUED))? {
-        if expires > now().as_secs() && !revoked.contains(&serial) {
+        if expires > unix_seconds(now()) && !revoked.contains(&serial) {
             let latest = expiries.entry(node).or_default();
             *latest = expires.max(*latest);
         }
@@ -130,7 +130,7 @@ fn write_crls_of<'a>(dir: &Path, revoked: impl Iterator<Item = &'a LedgerEntry>)
     let nodes = node_dirs(dir)?;
     let now = now();
     // An entry can be dropped once the certificate has expired even if this clock is ahead, or a node's is behind.
-    let may_be_valid = |it: &&LedgerEntry| Duration::from_secs(it.expires) > now.saturating_sub(MAX_CLOCK_SKEW);
+    let may_be_valid = |it: &&LedgerEntry| it.expires > unix_seconds(now - MAX_CLOCK_SKEW);
     let serials: Vec<_> = revoked.filter(may_be_valid).map(|it| it.serial.clone()).collect();
     // Nodes keep and gossip only the lists with the latest dates, and the clock may have been set back.
     let date = last_signed(dir).map_or(now, |last| now.max(last + Duration::from_secs(1)));
@@ -145,11 +145,11 @@ fn write_crls_of<'a>(dir: &Path, revoked: impl Iterator<Item = &'a LedgerEntry>)
     Ok(())
 }
 
-/// Returns the date of the current CRL as time since the Unix epoch, if there is a readable one.
-fn last_signed(dir: &Path) -> Option<Duration> {
+/// Returns the date of the current CRL, if there is a readable one.
+fn last_signed(dir: &Path) -> Option<SystemTime> {
     let der = CertificateRevocationListDer::from_pem_file(dir.join(CRL)).ok()?;
     let (_, list) = CertificateRevocationList::from_der(&der).ok()?;
-    list.last_update().timestamp().try_into().ok().map(Duration::from_secs)
+    list.last_update().timestamp().try_into().ok().map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
 #[cfg(test)]
@@ -215,8 +215,8 @@ mod tests {
         let early = issue(ahead - DAY);
         assert!(is_valid(&early));
 
-        let serial = NodeRevocation::new(&"b".into(), (ahead - MAX_CLOCK_SKEW).as_secs()).to_serial();
-        append(&dir.join(REVOKED), &[LedgerEntry { serial, node: "b".into(), expires: ahead.as_secs() }]).unwrap();
+        let serial = NodeRevocation::new(&"b".into(), unix_seconds(ahead - MAX_CLOCK_SKEW)).to_serial();
+        append(&dir.join(REVOKED), &[LedgerEntry { serial, node: "b".into(), expires: unix_seconds(ahead) }]).unwrap();
         write_crls(dir).unwrap();
         let replacement = issue(now());
         assert_eq!([&early, &replacement].map(is_valid), [false, true]);

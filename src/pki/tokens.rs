@@ -8,7 +8,7 @@ use std::{fs, io};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::authority::{MAX_CLOCK_SKEW, now};
+use super::authority::{MAX_CLOCK_SKEW, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, replace};
 
@@ -56,12 +56,12 @@ impl TokenRecord {
     }
 
     pub fn is_expired(&self) -> bool {
-        self.expires_unix_seconds <= now().as_secs()
+        self.expires_unix_seconds <= unix_seconds(now())
     }
 
     /// Whether it was created under a clock that was ahead of the present one, which would stretch its lifetime.
     pub(super) fn is_from_future(&self) -> bool {
-        self.created_unix_seconds > (now() + TOLERATED_STEP).as_secs()
+        self.created_unix_seconds > unix_seconds(now() + TOLERATED_STEP)
     }
 
     pub(super) fn has_secret(&self, secret: &TokenSecret) -> bool {
@@ -88,7 +88,7 @@ pub fn read_tokens(dir: &Path) -> Result<Vec<TokenRecord>, PkiError> {
 
 pub(super) fn write_tokens(dir: &Path, tokens: &[TokenRecord]) -> Result<(), PkiError> {
     // Expired tokens stay for a while, because the clock may be ahead, and so that they are not reported as unknown.
-    let is_kept = |token: &&TokenRecord| Duration::from_secs(token.expires_unix_seconds) + MAX_CLOCK_SKEW > now();
+    let is_kept = |token: &&TokenRecord| token.expires_unix_seconds > unix_seconds(now() - MAX_CLOCK_SKEW);
     let kept: Vec<_> = tokens.iter().filter(is_kept).collect();
     replace(&dir.join(TOKENS), &format!("{:#}\n", serde_json::json!(kept)))
 }
@@ -96,10 +96,10 @@ pub(super) fn write_tokens(dir: &Path, tokens: &[TokenRecord]) -> Result<(), Pki
 /// Records a new token that is valid for `ttl`, and returns it with its secret.
 pub fn create_token(dir: &Path, ttl: Duration) -> Result<(TokenRecord, TokenSecret), PkiError> {
     let secret = rand::random();
-    let expires_unix_seconds = (now() + ttl).as_secs();
+    let expires_unix_seconds = unix_seconds(now() + ttl);
     let record = TokenRecord {
         digest: secret_digest(&secret),
-        created_unix_seconds: now().as_secs(),
+        created_unix_seconds: unix_seconds(now()),
         expires_unix_seconds,
         revoked: false,
         joins: Vec::new(),

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_tracker::metadata::{Audit, Index, MetadataError, Mutation};
 use tokio::time::sleep;
 
@@ -28,7 +29,7 @@ pub(crate) enum Replaced {
 }
 
 /// The uptime by which each period is certainly over.
-pub(crate) type Timers = HashMap<(Replaced, Grace), Duration>;
+pub(crate) type Timers = HashMap<(Replaced, Grace), Uptime>;
 
 impl Private {
     /// Ends each grace period whose length has passed. Never returns.
@@ -40,7 +41,7 @@ impl Private {
             let private = self.clone();
             timers = self.tables.volume().run(move || private.update_grace_timers(&timers)).await;
             sleep(MIN_INTERVAL).await;
-            let next = timers.values().min().map_or(MAX_INTERVAL, |due| due.saturating_sub(self.clock.uptime()));
+            let next = timers.values().min().map_or(MAX_INTERVAL, |due| due.duration_since(self.clock.uptime()));
             tokio::select! {
                 biased;
                 Ok(()) = users.changed() => {}

@@ -129,7 +129,7 @@ impl Private {
         if self.tables.is_complete() {
             self.accounting.expect_nodes(expected);
         }
-        let uptime = self.clock.uptime();
+        let uptime = self.clock.uptime().since_start();
         if uptime >= MAX_STARTUP || (uptime >= STARTUP && !self.accounting.is_catching_up()) {
             self.is_starting.store(false, Relaxed);
         }

@@ -1,10 +1,10 @@
 //! An authorized announce, on its way to accounting and to its swarm.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture, join};
 use tidings_accounting::{Recorded, Report};
+use tidings_common::clock::Uptime;
 use tidings_protocol::private::{ByteCounters, UserAnnounce};
 use tidings_protocol::{Announce, Event, TrackerMessage};
 use tidings_telemetry::outcome::Reason;
@@ -99,7 +99,7 @@ impl Permit for UserPermit {
     }
 
     /// Adds the spans of accounting, which ran beside the routing.
-    fn add_spans(&self, trace: &mut RequestTrace, dispatched: Duration) {
+    fn add_spans(&self, trace: &mut RequestTrace, dispatched: Uptime) {
         let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return };
         let during = dispatched..timeline.sealed;
         trace.waited(Wait { name: span::ACCOUNTING_BATCH, during, node: None, error: None });

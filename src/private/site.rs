@@ -104,7 +104,7 @@ impl Private {
     /// Returns what is wrong with the writes to a site's database. The adapter need not run on this node.
     pub fn credit_fault(&self) -> Option<CreditFault> {
         let failure = self.site.get().and_then(|site| site.write_failure.borrow().clone());
-        let has_waited = self.directory.has_site() && self.clock.uptime() > WRITE_GRACE;
+        let has_waited = self.directory.has_site() && self.clock.uptime().since_start() > WRITE_GRACE;
         let Some(progress) = self.directory.progress() else {
             return (has_waited || failure.is_some()).then_some(CreditFault::Delayed { cause: failure });
         };
@@ -125,7 +125,7 @@ impl Private {
         if self.accounting.latest() <= written_through {
             Duration::ZERO
         } else if written_at == LedgerTime::ZERO {
-            self.clock.uptime()
+            self.clock.uptime().since_start()
         } else {
             self.wall_time().since(written_at)
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::client::{AnnounceParams, TrackerUrl};
 use tidings_protocol::{Event, Family};
 use tokio::time::sleep;
@@ -52,7 +52,7 @@ impl<'a> Member<'a> {
 enum Source {
     Pending,
     /// Uptime at the acknowledgement, and the source address.
-    AnnounceResponse(Duration, IpAddr),
+    AnnounceResponse(Uptime, IpAddr),
     Failed,
 }
 
@@ -127,7 +127,7 @@ async fn visit(
             let params = AnnounceParams { info_hash, event, ..me.identities.observer };
             let expected = Expected { own_port: params.port, required: Some((port, ip)), ..expected.clone() };
             let found = session.announce(&params).await.and_then(|reply| expected.validate(&reply));
-            let elapsed = clock.uptime().saturating_sub(since);
+            let elapsed = clock.uptime().duration_since(since);
             let within = spec.limits.replication;
             match found {
                 Ok(_) if elapsed <= within => pairs.push(Pair { from, to: at, outcome: Ok(elapsed) }),

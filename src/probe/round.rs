@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::client::AnnounceParams;
 use tidings_protocol::udp::TransactionId;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use crate::target::{Report, TargetProbe};
 pub struct Round<'a> {
     spec: &'a Spec,
     clock: &'a dyn Clock,
-    start: Duration,
+    start: Uptime,
     /// Start time, in Unix milliseconds.
     pub(crate) at_millis: u64,
     pub(crate) elapsed: Duration,
@@ -106,7 +106,7 @@ impl<'a> Round<'a> {
             })
         });
         join_all(stops).await;
-        self.elapsed = self.clock.uptime().saturating_sub(self.start);
+        self.elapsed = self.clock.uptime().duration_since(self.start);
     }
 
     /// Follows [`Round::stop`], so that the samples do not count towards the duration of the round.

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, ServerName};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::answered_by::{AnsweredBy, NODE_HEADER, PROBE_HEADER, REGION_HEADER, WHICH_NODE};
 use tidings_protocol::client::{
     AnnounceParams, HttpClient, HttpReply, RetryPolicy, Scheme, Tls, TrackerUrl, UdpClient, announce_target,
@@ -57,7 +57,7 @@ enum Transport {
         /// URL path and trace context, encoded as BEP 41 options.
         options: Vec<u8>,
         /// Connection id and the uptime at which it was obtained.
-        connection: Option<(ConnectionId, Duration)>,
+        connection: Option<(ConnectionId, Uptime)>,
     },
     Http(HttpClient),
 }
@@ -271,7 +271,7 @@ async fn with_limits<T>(
 ) -> Result<T, ProbeError> {
     let start = clock.uptime();
     let response = timeout(limits.timeout, work).await.map_err(|_| ProbeError::Timeout(limits.timeout))??;
-    let elapsed = clock.uptime().saturating_sub(start);
+    let elapsed = clock.uptime().duration_since(start);
     if elapsed > limits.slow { Err(ProbeError::Late { elapsed, slow: limits.slow }) } else { Ok(response) }
 }
 
@@ -286,12 +286,12 @@ async fn connect(client: &mut UdpClient) -> Result<ConnectionId, ProbeError> {
 /// Returns the cached connection id, renewing it if it has expired.
 async fn connection_id(
     client: &mut UdpClient,
-    connection: &mut Option<(ConnectionId, Duration)>,
+    connection: &mut Option<(ConnectionId, Uptime)>,
     clock: &dyn Clock,
 ) -> Result<ConnectionId, ProbeError> {
     let now = clock.uptime();
     if let Some((id, since)) = connection
-        && now.saturating_sub(*since) < CONNECTION_LIFETIME
+        && now.duration_since(*since) < CONNECTION_LIFETIME
     {
         return Ok(*id);
     }

@@ -182,7 +182,7 @@ impl Report {
     ) -> Option<T> {
         let start = clock.uptime();
         let result = work.await;
-        let elapsed = clock.uptime().saturating_sub(start);
+        let elapsed = clock.uptime().duration_since(start);
         let (done, failed) = match result {
             Ok(done) => (Some(done), None),
             Err(reason) => (None, Some(reason)),

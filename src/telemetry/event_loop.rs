@@ -109,7 +109,7 @@ impl Ticks<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tidings_common::clock::Now;
+    use tidings_common::clock::{Now, Uptime};
     use tokio::time::{advance, sleep};
 
     use super::*;
@@ -118,7 +118,7 @@ mod tests {
 
     impl Clock for RuntimeClock {
         fn now(&self) -> Now {
-            Now { uptime: self.0.elapsed(), wall_millis: 0 }
+            Now { uptime: Uptime::ZERO + self.0.elapsed(), wall_millis: 0 }
         }
     }
 

@@ -1,6 +1,6 @@
 //! OpenMetrics exemplars, which link histogram buckets to traces.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::TraceId;
 use parking_lot::Mutex;
@@ -12,8 +12,8 @@ use super::histogram::{BUCKETS, bucket};
 pub struct Exemplar {
     pub trace: TraceId,
     pub duration: Duration,
-    /// End time, since the Unix epoch.
-    pub at: Duration,
+    /// The wall-clock time at which it ended.
+    pub at: SystemTime,
 }
 
 pub type BucketExemplars = [Option<Exemplar>; BUCKETS];

@@ -4,6 +4,8 @@
 
 use std::fmt::Write as _;
 
+use tidings_common::clock::since_epoch;
+
 use super::exemplars::{BucketExemplars, Exemplar};
 use super::histogram::{BOUNDS_MICROS, HistogramSnapshot};
 use super::metrics::{Kind, Metric};
@@ -102,7 +104,7 @@ impl Exposition {
                 if let Some(exemplar) = exemplar.filter(|_| shows_exemplars) {
                     let Exemplar { trace, duration, at } = exemplar;
                     let seconds = duration.as_secs_f64();
-                    let at = at.as_secs_f64();
+                    let at = since_epoch(at).as_secs_f64();
                     let _ = write!(text, " # {{trace_id=\"{trace}\"}} {seconds} {at:.3}");
                 }
                 text.push('\n');
@@ -170,7 +172,7 @@ fn labels<L: AsRef<str>>(text: &mut String, metric: &Metric, values: &[L], le: O
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, SystemTime};
 
     use opentelemetry::trace::TraceId;
 
@@ -215,7 +217,7 @@ mod tests {
         histogram.record(Duration::from_millis(100), 3);
         histogram.record(Duration::from_secs(5), 1);
         let exemplars = Exemplars::default();
-        let at = Duration::from_millis(1_700_000_000_250);
+        let at = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_250);
         for (trace, millis) in [(1, 90), (2, 100), (3, 5000)] {
             exemplars.put(Exemplar { trace: TraceId::from(trace), duration: Duration::from_millis(millis), at });
         }

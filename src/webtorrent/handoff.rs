@@ -19,6 +19,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::owner::SETTLE_TIME;
 
 /// Time for which a former owner that still works is used beside the new one. Nodes learn of such a move by gossip,
@@ -35,7 +37,7 @@ pub(super) struct OwnerHandoff<O, L> {
     /// Kept for the [`OVERLAP`], even while it is unreachable, in case it returns.
     former: Option<Former<O, L>>,
     /// `None` until this node has first chosen an owner.
-    updated_at: Option<Duration>,
+    updated_at: Option<Uptime>,
 }
 
 /// The registration of this node's peers with one owner.
@@ -45,13 +47,13 @@ pub(super) struct Registration<O, L> {
     pub(super) lease: Option<L>,
     /// When the owner is settled. `None` if the other nodes may never have registered with it: it was replaced too
     /// soon, or this node used it only while it could not reach the real owner.
-    settled_at: Option<Duration>,
+    settled_at: Option<Uptime>,
 }
 
 /// An owner that has been replaced.
 struct Former<O, L> {
     registration: Registration<O, L>,
-    replaced_at: Duration,
+    replaced_at: Uptime,
     /// Whether it could be called at the last update.
     is_usable: bool,
 }
@@ -83,14 +85,14 @@ impl<O: PartialEq, L> OwnerHandoff<O, L> {
     }
 
     /// Returns how long an announce must wait until one of the owners in use is settled.
-    pub(super) fn time_to_settle(&self, now: Duration) -> Duration {
+    pub(super) fn time_to_settle(&self, now: Uptime) -> Duration {
         let earliest = self.registrations().filter_map(|registration| registration.settled_at).min();
-        earliest.map_or(SETTLE_TIME, |settled_at| settled_at.saturating_sub(now))
+        earliest.map_or(SETTLE_TIME, |settled_at| settled_at.duration_since(now))
     }
 
     /// Records the owner that this node has just chosen, which is usually the same as before. `is_usable` tells whether
     /// an owner can still be called. Call this at least once a second, since a gap is taken for a pause of the process.
-    pub(super) fn update(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
+    pub(super) fn update(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Uptime) {
         match self.updated_at.replace(now) {
             None => {
                 self.current.owner = owner;
@@ -123,7 +125,7 @@ impl<O: PartialEq, L> OwnerHandoff<O, L> {
 
     /// Treats the current owner as settled if the former one was demoted for being slow. Otherwise announces would wait
     /// whenever the circuit breaker of the slow node opens.
-    pub(super) fn settle_after_demotion(&mut self, is_demoted: impl Fn(&O) -> bool, now: Duration) {
+    pub(super) fn settle_after_demotion(&mut self, is_demoted: impl Fn(&O) -> bool, now: Uptime) {
         if self.current.settled_at.is_some_and(|settled_at| settled_at > now)
             && self.former.as_ref().is_some_and(|former| is_demoted(&former.registration.owner))
         {
@@ -132,7 +134,7 @@ impl<O: PartialEq, L> OwnerHandoff<O, L> {
     }
 
     /// Makes `owner` the current owner, and decides which of the earlier ones stays in use beside it.
-    fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Duration) {
+    fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Uptime) {
         let mut next = Registration { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
         // A former owner that returns is as settled as it was. If it was unreachable, perhaps only this node had lost it,
         // and the other nodes never registered with its substitute.
@@ -169,13 +171,13 @@ mod tests {
     /// A node that updates its choice at each [`STEP`]. Owners are letters.
     struct Node {
         owners: OwnerHandoff<char, ()>,
-        now: Duration,
+        now: Uptime,
         demoted: Option<char>,
     }
 
     impl Node {
         fn new() -> Self {
-            Self { owners: OwnerHandoff::new('-'), now: Duration::ZERO, demoted: None }
+            Self { owners: OwnerHandoff::new('-'), now: Uptime::ZERO, demoted: None }
         }
 
         fn settled_with(owner: char) -> Self {

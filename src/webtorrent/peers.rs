@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Counts, Event};
 
 use crate::owner::{Cause, PeerKey};
@@ -35,13 +36,13 @@ pub(super) struct Peer {
     /// Whether it has been told to announce early. Each repetition would postpone that announce.
     pub(super) is_hurried: bool,
     /// When it was last sent an answer.
-    answered: Option<Duration>,
+    answered: Option<Uptime>,
     answerers: Answerers,
     /// Seconds from its last announce until the next.
     pub(super) interval: u32,
-    announced: Duration,
+    announced: Uptime,
     /// Its last announce or answer.
-    renewed: Duration,
+    renewed: Uptime,
 }
 
 /// The peers that have answered an offer or one of its replacements.
@@ -54,7 +55,7 @@ struct Answerers {
 
 impl Peer {
     /// Records that it is sent an answer of the peer `from`.
-    pub(super) fn note_answer(&mut self, from: Id, now: Duration) {
+    pub(super) fn note_answer(&mut self, from: Id, now: Uptime) {
         let Answerers { filter, repeated } = &mut self.answerers;
         let bit = 1 << (from.0.iter().map(|byte| u32::from(*byte)).sum::<u32>() % u128::BITS);
         *repeated = repeated.saturating_add((*filter & bit != 0).into());
@@ -68,16 +69,16 @@ impl Peer {
         self.answerers.repeated >= MAX_REPEATED_ANSWERS
     }
 
-    pub(super) fn next_announce(&self) -> Duration {
+    pub(super) fn next_announce(&self) -> Uptime {
         self.announced + seconds(self.interval)
     }
 
-    pub(super) fn renew(&mut self, now: Duration) {
+    pub(super) fn renew(&mut self, now: Uptime) {
         self.renewed = now;
     }
 
     /// libtorrent never sends `stopped`, so a removed torrent shows only by its missing announces and answers.
-    fn has_expired(&self, now: Duration) -> bool {
+    fn has_expired(&self, now: Uptime) -> bool {
         now >= self.renewed + seconds(2 * self.interval.max(SHORT_INTERVAL) + SHORT_INTERVAL)
     }
 }
@@ -112,7 +113,7 @@ impl Peers {
     }
 
     /// Adds or renews a peer, which is told to return after `interval` seconds.
-    pub(super) fn announce(&mut self, announce: &Announce, interval: u32, now: Duration) -> Cause {
+    pub(super) fn announce(&mut self, announce: &Announce, interval: u32, now: Uptime) -> Cause {
         let Announce { info_hash, peer_id, seeder, event, .. } = *announce;
         let key = PeerKey { info_hash, peer_id };
         let known = self.by_key.get(&key);
@@ -136,7 +137,7 @@ impl Peers {
     }
 
     /// Returns the peers in a swarm, with the time of their last announce or answer.
-    pub(super) fn in_swarm(&self, info_hash: Id) -> impl Iterator<Item = (PeerKey, Duration)> {
+    pub(super) fn in_swarm(&self, info_hash: Id) -> impl Iterator<Item = (PeerKey, Uptime)> {
         let with_id = |byte| PeerKey { info_hash, peer_id: Id([byte; 20]) };
         self.by_key.range(with_id(u8::MIN)..=with_id(u8::MAX)).map(|(key, peer)| (*key, peer.renewed))
     }
@@ -145,7 +146,7 @@ impl Peers {
     ///
     /// anacrolix/torrent 1.61 ignores the interval, and announces all its torrents only on a new socket. The peers of
     /// such a client expire together, which closes its socket. This must be rare, because it waits a minute to reconnect.
-    pub(super) fn expired(&self, now: Duration) -> Vec<PeerKey> {
+    pub(super) fn expired(&self, now: Uptime) -> Vec<PeerKey> {
         let expired: Vec<_> = self.iter().filter(|(_, peer)| peer.has_expired(now)).map(|(key, _)| key).collect();
         if self.follows_interval {
             return expired;
@@ -175,7 +176,7 @@ mod tests {
         let PeerKey { info_hash, peer_id } = key(torrent);
         let offers = (0..offers).map(|_| Offer { offer_id: peer_id, sdp: Sdp(String::new()) }).collect();
         let announce = Announce { info_hash, peer_id, event: Event::None, seeder: true, offers };
-        peers.announce(&announce, INTERVAL, seconds(second))
+        peers.announce(&announce, INTERVAL, Uptime::from_secs(second.into()))
     }
 
     fn with_two_torrents(offers: usize) -> Peers {
@@ -189,10 +190,10 @@ mod tests {
     fn client_that_follows_the_interval_loses_only_what_it_has_dropped() {
         for offers in [1, 10] {
             let mut peers = with_two_torrents(offers);
-            peers.get_mut(&key(1)).unwrap().answered = Some(seconds(1));
+            peers.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(1));
             assert_eq!(announce(&mut peers, 1, offers, INTERVAL), Cause::Schedule);
-            assert_eq!(peers.expired(seconds(299)), []);
-            assert_eq!(peers.expired(seconds(300)), [key(2)]);
+            assert_eq!(peers.expired(Uptime::from_secs(299)), []);
+            assert_eq!(peers.expired(Uptime::from_secs(300)), [key(2)]);
         }
     }
 
@@ -204,7 +205,7 @@ mod tests {
             while !peers.get(&key(1)).unwrap().has_met_all() {
                 let mut from = Id([0; 20]);
                 from.0[19] = answerer(answers);
-                peers.get_mut(&key(1)).unwrap().note_answer(from, seconds(1));
+                peers.get_mut(&key(1)).unwrap().note_answer(from, Uptime::from_secs(1));
                 // The replacement of another offer may follow at once.
                 assert_eq!([(); 2].map(|()| announce(&mut peers, 1, 1, 1)), [Cause::Answer; 2]);
                 answers += 1;
@@ -220,10 +221,10 @@ mod tests {
     #[test]
     fn peers_of_any_other_client_expire_together() {
         let mut peers = with_two_torrents(1);
-        peers.get_mut(&key(1)).unwrap().answered = Some(seconds(110));
+        peers.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(110));
         assert_eq!(announce(&mut peers, 1, 1, 115), Cause::Answer);
-        peers.get_mut(&key(1)).unwrap().renew(seconds(200));
-        assert_eq!(peers.expired(seconds(3599)), []);
-        assert_eq!(peers.expired(MAX_DORMANCY), [key(1), key(2)]);
+        peers.get_mut(&key(1)).unwrap().renew(Uptime::from_secs(200));
+        assert_eq!(peers.expired(Uptime::from_secs(3599)), []);
+        assert_eq!(peers.expired(Uptime::ZERO + MAX_DORMANCY), [key(1), key(2)]);
     }
 }

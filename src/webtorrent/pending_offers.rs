@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_telemetry::trace::TraceContext;
 use tidings_tracker::access::{Charge, Full, Pool};
 
@@ -35,13 +36,13 @@ struct Unanswered {
     origin: Origin,
     count: u16,
     /// When the latest was delivered.
-    delivered: Duration,
+    delivered: Uptime,
     host: HostHash,
     _charge: Charge,
 }
 
 impl Unanswered {
-    fn is_open(&self, now: Duration) -> bool {
+    fn is_open(&self, now: Uptime) -> bool {
         now <= self.delivered + TTL
     }
 }
@@ -59,7 +60,7 @@ impl PendingOffers {
     }
 
     /// Permits one more answer to an offer from `host`.
-    pub(super) fn add(&mut self, pair: Pair, origin: Origin, host: HostHash, now: Duration) -> Result<(), Full> {
+    pub(super) fn add(&mut self, pair: Pair, origin: Origin, host: HostHash, now: Uptime) -> Result<(), Full> {
         let charge = self.pool.charge(host, 1)?;
         let earlier = self.by_pair.get(&pair).filter(|known| known.is_open(now)).map_or(0, |known| known.count);
         let count = earlier.saturating_add(1);
@@ -68,13 +69,13 @@ impl PendingOffers {
     }
 
     /// Uses up the permission for one answer, if there is one.
-    pub(super) fn take(&mut self, pair: &Pair, now: Duration) -> Option<Origin> {
+    pub(super) fn take(&mut self, pair: &Pair, now: Uptime) -> Option<Origin> {
         let known = self.by_pair.get_mut(pair).filter(|known| known.is_open(now))?;
         known.count -= 1;
         if known.count > 0 { Some(known.origin.clone()) } else { self.by_pair.remove(pair).map(|known| known.origin) }
     }
 
-    pub(super) fn expire(&mut self, now: Duration) {
+    pub(super) fn expire(&mut self, now: Uptime) {
         self.by_pair.retain(|_, known| {
             now < known.delivered + MIN_TTL || (known.is_open(now) && self.pool.has_plenty(known.host))
         });
@@ -102,11 +103,11 @@ mod tests {
     fn each_offer_permits_one_timely_answer() {
         let mut offers = PendingOffers::new(Pool::new(100));
         for number in [1, 1, 2] {
-            offers.add(pair(number), origin(), HONEST, Duration::ZERO).unwrap();
+            offers.add(pair(number), origin(), HONEST, Uptime::ZERO).unwrap();
         }
-        let taken = [1, 1, 1, 3].map(|number| offers.take(&pair(number), TTL).is_some());
+        let taken = [1, 1, 1, 3].map(|number| offers.take(&pair(number), Uptime::ZERO + TTL).is_some());
         assert_eq!(taken, [true, true, false, false]);
-        assert!(offers.take(&pair(2), TTL + Duration::from_secs(1)).is_none());
+        assert!(offers.take(&pair(2), Uptime::ZERO + TTL + Duration::from_secs(1)).is_none());
     }
 
     #[test]
@@ -119,10 +120,10 @@ mod tests {
                 .filter(Result::is_ok)
                 .count()
         };
-        assert_eq!(flood(&mut offers, Duration::ZERO), 50);
-        assert_eq!(offers.add(pair(100), origin(), HONEST, Duration::ZERO), Ok(()));
-        offers.expire(2 * TTL);
-        assert_eq!(flood(&mut offers, 2 * TTL), 50);
+        assert_eq!(flood(&mut offers, Uptime::ZERO), 50);
+        assert_eq!(offers.add(pair(100), origin(), HONEST, Uptime::ZERO), Ok(()));
+        offers.expire(Uptime::ZERO + 2 * TTL);
+        assert_eq!(flood(&mut offers, Uptime::ZERO + 2 * TTL), 50);
     }
 
     #[test]
@@ -133,24 +134,24 @@ mod tests {
         let mut fill = |offers: &mut PendingOffers, now| {
             numbers.by_ref().take_while(|number| offers.add(pair(*number), origin(), busy, now).is_ok()).count()
         };
-        offers.add(pair(0), origin(), HONEST, Duration::ZERO).unwrap();
+        offers.add(pair(0), origin(), HONEST, Uptime::ZERO).unwrap();
         for round in 0..6 {
-            offers.expire(round * MIN_TTL);
-            let accepted = fill(&mut offers, round * MIN_TTL);
+            offers.expire(Uptime::ZERO + round * MIN_TTL);
+            let accepted = fill(&mut offers, Uptime::ZERO + round * MIN_TTL);
             assert!(accepted >= 100, "{accepted} in round {round}");
         }
-        assert!(offers.take(&pair(0), TTL).is_some());
+        assert!(offers.take(&pair(0), Uptime::ZERO + TTL).is_some());
     }
 
     #[test]
     fn old_offer_survives_the_floods_of_two_prefixes() {
         let mut offers = PendingOffers::new(Pool::new(800));
-        offers.add(pair(0), origin(), HONEST, Duration::ZERO).unwrap();
+        offers.add(pair(0), origin(), HONEST, Uptime::ZERO).unwrap();
         for number in 1..2000 {
             let hostile = HostHash { prefix: 10 + number as u64 / 1000, id: number as u64 };
-            let _ = offers.add(pair(number), origin(), hostile, TTL / 2);
+            let _ = offers.add(pair(number), origin(), hostile, Uptime::ZERO + TTL / 2);
         }
-        offers.expire(TTL / 2);
-        assert!(offers.take(&pair(0), TTL).is_some());
+        offers.expire(Uptime::ZERO + TTL / 2);
+        assert!(offers.take(&pair(0), Uptime::ZERO + TTL).is_some());
     }
 }

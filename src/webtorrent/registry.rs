@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_protocol::{Counts, Source};
 use tidings_swarm::Partition;
@@ -94,7 +95,7 @@ struct Sent {
 struct Lease {
     id: u64,
     /// Uptime at which it was taken.
-    began: Duration,
+    began: Uptime,
     is_broken: IsBroken,
 }
 

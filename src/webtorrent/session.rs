@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tidings_common::clock::Uptime;
 use tidings_config::MAX_SCRAPE_HASHES;
 use tidings_protocol::{Event, Host, InfoHash, PeerAddr, Source, TrackerMessage, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -71,9 +72,8 @@ pub(crate) struct Session {
     suspended: Vec<LocalPeer>,
     offers: PendingOffers,
     /// The uptime until which the socket stays open without peers. A client may retry, or be about to add a torrent.
-    idle_deadline: Duration,
-    /// An uptime.
-    next_expiry: Duration,
+    idle_deadline: Uptime,
+    next_expiry: Uptime,
     /// Each request also yields its part of `in_flight_bytes`.
     in_flight: FuturesUnordered<BoxFuture<'static, ((Exchange, Response), usize)>>,
     in_flight_bytes: usize,
@@ -96,7 +96,7 @@ impl Session {
             peers: Peers::default(),
             suspended: Vec::new(),
             offers,
-            next_expiry: Duration::ZERO,
+            next_expiry: Uptime::ZERO,
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
         }
@@ -189,7 +189,7 @@ impl Session {
     }
 
     /// Removes the peers that neither announce nor answer, unanswered offers and unread signals.
-    fn expire(&mut self, now: Duration) {
+    fn expire(&mut self, now: Uptime) {
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.offers.expire(now);
         for arrival in self.inbox.take_stale() {
@@ -217,7 +217,7 @@ impl Session {
         self.gate(self.tracker.outcomes.now()).refuse(&self.sender(), Action::Other, None, refusal);
     }
 
-    fn gate(&self, now: Duration) -> Gate<'_> {
+    fn gate(&self, now: Uptime) -> Gate<'_> {
         Gate::new(&self.tracker.access, &self.tracker.outcomes, None, now)
     }
 
@@ -229,12 +229,12 @@ impl Session {
     }
 
     /// Returns the announce interval in seconds.
-    fn interval(&self, now: Duration) -> u32 {
+    fn interval(&self, now: Uptime) -> u32 {
         let random = (self.tracker.random)() as u32;
         self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(ReplyKind::Normal, random)
     }
 
-    fn refuse(&mut self, error: &ParseError, now: Duration) -> Result<(), Unintelligible> {
+    fn refuse(&mut self, error: &ParseError, now: Uptime) -> Result<(), Unintelligible> {
         let Some(info_hash) = error.info_hash else {
             self.count_malformed();
             return Err(Unintelligible);
@@ -253,7 +253,7 @@ impl Session {
         Ok(())
     }
 
-    fn announce(&mut self, mut announce: Announce, now: Duration) {
+    fn announce(&mut self, mut announce: Announce, now: Uptime) {
         let Announce { info_hash, peer_id, event, seeder, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
         let ip = self.client.caller.ip;
@@ -323,7 +323,7 @@ impl Session {
         })));
     }
 
-    fn store(&mut self, announce: &Announce, interval: u32, now: Duration) -> Result<Cause, Limit> {
+    fn store(&mut self, announce: &Announce, interval: u32, now: Uptime) -> Result<Cause, Limit> {
         let Announce { info_hash, peer_id, seeder, .. } = *announce;
         let key = PeerKey { info_hash, peer_id };
         let member = Member { host: self.client.host, info_hash, seeder };
@@ -367,7 +367,7 @@ impl Session {
         self.tracker.registry.remove(self.socket, removed);
     }
 
-    fn answer(&mut self, answer: Answer, now: Duration) {
+    fn answer(&mut self, answer: Answer, now: Uptime) {
         let Ok(mut exchange) = self.gate(now).admit(&self.sender(), Operation::Other(Action::Other)) else { return };
         let Answer { info_hash, peer_id, to_peer_id, offer_id, sdp } = answer;
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
@@ -397,7 +397,7 @@ impl Session {
         exchange.finish();
     }
 
-    fn scrape(&mut self, info_hashes: Vec<Id>, now: Duration) {
+    fn scrape(&mut self, info_hashes: Vec<Id>, now: Uptime) {
         let (exchange, visible) = match self.admit_scrape(info_hashes, now) {
             Ok(admitted) => admitted,
             Err(refusal) => {
@@ -412,7 +412,7 @@ impl Session {
     }
 
     /// Also returns the torrents that the client may see.
-    fn admit_scrape(&self, mut ids: Vec<Id>, now: Duration) -> Result<(Exchange, Vec<Id>), Refusal> {
+    fn admit_scrape(&self, mut ids: Vec<Id>, now: Uptime) -> Result<(Exchange, Vec<Id>), Refusal> {
         let gate = self.gate(now);
         let refuse = |refusal| Err(gate.refuse(&self.sender(), Action::Scrape, None, refusal));
         if ids.is_empty() {
@@ -458,7 +458,7 @@ impl Session {
     }
 
     /// Moves a signal to the outbox, which is empty. Returns what has become of it.
-    fn pass_on(&mut self, signal: &Signal, origin: Origin, now: Duration) -> Reason {
+    fn pass_on(&mut self, signal: &Signal, origin: Origin, now: Uptime) -> Reason {
         let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
             peer.note_answer(signal.from_peer_id, now);

@@ -61,10 +61,11 @@ use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
 use tidings_cluster::link::VERSIONS;
+use tidings_common::clock::Uptime;
 use tidings_testkit::figures::choose;
 use tidings_testkit::sim::invariants::{self, stable_ownership, survival};
 use tidings_testkit::sim::node::{EXITS, REPORTED_LOSSES};
-use tidings_testkit::sim::plan::{Event, NodeSpec, PROBATION, Plan, Profile, RETURN_PERIOD, WARMUP_PERIOD};
+use tidings_testkit::sim::plan::{Event, NodeSpec, PROBATION, Plan, Profile, RETURN_PERIOD, WARMUP_END};
 use tidings_testkit::sim::run::{RunReport, run};
 use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 
@@ -228,9 +229,9 @@ fn distant_node_is_demoted_and_restored() {
     let sickness = Sickness { scope: Scope::Node(0), flow: Flow::Both, symptom };
     let time = Duration::from_secs(20);
     let report = simulate(Plan {
-        events: vec![(WARMUP_PERIOD, Event::Sick { sickness, time })],
-        faults_end: WARMUP_PERIOD + time,
-        end: WARMUP_PERIOD + time + PROBATION + RETURN_PERIOD,
+        events: vec![(WARMUP_END, Event::Sick { sickness, time })],
+        faults_end: WARMUP_END + time,
+        end: WARMUP_END + time + PROBATION + RETURN_PERIOD,
         ..Plan::of(2, Profile::Sick)
     });
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
@@ -249,9 +250,9 @@ fn announces_survive_long_isolation() {
         hint_bytes: 64 << 10,
         swarms: 40,
         clients: 150,
-        events: vec![(WARMUP_PERIOD, Event::Isolate { node: 0, time: Duration::from_secs(40) })],
-        faults_end: Duration::from_secs(55),
-        end: Duration::from_secs(125),
+        events: vec![(WARMUP_END, Event::Isolate { node: 0, time: Duration::from_secs(40) })],
+        faults_end: Uptime::from_secs(55),
+        end: Uptime::from_secs(125),
         ..Plan::of(1, Profile::Network)
     };
     let report = simulate(plan);
@@ -263,7 +264,7 @@ fn announces_survive_long_isolation() {
 #[ignore = "slow"]
 fn rolling_upgrade_upholds_invariants() {
     let restart = |node| {
-        let at = WARMUP_PERIOD + Duration::from_secs(14) * node as u32;
+        let at = WARMUP_END + Duration::from_secs(14) * node as u32;
         (at, Event::Crash { node, down: Duration::from_secs(2), silent: false })
     };
     let plan = Plan {
@@ -271,8 +272,8 @@ fn rolling_upgrade_upholds_invariants() {
         regions: 3,
         nodes: (0..6).map(|node| NodeSpec { region: node / 2, clock: 0 }).collect(),
         events: (0..6).map(restart).collect(),
-        faults_end: Duration::from_secs(100),
-        end: Duration::from_secs(178),
+        faults_end: Uptime::from_secs(100),
+        end: Uptime::from_secs(178),
         ..Plan::of(1, Profile::Nodes)
     };
     let report = simulate(plan);

@@ -150,7 +150,7 @@ fn kept_broken_leases_violate_reachable_peers() {
 /// Returns a plan with only these faults. They come late, because new leases would repair their damage.
 fn webtorrent_plan(faults: &[Event]) -> Plan {
     let plan = Plan::of(0, Profile::Nodes);
-    let at = plan.faults_end - Duration::from_secs(10);
+    let at = plan.faults_end.saturating_sub(Duration::from_secs(10));
     Plan { webtorrent: true, events: faults.iter().map(|event| (at, *event)).collect(), ..plan }
 }
 

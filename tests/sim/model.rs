@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidings_common::clock::Uptime;
 use tidings_testkit::sim::World;
 use tidings_testkit::sim::faults::{Spell, Stall};
 use tidings_testkit::sim::invariants::availability::check_timeouts;
@@ -30,14 +31,14 @@ async fn transfer(world: &Arc<World>, direction: Direction) -> Transfer {
     let write = async {
         let addresses = ("192.0.2.1:1".parse().unwrap(), "192.0.2.2:1".parse().unwrap());
         shape(world.clone(), direction, addresses, socket).write_all(&sent).await.unwrap();
-        world.now().as_secs_f64()
+        world.now().since_start().as_secs_f64()
     };
     let read = async {
         let mut bytes = Vec::new();
         let mut last = 0.0;
         let mut stall = 0.0_f64;
         while remote.read_buf(&mut bytes).await.unwrap() > 0 {
-            let now = world.now().as_secs_f64();
+            let now = world.now().since_start().as_secs_f64();
             (last, stall) = (now, stall.max(now - last));
         }
         assert!(bytes == sent, "the stream was corrupted");
@@ -84,16 +85,22 @@ fn sickness_delays_only_its_direction_while_it_lasts() {
     let world = World::new(Plan::of(0, Profile::Sick));
     let symptom = Symptom::Stalling { stall: secs(2), period: secs(4) };
     let sickness = Sickness { scope: Scope::Node(0), flow: Flow::Outbound, symptom };
-    world.faults.lock().spells.push(Spell { sickness, from: secs(0), until: secs(6), max_delay: secs(2) });
+    world.faults.lock().spells.push(Spell {
+        sickness,
+        from: Uptime::ZERO,
+        until: Uptime::from_secs(6),
+        max_delay: secs(2),
+    });
     let mut sim = turmoil::Builder::new().tick_duration(STEP).simulation_duration(secs(60)).build();
     sim.client("sender", async move {
         for (from, to, sent, expected) in [(0, 1, 1, 2), (0, 1, 3, 3), (1, 0, 4, 4), (1, 2, 5, 5), (0, 1, 9, 9)] {
-            tokio::time::sleep(secs(sent) + STEP / 2 - world.now()).await;
+            tokio::time::sleep(secs(sent) + STEP / 2 - world.now().since_start()).await;
             let (socket, mut remote) = duplex(1);
             let [from, to] = [from, to].map(|node| Endpoint { node, region: 0 });
             sickness::shape(world.clone(), from, to, socket).write_u8(1).await?;
             remote.read_u8().await?;
-            assert!(world.now().abs_diff(secs(expected)) <= STEP, "sent at {sent} s, received at {:?}", world.now());
+            let received = world.now().since_start();
+            assert!(received.abs_diff(secs(expected)) <= STEP, "sent at {sent} s, received at {received:?}");
         }
         Ok(())
     });
@@ -102,14 +109,14 @@ fn sickness_delays_only_its_direction_while_it_lasts() {
 
 #[test]
 fn stall_exempts_only_affected_attempts() {
-    let secs = Duration::from_secs;
+    let at = Uptime::from_secs;
     for (node, sent, exempt) in [(0, 22, true), (0, 19, true), (0, 18, false), (0, 30, false), (1, 22, false)] {
         let world = World::new(Plan::of(0, Profile::Overflow));
         for node in world.nodes.lock().values_mut() {
-            node.serving = Some(Duration::ZERO);
+            node.serving = Some(Uptime::ZERO);
         }
-        world.faults.lock().stalls.push(Stall { node: 0, from: secs(20), until: secs(25) });
-        check_timeouts(&world, 0, &[(node, secs(sent))]);
+        world.faults.lock().stalls.push(Stall { node: 0, from: at(20), until: at(25) });
+        check_timeouts(&world, 0, &[(node, at(sent))]);
         assert_eq!(world.violations().is_empty(), exempt, "n{node} at {sent} s");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::rpc::PullRequest;
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_common::faults;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Hlc, KeyedHash, Partition, PartitionCount, Quota, Record, Role, Second, V4};
@@ -30,7 +30,7 @@ impl Node {
         let quota = Arc::new(Quota::new(1_000, 1_000, 1_000));
         let mut partitions = Partitions::new(KeyedHash::new(&[1; 16]), PartitionCount::new(1), TTL, &quota);
         partitions.v4.enable_digests();
-        let now = Now { uptime: Duration::from_secs(9), wall_millis: 1_700_000_000_000 };
+        let now = Now { uptime: Uptime::from_secs(9), wall_millis: 1_700_000_000_000 };
         Self { partitions: Mutex::new(partitions), clock: Mutex::default(), now: Mutex::new(now) }
     }
 

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_common::clock::Uptime;
 use tidings_testkit::figures::choose;
 use tidings_testkit::sim::plan::Event;
 use tidings_testkit::sim::webtorrent::script::{Client, Script};
@@ -141,12 +142,12 @@ fn assert_visit(script: &mut Script, node: usize, torrent: &str, peers: &[(Clien
 
 /// Asserts that the tracker ends a socket within `seconds` after `since`, with this close code.
 #[track_caller]
-fn assert_ends(script: &mut Script, client: Client, since: Duration, seconds: RangeInclusive<u64>, code: Option<u16>) {
-    let limit = (since + secs(*seconds.end() + 1)).saturating_sub(script.now());
+fn assert_ends(script: &mut Script, client: Client, since: Uptime, seconds: RangeInclusive<u64>, code: Option<u16>) {
+    let limit = (since + secs(*seconds.end() + 1)).duration_since(script.now());
     script.wait(limit, |script| (!script[client].is_open()).then_some(())).expect("the socket stays open");
     let (at, frame) = script[client].frames.last().unwrap();
     assert_eq!(*frame, Frame::End(code));
-    assert!(seconds.contains(&(*at - since).as_secs()), "closed after {:?}", *at - since);
+    assert!(seconds.contains(&at.duration_since(since).as_secs()), "closed after {:?}", at.duration_since(since));
 }
 
 /// Bugout joins a room by seeding it.
@@ -283,7 +284,7 @@ fn only_the_torrent_without_announces_expires(script: &mut Script, nodes: Nodes)
     let interval = request(script, client, &announce("t", "p", 0, 0))["interval"].as_u64().unwrap();
     let expiry = began + secs(2 * interval + 60);
     // On a busy socket, the search is at most 15 s apart.
-    for (until, peers) in [(expiry - secs(2), 1), (expiry + secs(18), 0)] {
+    for (until, peers) in [(expiry.saturating_sub(secs(2)), 1), (expiry + secs(18), 0)] {
         while script.now() + secs(1) < until {
             assert_eq!(request(script, client, &announce("u", "p", 0, 0))["complete"], 1);
             script.advance(DELIVERY);
@@ -312,7 +313,7 @@ fn proxy_with_30_s_idle_timeout_cuts_no_socket(script: &mut Script, nodes: Nodes
         // Some proxies count only what the server sends.
         let frames = script[client].frames.iter().map(|(at, _)| *at);
         let times: Vec<_> = [began].into_iter().chain(frames).chain([script.now()]).collect();
-        assert!(times.is_sorted_by(|earlier, later| *later - *earlier < secs(30)), "{times:?}");
+        assert!(times.is_sorted_by(|earlier, later| later.duration_since(*earlier) < secs(30)), "{times:?}");
     }
     assert_visit(script, nodes.other, "t", &[(quiet, "quiet")]);
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use ractor::ActorRef;
+use tidings_common::clock::Uptime;
 use tidings_telemetry::trace::{SpanExt, names};
 use tracing::{Instrument, Span, field};
 
@@ -35,7 +35,7 @@ pub(super) struct Checkpoints {
     pub free_bytes: u64,
     phase: Phase,
     /// The uptime of the last compaction.
-    compacted_at: Duration,
+    compacted_at: Uptime,
     journal: JournalHealth,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Checkpoints {
 enum Phase {
     /// No checkpoint starts before this uptime.
     Idle {
-        until: Duration,
+        until: Uptime,
     },
     Running(CheckpointRequest),
 }
@@ -62,8 +62,8 @@ impl Checkpoints {
         Self {
             proposed: request,
             free_bytes: u64::MAX,
-            phase: Phase::Idle { until: Duration::ZERO },
-            compacted_at: Duration::ZERO,
+            phase: Phase::Idle { until: Uptime::ZERO },
+            compacted_at: Uptime::ZERO,
             journal: if is_journal_damaged { JournalHealth::Replaced } else { JournalHealth::Intact },
         }
     }
@@ -109,7 +109,7 @@ impl Ledger {
     }
 
     fn is_compaction_due(&self) -> bool {
-        let since_compaction = self.uptime().saturating_sub(self.checkpoints.compacted_at);
+        let since_compaction = self.uptime().duration_since(self.checkpoints.compacted_at);
         let lacks_space = self.unsettled >= MIN_ENTRIES_FOR_SPACE
             && self.checkpoints.free_bytes < self.unsettled as u64 * FREE_BYTES_PER_ENTRY;
         since_compaction >= self.options.checkpoint_interval

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ractor::{ActorRef, RpcReplyPort};
 use tidings_cluster::link::ReplyTo;
 use tidings_cluster::rpc::RejectReason;
+use tidings_common::clock::Uptime;
 use tidings_common::coalescing::{Coalescing, Queue};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -54,17 +55,17 @@ impl Backlog {
 pub(super) struct Batcher {
     coalescing: Coalescing,
     /// The uptime at which the last batch was sealed.
-    sealed_at: Duration,
+    sealed_at: Uptime,
     /// Number of batches whose announces are waiting.
     in_flight: usize,
     /// The uptime at which the earliest [`Message::BatchDue`] that is on its way will arrive.
-    alarm: Option<Duration>,
+    alarm: Option<Uptime>,
 }
 
 impl Batcher {
     pub(super) fn new(batch_delay: Duration) -> Self {
         let coalescing = Coalescing::new(Queue::Journal, batch_delay);
-        Self { coalescing, sealed_at: Duration::ZERO, in_flight: 0, alarm: None }
+        Self { coalescing, sealed_at: Uptime::ZERO, in_flight: 0, alarm: None }
     }
 
     pub(super) const fn end_pause(&mut self) {
@@ -76,11 +77,11 @@ impl Batcher {
     }
 
     /// Returns the uptime from which the open batch may be sealed.
-    fn due_at(&self, urgency: Urgency) -> Duration {
+    fn due_at(&self, urgency: Urgency) -> Uptime {
         let pause = match self.coalescing.pause() {
             Some(pause) if urgency == Urgency::Normal => pause.max(BATCH_INTERVAL),
             _ if self.in_flight > 0 => BATCH_INTERVAL,
-            _ => return Duration::ZERO,
+            _ => return Uptime::ZERO,
         };
         self.sealed_at + pause
     }
@@ -90,7 +91,7 @@ impl Batcher {
 pub(super) struct Writer {
     phase: Phase,
     /// The uptime since which the journal has changed without a commit.
-    uncommitted_since: Option<Duration>,
+    uncommitted_since: Option<Uptime>,
     progress: watch::Sender<Progress>,
 }
 
@@ -100,7 +101,7 @@ enum Phase {
     Writing,
     /// The last write has failed, and is repeated at this uptime.
     Failed {
-        retry_at: Duration,
+        retry_at: Uptime,
     },
 }
 
@@ -122,7 +123,7 @@ impl Writer {
     }
 
     /// Has the journal's note committed soon.
-    pub(super) fn request_commit(&mut self, uptime: Duration) {
+    pub(super) fn request_commit(&mut self, uptime: Uptime) {
         self.uncommitted_since.get_or_insert(uptime);
     }
 
@@ -161,7 +162,7 @@ impl Ledger {
             return;
         }
         let due_at = self.batcher.due_at(urgency);
-        let delay = due_at.saturating_sub(self.uptime());
+        let delay = due_at.duration_since(self.uptime());
         if delay.is_zero() {
             self.seal(myself);
         } else if self.batcher.alarm.is_none_or(|alarm| alarm > due_at) {
@@ -271,7 +272,7 @@ impl Ledger {
     }
 
     /// Whether batches have followed each other without a gap for so long that one must wait for the commit.
-    fn is_commit_overdue(&self, uptime: Duration) -> bool {
+    fn is_commit_overdue(&self, uptime: Uptime) -> bool {
         self.writer.uncommitted_since.is_some_and(|since| uptime >= since + 2 * DELIVERY_TIME)
     }
 

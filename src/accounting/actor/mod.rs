@@ -20,7 +20,7 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Links, ReplyTo};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
 use tidings_common::volume::Volume;
 use tokio::sync::{mpsc, watch};
@@ -298,7 +298,7 @@ impl Ledger {
         self.summary = summary;
     }
 
-    fn uptime(&self) -> Duration {
+    fn uptime(&self) -> Uptime {
         self.shared.clock.uptime()
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ractor::ActorRef;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link};
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 
 use super::{Ledger, Message};
@@ -20,7 +21,7 @@ use crate::timing::{DELIVERY_TIME, HICCUP, SILENCE};
 /// The one repair that runs at a time.
 pub(super) enum Repair {
     /// None starts before this uptime.
-    Idle { until: Duration },
+    Idle { until: Uptime },
     /// The accounts that have changed after `since` are being fetched, while the checkpoint has had this many losses.
     Pulling { node: NodeId, since: LedgerTime, losses: u64 },
     /// The files are being marked as complete.
@@ -29,7 +30,7 @@ pub(super) enum Repair {
 
 impl Default for Repair {
     fn default() -> Self {
-        Self::Idle { until: Duration::ZERO }
+        Self::Idle { until: Uptime::ZERO }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::volume::{Memory, Volume};
 use tidings_protocol::Event;
 use tokio::task::JoinSet;
@@ -27,7 +27,7 @@ struct RuntimeClock(Instant);
 impl Clock for RuntimeClock {
     fn now(&self) -> Now {
         let uptime = self.0.elapsed();
-        Now { uptime, wall_millis: (DAY + uptime).as_millis() as u64 }
+        Now { uptime: Uptime::ZERO + uptime, wall_millis: (DAY + uptime).as_millis() as u64 }
     }
 }
 

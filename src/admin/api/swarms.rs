@@ -39,7 +39,7 @@ impl LocalSwarms {
         let requests = (0..owners.load().len()).map(|owner| {
             let keys = owners.clone();
             context.router.visit_owner(OwnerIndex(owner), move |partitions, now| {
-                let busiest = partitions.busiest.list(now.uptime, MAX_SWARMS).into_iter();
+                let busiest = partitions.busiest.list(now.uptime.since_start(), MAX_SWARMS).into_iter();
                 busiest.map(|(info_hash, rate)| busy_swarm(partitions, &keys.key(info_hash), rate)).collect::<Vec<_>>()
             })
         });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_api::{Condition, ConditionId, Severity};
+use tidings_common::clock::Uptime;
 
 use crate::runbook;
 
@@ -189,8 +190,8 @@ impl<'a> Raised<'a> {
         self.about(kind, subject, cause)
     }
 
-    /// Makes warnings of the transient conditions that are within their grace period. `now` is the uptime.
-    pub(super) fn excuse_recent(&mut self, onsets: &mut Onsets, now: Duration) {
+    /// Makes warnings of the transient conditions that are within their grace period.
+    pub(super) fn excuse_recent(&mut self, onsets: &mut Onsets, now: Uptime) {
         onsets.update(self.graces.iter().map(|(index, grace)| (self.conditions[*index].id(), *grace)), now);
         for (index, _) in &self.graces {
             let condition = &mut self.conditions[*index];
@@ -223,14 +224,14 @@ pub(super) struct Onsets(BTreeMap<ConditionId, Onset>);
 #[derive(Clone, Copy, Debug)]
 struct Onset {
     /// The uptime at the first evaluation that raised the condition.
-    since: Duration,
+    since: Uptime,
     /// The longest that any evaluation has allowed: the evidence of a graceful stop ends just before the node is back.
     grace: Duration,
 }
 
 impl Onsets {
     /// Records the transient conditions of one evaluation with their grace periods, and forgets all others.
-    pub(super) fn update(&mut self, conditions: impl Iterator<Item = (ConditionId, Duration)>, now: Duration) {
+    pub(super) fn update(&mut self, conditions: impl Iterator<Item = (ConditionId, Duration)>, now: Uptime) {
         let before = std::mem::take(&mut self.0);
         for (id, grace) in conditions {
             let known = before.get(&id).copied().unwrap_or(Onset { since: now, grace });
@@ -240,8 +241,8 @@ impl Onsets {
     }
 
     /// Whether a condition is within its grace period.
-    pub(super) fn is_recent(&self, id: &ConditionId, now: Duration) -> bool {
-        self.0.get(id).is_some_and(|onset| now.saturating_sub(onset.since) < onset.grace)
+    pub(super) fn is_recent(&self, id: &ConditionId, now: Uptime) -> bool {
+        self.0.get(id).is_some_and(|onset| now.duration_since(onset.since) < onset.grace)
     }
 }
 
@@ -256,7 +257,7 @@ mod tests {
         let mut raised = Raised::new("eu-1");
         raised.transient(Kind::NetworkFault, "eu-1", "recent".into(), Duration::MAX).unready = true;
         raised.own(Kind::NetworkFault, "lasting".into());
-        raised.excuse_recent(&mut Onsets::default(), Duration::ZERO);
+        raised.excuse_recent(&mut Onsets::default(), Uptime::ZERO);
         let [condition] = &raised.finish()[..] else { panic!("not one condition") };
         assert_eq!((condition.severity, condition.unready), (Severity::Error, true));
     }
@@ -277,7 +278,7 @@ mod tests {
             for grace in graces {
                 raised.transient(Kind::Loading, "eu-1", String::new(), *grace);
             }
-            raised.excuse_recent(&mut onsets, Duration::from_secs(second));
+            raised.excuse_recent(&mut onsets, Uptime::from_secs(second));
             raised.finish().first().map(|condition| condition.severity)
         };
         assert_eq!(severity_at(100, &[RESTART_GRACE]), Some(Warning));
@@ -293,7 +294,7 @@ mod tests {
         let mut raised = Raised::new("eu-1");
         raised.transient(Kind::Loading, "eu-1", String::new(), RESTART_GRACE);
         raised.own(Kind::Loading, String::new());
-        raised.excuse_recent(&mut Onsets::default(), Duration::ZERO);
+        raised.excuse_recent(&mut Onsets::default(), Uptime::ZERO);
         assert_eq!(raised.finish()[0].severity, Error);
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use tidings_api::{Severity, WorkerState, WorkerStatus};
+use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
@@ -81,12 +82,12 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     }
 }
 
-/// Raises a condition if the writes of a `file` fail, or if one has taken `stall` or longer. `now` is the uptime.
+/// Raises a condition if the writes of a `file` fail, or if one has taken `stall` or longer.
 pub fn check_disk(
     disk: &DiskMonitor,
     file: &str,
     stall: Duration,
-    now: Duration,
+    now: Uptime,
     is_starved: bool,
     raised: &mut Raised<'_>,
 ) {

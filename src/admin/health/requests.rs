@@ -1,8 +1,7 @@
 //! Rules about requests that the tracker has failed. No rate of these is normal, so they need no comparison.
 
-use std::time::Duration;
-
 use tidings_api::Severity;
+use tidings_common::clock::Uptime;
 use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::kind::{Kind, RESTART_GRACE, Raised};
@@ -15,7 +14,7 @@ const MIN_UNSENT_CONNECTS: u64 = 30;
 
 /// `recent` covers the last five seconds, so that the conditions of a fault clear with it. On a quiet node, failures add
 /// up only over the `minute`.
-pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, uptime: Duration, raised: &mut Raised<'_>) {
+pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, uptime: Uptime, raised: &mut Raised<'_>) {
     let me = raised.me;
     if recent.with_outcome(Outcome::Failed) > 0
         && let Some(failures) = failures(recent).or_else(|| failures(minute))
@@ -33,7 +32,7 @@ pub(super) fn check(recent: &RequestCounts, minute: &RequestCounts, uptime: Dura
             format!("{me} reaches no holder of some partitions, and answered {stale} announces from stale data");
         let condition = raised.own(Kind::StaleReplies, cause);
         // Nodes that start together serve before every partition has a holder.
-        if uptime < RESTART_GRACE {
+        if uptime.since_start() < RESTART_GRACE {
             condition.severity = Severity::Warning;
         }
     }
@@ -69,7 +68,7 @@ mod tests {
             let mut counts = RequestCounts::default().with(Reason::ConnectUnsent, unsent);
             counts.udp_connects = connects;
             let mut raised = Raised::new("eu-1");
-            check(&counts, &counts, RESTART_GRACE, &mut raised);
+            check(&counts, &counts, Uptime::ZERO + RESTART_GRACE, &mut raised);
             raised.finish().into_iter().map(|condition| condition.severity).collect::<Vec<_>>()
         };
         assert!(severities(10, 10).is_empty());
@@ -85,8 +84,8 @@ mod tests {
             check(&counts, &counts, uptime, &mut raised);
             raised.finish()[0].severity
         };
-        assert_eq!(severity(Duration::from_secs(5)), Severity::Warning);
-        assert_eq!(severity(RESTART_GRACE), Severity::Error);
+        assert_eq!(severity(Uptime::from_secs(5)), Severity::Warning);
+        assert_eq!(severity(Uptime::ZERO + RESTART_GRACE), Severity::Error);
     }
 
     #[test]
@@ -102,7 +101,7 @@ mod tests {
         for (reason, counts, expected) in cases {
             let [recent, minute] = counts.map(|it| RequestCounts::default().with(Reason::Served, 100).with(reason, it));
             let mut raised = Raised::new("eu-1");
-            check(&recent, &minute, RESTART_GRACE, &mut raised);
+            check(&recent, &minute, Uptime::ZERO + RESTART_GRACE, &mut raised);
             let names: Vec<_> = raised.finish().into_iter().map(|condition| condition.name).collect();
             assert_eq!(names, expected, "{counts:?} {reason:?}");
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidings_api::MemberState;
 use tidings_cluster::{Conflict, NodeId};
+use tidings_common::clock::Uptime;
 use tidings_config::Ack;
 use tidings_tracker::partition::Route;
 
@@ -82,12 +83,12 @@ pub(super) enum Contact {
     /// A link works, or there is no other live node.
     Now,
     /// No link has worked since the check at this uptime.
-    LostAt(Duration),
+    LostAt(Uptime),
 }
 
 impl Contact {
     /// Records the result of a check, and returns whether this node is isolated.
-    fn is_isolated(&mut self, connected: bool, now: Duration) -> bool {
+    fn is_isolated(&mut self, connected: bool, now: Uptime) -> bool {
         *self = match *self {
             _ if connected => Self::Now,
             Self::Now => Self::LostAt(now),
@@ -96,7 +97,7 @@ impl Contact {
         match *self {
             Self::Never => true,
             Self::Now => false,
-            Self::LostAt(then) => now.saturating_sub(then) > ISOLATION_TIMEOUT,
+            Self::LostAt(then) => now.duration_since(then) > ISOLATION_TIMEOUT,
         }
     }
 }
@@ -108,7 +109,7 @@ mod tests {
     #[test]
     fn isolation_waits_for_failure_detection() {
         let mut contact = Contact::default();
-        let mut is_isolated = |second, connected| contact.is_isolated(connected, Duration::from_secs(second));
+        let mut is_isolated = |second, connected| contact.is_isolated(connected, Uptime::from_secs(second));
         assert!(is_isolated(1, false) && is_isolated(30, false), "it has never reached another node");
         assert!(!is_isolated(31, true));
         // The timeout starts at the first failed check, not at the last successful one.

@@ -19,9 +19,8 @@ pub struct Chain {
     /// The organisation, which unlike the common name is the same for all of a CA's intermediates.
     issuer: String,
     names: String,
-    /// Both since the Unix epoch.
-    not_before: Duration,
-    not_after: Duration,
+    not_before: SystemTime,
+    not_after: SystemTime,
 }
 
 /// How the chain leads from the node's certificate towards a root.
@@ -58,14 +57,15 @@ impl Chain {
             GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
             _ => None,
         });
-        let since_epoch = |seconds: i64| Duration::from_secs(seconds.try_into().unwrap_or_default());
+        let wall_time =
+            |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or_default());
         Some(Self {
             link,
             is_public: leaf.extensions().iter().any(|it| matches!(it.parsed_extension(), ParsedExtension::SCT(_))),
             issuer: organisation.map_or_else(|| leaf.issuer().to_string(), str::to_owned),
             names: format!("[{}]", distinct(names, ", ")),
-            not_before: since_epoch(leaf.validity().not_before.timestamp()),
-            not_after: since_epoch(leaf.validity().not_after.timestamp()),
+            not_before: wall_time(leaf.validity().not_before.timestamp()),
+            not_after: wall_time(leaf.validity().not_after.timestamp()),
         })
     }
 
@@ -81,15 +81,15 @@ impl Chain {
         facts.add("the list of names in the HTTPS certificate", Scope::Custom, &self.names);
     }
 
-    /// `now` is the time since the Unix epoch.
-    pub fn is_valid_at(&self, now: Duration) -> bool {
+    /// Returns whether `now` is within the certificate's period of validity.
+    pub fn is_valid_at(&self, now: SystemTime) -> bool {
         (self.not_before..=self.not_after).contains(&now)
     }
 
     /// Returns the faults that need no comparison with other nodes.
-    pub fn warnings(&self, now: Duration) -> Vec<String> {
-        let date = |time: Duration| humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + time);
-        let notice = MAX_EXPIRY_NOTICE.min(self.not_after.saturating_sub(self.not_before) / 6);
+    pub fn warnings(&self, now: SystemTime) -> Vec<String> {
+        let date = humantime::format_rfc3339_seconds;
+        let notice = MAX_EXPIRY_NOTICE.min(self.not_after.duration_since(self.not_before).unwrap_or_default() / 6);
         let mut warnings = Vec::new();
         if now < self.not_before {
             warnings.push(format!("the HTTPS certificate is not valid before {}", date(self.not_before)));
@@ -139,7 +139,10 @@ mod tests {
         ] {
             let chain = Chain::parse(&chain.into_iter().cloned().collect::<Vec<_>>()).unwrap();
             assert!(chain.link == link);
-            assert_eq!(chain.warnings(DAY * 20_000).len(), usize::from(link == Link::WrongIntermediate));
+            assert_eq!(
+                chain.warnings(SystemTime::UNIX_EPOCH + DAY * 20_000).len(),
+                usize::from(link == Link::WrongIntermediate)
+            );
         }
     }
 
@@ -151,6 +154,7 @@ mod tests {
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
         let chain = Chain::parse(&[certificate.der().clone()]).unwrap();
         let at = |now| (chain.warnings(now).len(), chain.is_valid_at(now));
-        assert_eq!([DAY * 9, DAY * 14, DAY * 31 / 2, DAY * 17].map(at), [(1, false), (0, true), (1, true), (1, false)]);
+        let times = [DAY * 9, DAY * 14, DAY * 31 / 2, DAY * 17].map(|time| SystemTime::UNIX_EPOCH + time);
+        assert_eq!(times.map(at), [(1, false), (0, true), (1, true), (1, false)]);
     }
 }

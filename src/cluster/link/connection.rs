@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
@@ -83,7 +83,7 @@ impl Shared {
 pub(super) struct LogLimiter {
     clock: Arc<dyn Clock>,
     /// When each subject was last logged.
-    logged: Mutex<HashMap<String, Duration>>,
+    logged: Mutex<HashMap<String, Uptime>>,
 }
 
 impl LogLimiter {
@@ -99,7 +99,7 @@ impl LogLimiter {
     pub(super) fn allows(&self, subject: String) -> bool {
         let now = self.clock.uptime();
         let mut logged = self.logged.lock();
-        logged.retain(|_, at| now.saturating_sub(*at) < Self::INTERVAL);
+        logged.retain(|_, at| now.duration_since(*at) < Self::INTERVAL);
         if logged.contains_key(&subject) || logged.len() >= Self::MAX_SUBJECTS {
             return false;
         }

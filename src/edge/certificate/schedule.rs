@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Duration of continuous failure after which the next CA is used.
@@ -16,7 +18,7 @@ pub(crate) fn is_due(start: i64, end: i64, now: i64) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Schedule {
     /// Uptime of the first failure, and the number of consecutive failures.
-    failing: Option<(Duration, u32)>,
+    failing: Option<(Uptime, u32)>,
 }
 
 impl Schedule {
@@ -25,15 +27,15 @@ impl Schedule {
     }
 
     /// Records a failed order at uptime `now`.
-    pub(crate) fn failed(&mut self, now: Duration) {
+    pub(crate) fn failed(&mut self, now: Uptime) {
         let (since, count) = self.failing.unwrap_or((now, 0));
         self.failing = Some((since, count + 1));
     }
 
     /// Returns the index of the CA to use at uptime `now`.
-    pub(crate) fn ca_index(&self, now: Duration, count: usize) -> usize {
+    pub(crate) fn ca_index(&self, now: Uptime, count: usize) -> usize {
         let since = self.failing.map_or(now, |(since, _)| since);
-        (now.saturating_sub(since).as_secs() / CA_FAILOVER_DELAY.as_secs()) as usize % count.max(1)
+        (now.duration_since(since).as_secs() / CA_FAILOVER_DELAY.as_secs()) as usize % count.max(1)
     }
 
     /// Returns the delay before the next order. `random`, from 0 to 1, adds jitter.
@@ -59,7 +61,7 @@ mod tests {
     #[test]
     fn switches_ca_after_one_hour() {
         let mut schedule = Schedule::default();
-        let mut now = Duration::from_secs(5000);
+        let mut now = Uptime::from_secs(5000);
         let mut orders = 0;
         assert_eq!((schedule.ca_index(now, 2), schedule.backoff(1.0)), (0, Duration::ZERO));
         let start = now;
@@ -68,7 +70,11 @@ mod tests {
             now += schedule.backoff(1.0);
             orders += 1;
         }
-        assert!((Duration::from_secs(3600)..Duration::from_secs(7200)).contains(&(now - start)), "{:?}", now - start);
+        assert!(
+            (Duration::from_secs(3600)..Duration::from_secs(7200)).contains(&now.duration_since(start)),
+            "{:?}",
+            now.duration_since(start)
+        );
         assert!((4..10).contains(&orders), "{orders} orders within an hour");
         schedule.succeeded();
         assert_eq!(schedule.ca_index(now, 2), 0);

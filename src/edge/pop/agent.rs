@@ -12,7 +12,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use parking_lot::Mutex;
 use tidings_api::ApiClient;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::systemd::{notify_ready, notify_stopping};
 use tidings_probe::{CheckError, Checker, TrustError};
 use tidings_telemetry::edge_metrics as metric;
@@ -145,17 +145,17 @@ struct DemotionCheck {
     /// The cause of the demotion in the last response, if it had one.
     cause: Option<String>,
     /// The uptime at which that response is too old to use.
-    expires: Duration,
+    expires: Uptime,
 }
 
 impl DemotionCheck {
     fn new(settings: &EdgeSettings) -> Self {
         let client = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
-        Self { client, cause: None, expires: Duration::ZERO }
+        Self { client, cause: None, expires: Uptime::ZERO }
     }
 
     /// Repeats the last result if there is no response, because a demoted tracker is often too slow for one.
-    async fn check(&mut self, now: Duration) -> Result<(), CheckError> {
+    async fn check(&mut self, now: Uptime) -> Result<(), CheckError> {
         if let Ok(status) = self.client.cluster().await {
             let demotion = status.conditions.iter().find(|it| it.is_demotion_of(&status.node) && it.unready);
             self.cause = demotion.map(|condition| condition.cause.clone());
@@ -195,18 +195,18 @@ fn report_transition(
 /// An unready tracker attracts no traffic, but keeps what it has, because only the agent may have restarted.
 struct ReadinessGate {
     client: ApiClient,
-    deadline: Duration,
+    deadline: Uptime,
     open: bool,
 }
 
 impl ReadinessGate {
-    fn new(settings: &EdgeSettings, now: Duration) -> Self {
+    fn new(settings: &EdgeSettings, now: Uptime) -> Self {
         let client = ApiClient::new(&settings.admin, None).with_timeout(settings.check.timeout);
         Self { client, deadline: now + READINESS_TIMEOUT, open: false }
     }
 
     /// Passes a check result on to `health`. Returns whether the verdict changed.
-    async fn observe(&mut self, passed: bool, health: &mut Health, now: Duration) -> bool {
+    async fn observe(&mut self, passed: bool, health: &mut Health, now: Uptime) -> bool {
         if passed && !self.open {
             self.open = now >= self.deadline || self.client.get::<serde_json::Value>("/readyz").await.is_ok();
             if !self.open {
@@ -271,11 +271,11 @@ mod tests {
     async fn demotion_outlasts_missing_responses_until_it_expires() {
         // Nothing listens on this port.
         let client = ApiClient::new("127.0.0.1:1", None);
-        let mut demotion = DemotionCheck { client, cause: Some("late".into()), expires: DEMOTION_TTL };
-        for now in [Duration::ZERO, DEMOTION_TTL / 2] {
+        let mut demotion = DemotionCheck { client, cause: Some("late".into()), expires: Uptime::ZERO + DEMOTION_TTL };
+        for now in [Uptime::ZERO, Uptime::ZERO + DEMOTION_TTL / 2] {
             assert_eq!(demotion.check(now).await, Err(CheckError::Failed("late".into())));
         }
-        assert_eq!(demotion.check(DEMOTION_TTL).await, Ok(()));
+        assert_eq!(demotion.check(Uptime::ZERO + DEMOTION_TTL).await, Ok(()));
     }
 
     #[tokio::test]
@@ -284,13 +284,13 @@ mod tests {
         let mut health = Health::new(HealthPolicy { rise: 3, fall: 3, interval: second, fast_interval: second });
         // Nothing listens on this port, so `/readyz` never succeeds.
         let client = ApiClient::new("127.0.0.1:1", None);
-        let mut gate = ReadinessGate { client, deadline: READINESS_TIMEOUT, open: false };
+        let mut gate = ReadinessGate { client, deadline: Uptime::ZERO + READINESS_TIMEOUT, open: false };
         for _ in 0..10 {
-            assert!(!gate.observe(true, &mut health, second).await);
+            assert!(!gate.observe(true, &mut health, Uptime::from_secs(1)).await);
         }
         assert_eq!(health.verdict(), None);
         for changed in [false, false, true] {
-            assert_eq!(gate.observe(true, &mut health, READINESS_TIMEOUT).await, changed);
+            assert_eq!(gate.observe(true, &mut health, Uptime::ZERO + READINESS_TIMEOUT).await, changed);
         }
         assert_eq!(health.verdict(), Some(true));
     }

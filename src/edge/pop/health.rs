@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::plans::Routes;
 
 /// Thresholds and intervals of a health check.
@@ -32,7 +34,7 @@ pub struct Health {
     /// Latest result and the length of its streak.
     last: (bool, u32),
     /// Uptimes of recent transitions to unhealthy.
-    falls: VecDeque<Duration>,
+    falls: VecDeque<Uptime>,
 }
 
 impl Health {
@@ -46,7 +48,7 @@ impl Health {
     }
 
     /// Records a check result at uptime `now`. Returns whether the verdict changed.
-    pub fn observe(&mut self, passed: bool, now: Duration) -> bool {
+    pub fn observe(&mut self, passed: bool, now: Uptime) -> bool {
         let streak = if passed == self.last.0 { self.last.1.saturating_add(1) } else { 1 };
         self.last = (passed, streak);
         let needed = if passed { self.policy.rise } else { self.policy.fall };
@@ -55,7 +57,7 @@ impl Health {
         }
         self.verdict = Some(passed);
         if !passed {
-            self.falls.retain(|fall| now.saturating_sub(*fall) < FLAP_WINDOW);
+            self.falls.retain(|fall| now.duration_since(*fall) < FLAP_WINDOW);
             self.falls.push_back(now);
         }
         true
@@ -72,23 +74,23 @@ impl Health {
     }
 
     /// Returns the remaining time for which flap damping keeps the target unhealthy.
-    pub(crate) fn hold_down(&self, now: Duration) -> Duration {
-        self.held_until().saturating_sub(now)
+    pub(crate) fn hold_down(&self, now: Uptime) -> Duration {
+        self.held_until().duration_since(now)
     }
 
     /// Returns the delay before the next check.
-    pub fn next_check(&self, now: Duration) -> Duration {
+    pub fn next_check(&self, now: Uptime) -> Duration {
         let changes = self.verdict != Some(self.last.0) && now >= self.held_until();
         if changes { self.policy.fast_interval } else { self.policy.interval }
     }
 
     /// End of the hold-down, or zero unless unhealthy.
-    fn held_until(&self) -> Duration {
+    fn held_until(&self) -> Uptime {
         match self.falls.back() {
             Some(last) if self.verdict == Some(false) => {
                 *last + HOLD_DOWNS[(self.falls.len() - 1).min(HOLD_DOWNS.len() - 1)]
             }
-            _ => Duration::ZERO,
+            _ => Uptime::ZERO,
         }
     }
 }
@@ -125,9 +127,9 @@ mod tests {
         HealthPolicy { rise: 3, fall: 3, interval: Duration::from_secs(1), fast_interval: Duration::from_millis(200) };
 
     /// Simulates checks until `end` and returns the times of all transitions.
-    fn changes(mut passes: impl FnMut(Duration) -> bool, end: Duration) -> Vec<Duration> {
+    fn changes(mut passes: impl FnMut(Uptime) -> bool, end: Uptime) -> Vec<Uptime> {
         let mut health = Health::new(POLICY);
-        let mut now = Duration::ZERO;
+        let mut now = Uptime::ZERO;
         let mut changes = Vec::new();
         while now < end {
             if health.observe(passes(now), now) {
@@ -140,7 +142,7 @@ mod tests {
 
     #[test]
     fn transitions_within_seconds() {
-        let at = Duration::from_secs;
+        let at = Uptime::from_secs;
         let changes = changes(|now| !(at(60)..at(90)).contains(&now), at(200));
         let [first, fall, rise] = changes[..] else { panic!("{changes:?}") };
         assert!(first <= at(1) && fall <= at(60) + Duration::from_millis(1400), "{changes:?}");
@@ -149,31 +151,31 @@ mod tests {
 
     #[test]
     fn ignores_isolated_failures() {
-        let failures = |now: Duration| now.as_secs().is_multiple_of(10) && now.subsec_millis() < 200;
-        assert_eq!(changes(|now| now.is_zero() || !failures(now), Duration::from_secs(600)).len(), 1);
+        let failures = |now: Uptime| now.as_secs().is_multiple_of(10) && now.since_start().subsec_millis() < 200;
+        assert_eq!(changes(|now| now == Uptime::ZERO || !failures(now), Uptime::from_secs(600)).len(), 1);
     }
 
     #[test]
     fn no_verdict_before_threshold() {
         let mut health = Health::new(POLICY);
         for (second, passed) in [true, true, false, false, true, true].into_iter().enumerate() {
-            assert!(!health.observe(passed, Duration::from_secs(second as u64)));
+            assert!(!health.observe(passed, Uptime::from_secs(second as u64)));
             assert_eq!(health.verdict(), None);
         }
-        assert!(health.observe(true, Duration::from_secs(6)));
+        assert!(health.observe(true, Uptime::from_secs(6)));
         assert_eq!(health.verdict(), Some(true));
     }
 
     #[test]
     fn unready_tracker_keeps_verdict() {
         let mut health = Health::new(POLICY);
-        let fails = |health: &mut Health| (0..2).any(|_| health.observe(false, Duration::ZERO));
+        let fails = |health: &mut Health| (0..2).any(|_| health.observe(false, Uptime::ZERO));
         for _ in 0..5 {
             assert!(!fails(&mut health));
             health.observe_not_ready();
         }
         assert_eq!(health.verdict(), None);
-        assert!(!fails(&mut health) && health.observe(false, Duration::ZERO));
+        assert!(!fails(&mut health) && health.observe(false, Uptime::ZERO));
         for _ in 0..5 {
             health.observe_not_ready();
         }
@@ -183,9 +185,9 @@ mod tests {
     #[test]
     fn maintenance_does_not_count_as_flapping() {
         let mut health = Health::new(POLICY);
-        let observe = |health: &mut Health, passed| (0..3).any(|_| health.observe(passed, Duration::ZERO));
+        let observe = |health: &mut Health, passed| (0..3).any(|_| health.observe(passed, Uptime::ZERO));
         assert!(observe(&mut health, false) && observe(&mut health, true) && observe(&mut health, false));
-        assert_eq!(health.hold_down(Duration::ZERO), HOLD_DOWNS[1]);
+        assert_eq!(health.hold_down(Uptime::ZERO), HOLD_DOWNS[1]);
         assert!(!observe(&mut health, true));
         health.reset_damping();
         assert!(observe(&mut health, true));
@@ -199,7 +201,7 @@ mod tests {
             lengths in prop::collection::vec(1u64..40_000, 1..400),
         ) {
             let mut left = lengths.iter().cycle();
-            let mut until = Duration::ZERO;
+            let mut until = Uptime::ZERO;
             let mut passes = true;
             let checks = |now| {
                 while now >= until {
@@ -208,9 +210,9 @@ mod tests {
                 }
                 passes
             };
-            let changes = changes(checks, Duration::from_secs(2 * 3600));
+            let changes = changes(checks, Uptime::from_secs(2 * 3600));
             for (at, change) in changes.iter().enumerate() {
-                let within = changes[at..].iter().take_while(|later| **later - *change <= Duration::from_secs(600));
+                let within = changes[at..].iter().take_while(|later| **later <= *change + Duration::from_secs(600));
                 prop_assert!(within.count() <= 6, "{changes:?}");
             }
         }

@@ -9,7 +9,7 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
 use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 
 use super::{client_config, config_error, connection_failure};
 use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError, time_of};
@@ -78,10 +78,10 @@ struct KafkaSource {
     /// When it was opened, in milliseconds since the Unix epoch.
     opened: u64,
     /// Uptimes of the last event and of the last look at the partitions.
-    progressed: Duration,
-    refreshed: Duration,
+    progressed: Uptime,
+    refreshed: Uptime,
     /// Uptime before which there is no further warning.
-    warn_at: Cell<Duration>,
+    warn_at: Cell<Uptime>,
     /// A partition has stopped, because its offset is out of range.
     must_reassign: bool,
 }
@@ -102,8 +102,8 @@ pub(crate) fn consume(
         warn_at: Cell::default(),
         partitions: Vec::new(),
         opened: clock.now().wall_millis,
-        progressed: Duration::ZERO,
-        refreshed: Duration::ZERO,
+        progressed: Uptime::ZERO,
+        refreshed: Uptime::ZERO,
         must_reassign: true,
         clock,
     };

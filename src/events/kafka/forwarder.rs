@@ -11,6 +11,7 @@ use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
 use rdkafka::{ClientConfig, ClientContext};
+use tidings_common::clock::Uptime;
 use tidings_config::EventForm;
 use tidings_telemetry::trace::TRACEPARENT;
 
@@ -50,7 +51,7 @@ pub(crate) struct Forwarder {
     /// acknowledgement. Otherwise, each retry of a refused event would repeat all that the other partitions have accepted.
     window: u64,
     /// The uptime before which there is no new producer.
-    retry_at: Duration,
+    retry_at: Uptime,
 }
 
 /// Collects librdkafka's callbacks.
@@ -135,15 +136,15 @@ impl Forwarder {
             reader: LogReader::new(dir, acknowledged),
             acknowledged,
             window: MAX_IN_FLIGHT,
-            retry_at: Duration::ZERO,
+            retry_at: Uptime::ZERO,
         };
         forwarder.save_cursor(log);
         Ok(forwarder)
     }
 
-    /// Collects acknowledgements and sends more events, without blocking. `now` is an uptime. Returns the first offset
-    /// that is still needed.
-    pub(crate) fn step(&mut self, log: &Log, now: Duration, metrics: &Metrics) -> u64 {
+    /// Collects acknowledgements and sends more events, without blocking. Returns the first offset that is still
+    /// needed.
+    pub(crate) fn step(&mut self, log: &Log, now: Uptime, metrics: &Metrics) -> u64 {
         let before = self.acknowledged;
         metrics.count_dropped(DropReason::SpoolFull, log.start().saturating_sub(self.acknowledged));
         self.acknowledged = self.acknowledged.max(log.start());
@@ -164,7 +165,7 @@ impl Forwarder {
     }
 
     /// After an error, the producer is gone. A new one also recovers from fatal errors of the idempotent protocol.
-    fn exchange(&mut self, log: &Log, now: Duration, metrics: &Metrics) -> Result<(), String> {
+    fn exchange(&mut self, log: &Log, now: Uptime, metrics: &Metrics) -> Result<(), String> {
         let producer = match self.producer.take() {
             Some(producer) => producer,
             None if now < self.retry_at => return Ok(()),

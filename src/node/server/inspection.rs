@@ -18,6 +18,7 @@ use tidings_admin::setup::{
 use tidings_admin::{ClusterView, Context, ReportRequest};
 use tidings_cluster::link::Class;
 use tidings_cluster::{Member, Members, NodeId, rpc};
+use tidings_common::clock::Uptime;
 use tidings_config::Settings;
 use tidings_tracker::access::{FileLists, TorrentList};
 use tidings_tracker::frontend::http::Tls;
@@ -134,7 +135,7 @@ struct Inspection {
 /// Blocks on file I/O.
 fn inspect(context: &Context, keys: Option<&Keys>) -> Inspection {
     let setup = &context.setup;
-    let now = Duration::from_millis(context.clock.now().wall_millis);
+    let now = context.clock.now().wall_time();
     let tls = context.http.tls.as_deref();
     let chain = tls.and_then(Tls::current).and_then(|current| Chain::parse(&current.cert));
 
@@ -242,13 +243,13 @@ async fn fetch(view: &ClusterView, node: &NodeId, digest: u64) -> Option<Arc<Fac
 
 /// The uptime since which there have been findings of one kind.
 #[derive(Default)]
-struct Lasting(Option<Duration>);
+struct Lasting(Option<Uptime>);
 
 impl Lasting {
     /// Returns `found` once there have been some for [`GRACE`].
-    fn filter<T>(&mut self, found: Vec<T>, now: Duration) -> Vec<T> {
+    fn filter<T>(&mut self, found: Vec<T>, now: Uptime) -> Vec<T> {
         self.0 = if found.is_empty() { None } else { self.0.or(Some(now)) };
-        if self.0.is_some_and(|since| now.saturating_sub(since) >= GRACE) { found } else { Vec::new() }
+        if self.0.is_some_and(|since| now.duration_since(since) >= GRACE) { found } else { Vec::new() }
     }
 }
 
@@ -260,7 +261,7 @@ mod tests {
     fn brief_finding_is_not_reported() {
         let mut lasting = Lasting::default();
         let mut is_reported =
-            |second, found: &[u8]| !lasting.filter(found.to_vec(), Duration::from_secs(second)).is_empty();
+            |second, found: &[u8]| !lasting.filter(found.to_vec(), Uptime::from_secs(second)).is_empty();
         assert!(!is_reported(0, &[1]) && !is_reported(2, &[]) && !is_reported(4, &[1]) && !is_reported(6, &[1]));
         assert!(is_reported(8, &[1]) && !is_reported(10, &[]));
     }

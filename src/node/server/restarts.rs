@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_cluster::{Member, NodeId};
+use tidings_common::clock::Uptime;
 
 const WINDOW: Duration = Duration::from_mins(5);
 /// Crashes within the window that make a crash loop.
@@ -19,11 +20,11 @@ struct RestartHistory {
     /// This incarnation has announced that it stops, so the start of the next one is no crash.
     has_announced_stop: bool,
     /// The uptimes within the [`WINDOW`] at which this node has noticed a restart that was not announced.
-    crashes: Vec<Duration>,
+    crashes: Vec<Uptime>,
 }
 
 impl Restarts {
-    pub(super) fn observe(&mut self, members: &[Member], now: Duration) {
+    pub(super) fn observe(&mut self, members: &[Member], now: Uptime) {
         let mut before = std::mem::take(&mut self.0);
         for member in members {
             let new =
@@ -37,15 +38,15 @@ impl Restarts {
                 history.has_announced_stop = false;
             }
             history.has_announced_stop |= member.stopping || member.leaving;
-            history.crashes.retain(|then| now.saturating_sub(*then) < WINDOW);
+            history.crashes.retain(|then| now.duration_since(*then) < WINDOW);
             self.0.insert(member.id.clone(), history);
         }
     }
 
     /// Returns the members that are in a crash loop, with their numbers of crashes.
-    pub(super) fn looping(&self, now: Duration) -> Vec<(String, usize)> {
-        let is_looping = |crashes: &[Duration]| {
-            let runs = crashes.iter().zip(crashes.iter().skip(1)).map(|(start, end)| end.saturating_sub(*start));
+    pub(super) fn looping(&self, now: Uptime) -> Vec<(String, usize)> {
+        let is_looping = |crashes: &[Uptime]| {
+            let runs = crashes.iter().zip(crashes.iter().skip(1)).map(|(start, end)| end.duration_since(*start));
             let longest = runs.max().unwrap_or_default();
             crashes.len() >= MIN_CRASHES && crashes.last().is_some_and(|last| now < *last + longest + GRACE)
         };
@@ -64,10 +65,10 @@ mod tests {
         for incarnation in 0..=4 {
             for stopping in [false, announces_stops] {
                 let member = Member { incarnation, stopping, ..Member::example("eu-1") };
-                restarts.observe(&[member], Duration::from_secs(20 * incarnation));
+                restarts.observe(&[member], Uptime::from_secs(20 * incarnation));
             }
         }
-        [90, 120].map(|second| !restarts.looping(Duration::from_secs(second)).is_empty())
+        [90, 120].map(|second| !restarts.looping(Uptime::from_secs(second)).is_empty())
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ractor::ActorRef;
 use tidings_cluster::link::Links;
+use tidings_common::clock::Uptime;
 use tidings_tracker::net::bind;
 use tidings_tracker::partition::SupervisorMessage;
 use tokio::runtime::Handle;
@@ -42,7 +43,7 @@ impl Scaler {
         links: Option<Arc<Links>>,
         sockets: Arc<[UdpSocket]>,
         supervisor: ActorRef<SupervisorMessage>,
-        now: Duration,
+        now: Uptime,
     ) -> Self {
         let policy = Mutex::new(Some(Policy::new(threads.len(), now)));
         let scaler = Self { policy, threads, links, sockets, supervisor };
@@ -52,12 +53,12 @@ impl Scaler {
     }
 
     /// Records a tick of a thread, with the time for which it has been `busy` since it started.
-    pub(super) fn tick(&self, thread: usize, busy: Duration, now: Duration) {
+    pub(super) fn tick(&self, thread: usize, busy: Duration, now: Uptime) {
         self.update(|policy| policy.tick(thread, Reading { busy, at: now }));
     }
 
     /// Adds threads at once, because a receive buffer may overflow before the next tick.
-    pub(super) fn relieve_backlog(&self, now: Duration) {
+    pub(super) fn relieve_backlog(&self, now: Uptime) {
         self.update(|policy| policy.grow(now));
     }
 
@@ -96,7 +97,7 @@ impl Scaler {
 #[derive(Clone, Copy)]
 struct Reading {
     busy: Duration,
-    at: Duration,
+    at: Uptime,
 }
 
 /// Doubles the active threads as soon as one is short of time, and reduces them to what the last second needed.
@@ -105,40 +106,40 @@ struct Policy {
     /// The last reading of each thread.
     threads: Vec<Option<Reading>>,
     /// Start of the period that decides the next reduction.
-    period_began: Duration,
+    period_began: Uptime,
     /// Busy time of all threads in that period.
     period_busy: Duration,
 }
 
 impl Policy {
-    fn new(threads: usize, now: Duration) -> Self {
+    fn new(threads: usize, now: Uptime) -> Self {
         Self { active: threads, threads: vec![None; threads], period_began: now, period_busy: Duration::ZERO }
     }
 
     fn tick(&mut self, thread: usize, reading: Reading) {
         let Some(previous) = self.threads[thread].replace(reading) else { return };
-        let is_hung = |last: &Reading| reading.at.saturating_sub(last.at) >= HUNG_AFTER;
+        let is_hung = |last: &Reading| reading.at.duration_since(last.at) >= HUNG_AFTER;
         if self.threads.iter().flatten().any(is_hung) {
             // It looks idle, but the others must take as much of its work as they can.
             return self.activate(self.threads.len(), reading.at);
         }
         let busy = reading.busy.saturating_sub(previous.busy);
-        if busy > reading.at.saturating_sub(previous.at).mul_f64(GROW_ABOVE) {
+        if busy > reading.at.duration_since(previous.at).mul_f64(GROW_ABOVE) {
             return self.grow(reading.at);
         }
         self.period_busy += busy;
-        let period = reading.at.saturating_sub(self.period_began);
+        let period = reading.at.duration_since(self.period_began);
         if period >= SHRINK_INTERVAL {
             let needed = (self.period_busy.div_duration_f64(period) / SHRINK_TO).ceil() as usize;
             self.activate(needed.clamp(1, self.active), reading.at);
         }
     }
 
-    fn grow(&mut self, now: Duration) {
+    fn grow(&mut self, now: Uptime) {
         self.activate((2 * self.active).min(self.threads.len()), now);
     }
 
-    fn activate(&mut self, threads: usize, now: Duration) {
+    fn activate(&mut self, threads: usize, now: Uptime) {
         self.active = threads;
         self.period_began = now;
         self.period_busy = Duration::ZERO;
@@ -155,12 +156,12 @@ mod tests {
     struct Host {
         policy: Policy,
         busy: [Duration; 8],
-        now: Duration,
+        now: Uptime,
     }
 
     impl Host {
         fn new() -> Self {
-            Self { policy: Policy::new(8, Duration::ZERO), busy: Default::default(), now: Duration::ZERO }
+            Self { policy: Policy::new(8, Uptime::ZERO), busy: Default::default(), now: Uptime::ZERO }
         }
 
         /// Offers work for this many `cores`, and returns the active threads after each tick.
@@ -214,10 +215,10 @@ mod tests {
 
     #[test]
     fn one_overloaded_thread_prevents_a_reduction() {
-        let mut policy = Policy::new(8, Duration::ZERO);
+        let mut policy = Policy::new(8, Uptime::ZERO);
         for tick in 0..500 {
-            policy.tick(3, Reading { busy: TICK * tick, at: TICK * tick });
-            policy.tick(0, Reading { busy: Duration::ZERO, at: TICK * tick });
+            policy.tick(3, Reading { busy: TICK * tick, at: Uptime::ZERO + TICK * tick });
+            policy.tick(0, Reading { busy: Duration::ZERO, at: Uptime::ZERO + TICK * tick });
             assert_eq!(policy.active, 8);
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidings_accounting::{AccountId, Factors, Options, Storage};
 use tidings_api::{TokenRequest, TorrentSpec, UserAccess};
+use tidings_common::clock::Uptime;
 use tidings_common::volume::Memory;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr, TrackerMessage};
 use tidings_tracker::access::{Access, Admission, Emergency, FileLists, RawAnnounce};
@@ -285,7 +286,7 @@ fn nobody_uses_up_the_allowance_of_another_user() {
     let users = [("disabled", 2), ("leaked", 2), ("member", 64)].map(|(flood, burst)| (Some(flood), burst, true));
     for (flood, burst, is_user) in strangers.into_iter().chain(users) {
         let access = access(&settings);
-        let admission = Admission::new(&access, Duration::from_secs(1));
+        let admission = Admission::new(&access, Uptime::from_secs(1));
         let refusal = |request: Request| request.parsed(|it| private.clone().authorize(it, &admission).verdict.err());
         let request = Request { passkey: flood, ..START_DOWNLOAD };
         let refusals: Vec<_> = (0..100).map(|_| refusal(request)).collect();

@@ -17,7 +17,7 @@ struct WrongClock(Mutex<Now>);
 impl WrongClock {
     fn set(&self, seconds: u64, error_millis: i64) {
         let wall_millis = (START + seconds * 1000).saturating_add_signed(error_millis);
-        *self.0.lock() = Now { uptime: Duration::from_secs(seconds), wall_millis };
+        *self.0.lock() = Now { uptime: Uptime::from_secs(seconds), wall_millis };
     }
 }
 

@@ -1,9 +1,9 @@
 //! The trace of one announce.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use opentelemetry::trace::{SpanId, SpanKind};
+use tidings_common::clock::Uptime;
 
 use super::context::{NO_PARENT, TraceContext};
 use super::error_type::ErrorType;
@@ -70,7 +70,7 @@ pub struct Wait {
     /// Name of the span.
     pub name: &'static str,
     /// Start and end, as uptimes.
-    pub during: std::ops::Range<Duration>,
+    pub during: std::ops::Range<Uptime>,
     /// ID of the node that was waited for.
     pub node: Option<String>,
     pub error: Option<ErrorType>,
@@ -137,19 +137,19 @@ impl Bypass {
     }
 }
 
-/// Timestamps (uptimes) of an announce batch, from which tail-sampled spans are reconstructed.
+/// Timestamps of an announce batch, from which tail-sampled spans are reconstructed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchTimes {
-    pub received: Duration,
+    pub received: Uptime,
     /// End of admission in private mode, where authorization follows it.
-    pub admitted: Option<Duration>,
+    pub admitted: Option<Uptime>,
     /// Dispatch to the local owners or remote nodes.
-    pub dispatched: Duration,
+    pub dispatched: Uptime,
 }
 
 impl BatchTimes {
     /// Returns the times of a request that was dispatched as soon as it was received.
-    pub const fn at(received: Duration) -> Self {
+    pub const fn at(received: Uptime) -> Self {
         Self { received, admitted: None, dispatched: received }
     }
 }
@@ -172,7 +172,7 @@ impl RequestTrace {
         inner: &std::sync::Arc<Inner>,
         action: Action,
         parent: Option<TraceContext>,
-        received: Duration,
+        received: Uptime,
         caller: Option<&Caller>,
     ) -> Self {
         let parent = parent.map(|parent| {
@@ -305,7 +305,7 @@ impl RequestTrace {
     }
 
     /// Like [`begin_call`](Self::begin_call), for an RPC that was sent at uptime `start`.
-    pub fn begin_call_at(&mut self, method: &'static str, node: String, start: Duration) -> TraceContext {
+    pub fn begin_call_at(&mut self, method: &'static str, node: String, start: Uptime) -> TraceContext {
         let mut call = self.root.child(method, SpanKind::Client, start);
         call.set(key::RPC_SYSTEM, RPC_SYSTEM_VALUE);
         call.set(key::RPC_METHOD, method);
@@ -363,7 +363,7 @@ impl RequestTrace {
     }
 
     /// Ends the trace at uptime `end`.
-    pub fn finish_at(self, end: Duration) {
+    pub fn finish_at(self, end: Uptime) {
         drop(self.steps);
         self.root.end_at(end);
     }

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use opentelemetry::trace::{SpanId, TraceId};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime, since_epoch};
 
 use super::options::TraceOptions;
 use super::queue::Queue;
@@ -38,7 +38,7 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    pub(super) fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Uptime {
         self.clock.uptime()
     }
 
@@ -47,13 +47,13 @@ impl Inner {
         Duration::from_micros(self.anchor.load(Relaxed))
     }
 
-    pub(super) fn anchor_at(&self, uptime: Duration) {
-        let since = self.clock.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    pub(super) fn anchor_at(&self, uptime: Uptime) {
+        let since = since_epoch(self.clock.started());
         self.anchor.store(u64::try_from(since.as_micros()).unwrap_or_default(), Relaxed);
         self.anchored.store(uptime.as_secs(), Relaxed);
     }
 
-    pub(super) fn refresh_anchor(&self, uptime: Duration) {
+    pub(super) fn refresh_anchor(&self, uptime: Uptime) {
         if uptime.as_secs().saturating_sub(self.anchored.load(Relaxed)) >= ANCHOR_INTERVAL.as_secs() {
             self.anchor_at(uptime);
         }

@@ -14,6 +14,7 @@ use opentelemetry::trace::{Link, SpanId, SpanKind, Status};
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use parking_lot::Mutex;
+use tidings_common::clock::Uptime;
 use tokio::sync::Notify;
 
 use super::buffer::TraceBuffer;
@@ -44,8 +45,8 @@ pub(super) struct EndedSpan {
     /// Unix time at uptime zero. Shared by all local spans of a trace so that they nest.
     pub anchor: Duration,
     /// Start and end are uptimes.
-    pub start: Duration,
-    pub end: Duration,
+    pub start: Uptime,
+    pub end: Uptime,
     pub attributes: Vec<KeyValue>,
     pub links: Vec<TraceContext>,
     pub error: Option<&'static str>,
@@ -57,8 +58,8 @@ pub(super) struct Step {
     pub name: &'static str,
     pub span: SpanId,
     /// Start and end are uptimes.
-    pub start: Duration,
-    pub end: Duration,
+    pub start: Uptime,
+    pub end: Uptime,
 }
 
 impl Record {
@@ -101,9 +102,9 @@ fn span(
     parent: Option<(SpanId, bool)>,
     name: &'static str,
     anchor: Duration,
-    (start, end): (Duration, Duration),
+    (start, end): (Uptime, Uptime),
 ) -> SpanData {
-    let at = |uptime| SystemTime::UNIX_EPOCH + anchor + uptime;
+    let at = |uptime: Uptime| SystemTime::UNIX_EPOCH + anchor + uptime.since_start();
     SpanData {
         span_context: context.to_sdk(false),
         parent_span_id: parent.map_or(SpanId::INVALID, |(span, _)| span),

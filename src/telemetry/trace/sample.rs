@@ -4,6 +4,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 /// Samples requests by counting down a random gap, so an unsampled request costs one subtraction.
 #[derive(Debug)]
 pub struct Countdown {
@@ -67,12 +69,12 @@ impl LowerBound {
     }
 
     #[inline]
-    pub(super) fn is_due(&self, uptime: Duration) -> bool {
+    pub(super) fn is_due(&self, uptime: Uptime) -> bool {
         uptime.as_secs() >= self.due.load(Relaxed)
     }
 
     /// Returns whether a request at `uptime` is sampled, and if so starts the next interval.
-    pub(super) fn take(&self, uptime: Duration) -> bool {
+    pub(super) fn take(&self, uptime: Uptime) -> bool {
         let next = |due| (uptime.as_secs() >= due).then(|| (uptime + Self::INTERVAL).as_secs());
         self.due.fetch_update(Relaxed, Relaxed, next).is_ok()
     }
@@ -92,7 +94,7 @@ impl Limiter {
     }
 
     /// Takes a permit, if one is left in the current second.
-    pub fn allow(&self, uptime: Duration) -> bool {
+    pub fn allow(&self, uptime: Uptime) -> bool {
         let second = (uptime.as_secs() & u64::from(u32::MAX)) << 32;
         let next = |now: u64| {
             // Threads read the clock at different times, and an older reading must not open a new window.
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn lower_bound_samples_the_first_request_and_six_a_minute() {
-        let sampled = |bound: LowerBound| (3..60).filter(|at| bound.take(Duration::from_secs(*at))).collect::<Vec<_>>();
+        let sampled = |bound: LowerBound| (3..60).filter(|at| bound.take(Uptime::from_secs(*at))).collect::<Vec<_>>();
         assert_eq!(sampled(LowerBound::new(true)), [3, 13, 23, 33, 43, 53]);
         assert!(sampled(LowerBound::new(false)).is_empty());
     }
@@ -144,8 +146,8 @@ mod tests {
     #[test]
     fn limiter_resets_each_second() {
         let limiter = Limiter::new(3);
-        let passed = |at| (0..10).filter(|_| limiter.allow(Duration::from_millis(at))).count();
+        let passed = |at| (0..10).filter(|_| limiter.allow(Uptime::from_millis(at))).count();
         assert_eq!([passed(900), passed(999), passed(1000), passed(5500)], [3, 0, 3, 3]);
-        assert!(!Limiter::new(0).allow(Duration::ZERO));
+        assert!(!Limiter::new(0).allow(Uptime::ZERO));
     }
 }

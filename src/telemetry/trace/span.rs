@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use opentelemetry::trace::{SpanId, SpanKind};
 use opentelemetry::{KeyValue, Value};
+use tidings_common::clock::Uptime;
 
 use super::context::TraceContext;
 use super::error_type::ErrorType;
@@ -27,7 +28,7 @@ pub struct OpenSpan {
     kind: SpanKind,
     /// Unix time at uptime zero.
     anchor: Duration,
-    start: Duration,
+    start: Uptime,
     attributes: Vec<KeyValue>,
     links: Vec<TraceContext>,
     error: Option<ErrorType>,
@@ -41,7 +42,7 @@ impl OpenSpan {
         name: &'static str,
         kind: SpanKind,
         parent: Option<(TraceContext, bool)>,
-        start: Duration,
+        start: Uptime,
     ) -> Self {
         inner.refresh_anchor(start);
         let trace = parent.map_or_else(|| inner.new_trace(), |(parent, _)| parent.trace);
@@ -61,7 +62,7 @@ impl OpenSpan {
     }
 
     /// Starts a local child span.
-    pub(super) fn child(&self, name: &'static str, kind: SpanKind, start: Duration) -> Self {
+    pub(super) fn child(&self, name: &'static str, kind: SpanKind, start: Uptime) -> Self {
         let mut child = Self::begin(&self.inner, name, kind, Some((self.context, false)), start);
         child.anchor = self.anchor;
         child
@@ -100,11 +101,11 @@ impl OpenSpan {
     }
 
     /// Ends the span at uptime `end`.
-    pub(crate) fn end_at(mut self, end: Duration) {
+    pub(crate) fn end_at(mut self, end: Uptime) {
         self.export(end);
     }
 
-    fn export(&mut self, end: Duration) {
+    fn export(&mut self, end: Uptime) {
         self.ended = true;
         if let Some(error) = self.error {
             self.set(key::ERROR, error.label());
@@ -145,7 +146,7 @@ pub struct Steps {
     inner: Arc<Inner>,
     parent: TraceContext,
     anchor: Duration,
-    mark: Duration,
+    mark: Uptime,
     ended: Vec<Step>,
 }
 
@@ -173,14 +174,14 @@ impl Steps {
     /// Ends a step now, discarding it if it is shorter than `min_duration`.
     pub fn step_if(&mut self, name: &'static str, min_duration: Duration) {
         let now = self.inner.now();
-        if now.saturating_sub(self.mark) >= min_duration {
+        if now.duration_since(self.mark) >= min_duration {
             self.step_at(name, now);
         }
         self.mark = now;
     }
 
     /// Ends a step at uptime `end` and returns its context.
-    pub fn step_at(&mut self, name: &'static str, end: Duration) -> TraceContext {
+    pub fn step_at(&mut self, name: &'static str, end: Uptime) -> TraceContext {
         let context = TraceContext { trace: self.parent.trace, span: self.inner.new_span() };
         if self.ended.capacity() == 0 {
             self.ended.reserve_exact(STEPS);
@@ -191,23 +192,23 @@ impl Steps {
     }
 
     /// Starts the next step at uptime `start`.
-    pub fn restart_at(&mut self, start: Duration) {
+    pub fn restart_at(&mut self, start: Uptime) {
         self.mark = start;
     }
 
     /// Starts the next step now, and returns the uptime.
-    pub fn restart(&mut self) -> Duration {
+    pub fn restart(&mut self) -> Uptime {
         self.mark = self.inner.now();
         self.mark
     }
 
     /// Returns the uptime at which the next step starts.
-    pub fn mark(&self) -> Duration {
+    pub fn mark(&self) -> Uptime {
         self.mark
     }
 
     /// Returns the current uptime.
-    pub fn now(&self) -> Duration {
+    pub fn now(&self) -> Uptime {
         self.inner.now()
     }
 }

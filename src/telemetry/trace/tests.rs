@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use opentelemetry::trace::{SpanKind, Status};
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use parking_lot::Mutex;
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_config::Settings;
 
 use super::export::ExportTask;
@@ -30,7 +29,7 @@ impl Clock for TickingClock {
     fn now(&self) -> Now {
         let mut millis = self.0.lock();
         *millis += 1;
-        Now { uptime: Duration::from_millis(*millis), wall_millis: 1_700_000_000_000 + *millis }
+        Now { uptime: Uptime::from_millis(*millis), wall_millis: 1_700_000_000_000 + *millis }
     }
 }
 
@@ -187,7 +186,7 @@ fn traceparent_overrides_sampling() {
 #[test]
 fn tail_sampling_is_rate_limited() {
     let (traces, queue) = traces(0.0);
-    let millis = Duration::from_millis;
+    let millis = Uptime::from_millis;
     assert!(traces.is_slow(millis(100), millis(350)) && !traces.is_slow(millis(100), millis(349)));
     let start =
         |sampling| traces.start_tail(sampling, Action::Announce, millis(1), millis(10), Some(&Caller::udp(CLIENT)));
@@ -213,9 +212,9 @@ fn tail_sampling_is_rate_limited() {
 #[test]
 fn batch_links_to_its_announces() {
     let (traces, queue) = traces(0.0);
-    assert!(traces.start_batch(Duration::ZERO, &[]).is_none());
+    assert!(traces.start_batch(Uptime::ZERO, &[]).is_none());
     let cause = Parent::parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap().context;
-    let mut batch = traces.start_batch(Duration::from_millis(1), &[cause]).unwrap();
+    let mut batch = traces.start_batch(Uptime::from_millis(1), &[cause]).unwrap();
     for error in [Some(ErrorType::Other("timeout")), None] {
         batch.begin_call(span::CALL_DELTAS, "eu-2".into());
         batch.end_call(error);
@@ -244,9 +243,9 @@ fn client_address_is_pseudonymised() {
 #[test]
 fn disabled_tracing_is_inert() {
     let off = Traces::off();
-    assert_eq!((off.now(), off.is_on(), off.sample(), off.has_probes()), (Duration::ZERO, false, false, false));
-    assert!(!off.countdown().hit() && !off.is_slow(Duration::ZERO, Duration::MAX));
-    assert!(off.start_tail(SamplingReason::Failed, Action::Announce, Duration::ZERO, Duration::ZERO, None).is_none());
+    assert_eq!((off.now(), off.is_on(), off.sample(), off.has_probes()), (Uptime::ZERO, false, false, false));
+    assert!(!off.countdown().hit() && !off.is_slow(Uptime::ZERO, Uptime::MAX));
+    assert!(off.start_tail(SamplingReason::Failed, Action::Announce, Uptime::ZERO, Uptime::ZERO, None).is_none());
     assert!(announce(&off, true, None).is_none());
 }
 
@@ -335,9 +334,9 @@ fn node_without_clients_follows_a_corrected_clock() {
     let correct = inner.anchor();
     inner.anchor.fetch_add(2_000_000, Relaxed);
     let cause = TraceContext { trace: inner.new_trace(), span: inner.new_span() };
-    let later = Duration::from_mins(2);
+    let later = Uptime::from_secs(120);
     traces.start_batch(later, &[cause]).unwrap().finish_at(later);
-    assert_eq!(exported(&queue)[0].start_time, std::time::UNIX_EPOCH + correct + later);
+    assert_eq!(exported(&queue)[0].start_time, std::time::UNIX_EPOCH + correct + later.since_start());
 }
 
 #[test]

@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use opentelemetry::trace::{SpanKind, TraceId};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_config::SampleRatio;
 
 use super::announce::{Caller, RequestTrace};
@@ -129,12 +128,12 @@ impl Traces {
 
     /// Returns whether an announce that arrives at `uptime` is needed for the minimum rate of traces.
     #[inline]
-    pub fn is_sample_due(&self, uptime: Duration) -> bool {
+    pub fn is_sample_due(&self, uptime: Uptime) -> bool {
         self.0.as_ref().is_some_and(|inner| inner.lower_bound.is_due(uptime))
     }
 
     /// Like [`Self::is_sample_due`], but true for only one caller, which must trace its announce.
-    pub fn take_due_sample(&self, uptime: Duration) -> bool {
+    pub fn take_due_sample(&self, uptime: Uptime) -> bool {
         self.0.as_ref().is_some_and(|inner| inner.lower_bound.take(uptime))
     }
 
@@ -156,7 +155,7 @@ impl Traces {
         action: Action,
         chosen: bool,
         parent: Option<Parent>,
-        received: Duration,
+        received: Uptime,
         caller: Option<&Caller>,
     ) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
@@ -172,8 +171,8 @@ impl Traces {
         &self,
         sampling: SamplingReason,
         action: Action,
-        received: Duration,
-        now: Duration,
+        received: Uptime,
+        now: Uptime,
         caller: Option<&Caller>,
     ) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref()?;
@@ -203,7 +202,7 @@ impl Traces {
     }
 
     /// Starts the trace of a replication batch created at uptime `made`, linked to the spans that caused its changes.
-    pub fn start_batch(&self, made: Duration, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
+    pub fn start_batch(&self, made: Uptime, of: &[TraceContext]) -> Option<Box<RequestTrace>> {
         let inner = self.0.as_ref().filter(|_| !of.is_empty())?;
         let mut root = OpenSpan::begin(inner, span::REPLICATE, SpanKind::Internal, None, made);
         for cause in of {
@@ -214,8 +213,8 @@ impl Traces {
 
     /// Returns whether the time between two uptimes reaches `telemetry.slow_threshold`.
     #[inline]
-    pub fn is_slow(&self, received: Duration, answered: Duration) -> bool {
-        self.0.as_ref().is_some_and(|inner| answered.saturating_sub(received) >= inner.options.slow)
+    pub fn is_slow(&self, received: Uptime, answered: Uptime) -> bool {
+        self.0.as_ref().is_some_and(|inner| answered.duration_since(received) >= inner.options.slow)
     }
 
     /// Returns why spans do not reach the collector: a bad setting, the error of the last export, or its slowness.
@@ -227,8 +226,8 @@ impl Traces {
 
     /// The uptime, for [`BatchTimes`](super::BatchTimes); zero if nothing is traced.
     #[inline]
-    pub fn now(&self) -> Duration {
-        self.0.as_ref().map_or(Duration::ZERO, |inner| inner.now())
+    pub fn now(&self) -> Uptime {
+        self.0.as_ref().map_or(Uptime::ZERO, |inner| inner.now())
     }
 
     /// Returns the span counters and the queue capacity, or `None` if tracing is disabled.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_node::server::Departure;
 use tidings_tracker::partition::OwnerIndex;
 use turmoil::Sim;
@@ -37,7 +38,7 @@ pub struct Chaos {
     world: Arc<World>,
     next: usize,
     /// Active faults, with their end time and index in the network fault log.
-    active: Vec<(Duration, ActiveFault, Option<usize>)>,
+    active: Vec<(Uptime, ActiveFault, Option<usize>)>,
     /// The nodes that are stopping, and for how long they will then be down.
     stopping: BTreeMap<usize, Duration>,
 }
@@ -84,14 +85,14 @@ impl Chaos {
     }
 
     /// Whether the next event may begin. A rolling restart goes on as soon as all nodes are ready.
-    fn may_go_on(&self, now: Duration) -> bool {
+    fn may_go_on(&self, now: Uptime) -> bool {
         let plan = &self.world.plan;
         plan.profile != Profile::Rolling
             || now < plan.faults_end && self.world.nodes.lock().values().all(NodeState::is_ready)
     }
 
     /// Closes the sockets of the nodes that have exited, and schedules their next start.
-    fn reap_stopped_nodes(&mut self, sim: &mut Sim<'_>, now: Duration) {
+    fn reap_stopped_nodes(&mut self, sim: &mut Sim<'_>, now: Uptime) {
         let has_exited = |node: &usize, _: &mut Duration| self.world.nodes.lock()[node].running.is_none();
         for (node, down) in self.stopping.extract_if(.., has_exited) {
             sim.crash(plan::name(node));
@@ -113,7 +114,7 @@ impl Chaos {
     }
 
     /// Pauses a node's process until this time.
-    fn pause(&self, node: usize, until: Duration) {
+    fn pause(&self, node: usize, until: Uptime) {
         self.world.nodes.lock().get_mut(&node).expect("registered").paused_until = until;
     }
 
@@ -129,7 +130,7 @@ impl Chaos {
             || self.world.nodes.lock().get(&node).is_none_or(|node| node.gone)
     }
 
-    fn begin(&mut self, sim: &mut Sim<'_>, event: Event, now: Duration) {
+    fn begin(&mut self, sim: &mut Sim<'_>, event: Event, now: Uptime) {
         let region = |node: usize| {
             let mut regions = [false; 3];
             regions[self.world.plan.nodes[node].region] = true;

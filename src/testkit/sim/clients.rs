@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Event, InfoHash};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -32,7 +33,7 @@ pub enum Operation {
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
     pub id: u64,
-    pub sent: Duration,
+    pub sent: Uptime,
     pub operation: Operation,
 }
 
@@ -93,7 +94,7 @@ impl Clients {
     /// Runs one client, which acts as a series of peers.
     async fn run_client(self: Arc<Self>, number: u32, mut random: SmallRng) {
         let plan = self.world.plan.clone();
-        let busy = plan.end - QUIET_PERIOD;
+        let busy = plan.end.saturating_sub(QUIET_PERIOD);
         // Half the clients go silent when the faults end, so that later announces cannot mask a lost record.
         let until = if number.is_multiple_of(2) { plan.faults_end } else { busy };
         let (first, pause, renewal) = match plan.profile {
@@ -166,9 +167,9 @@ impl Clients {
     /// Announces many seeders of one swarm concurrently.
     async fn burst(self: Arc<Self>, burst: Burst) {
         const MAX_IN_FLIGHT: usize = 200;
-        sleep(burst.at.saturating_sub(self.world.now())).await;
+        sleep(burst.at.duration_since(self.world.now())).await;
         // Unique among the clients of all regions and bursts.
-        let first = (self.region as u32) << 20 | 0xc0_0000 | (burst.at.as_millis() as u32 & 0xf) << 16;
+        let first = (self.region as u32) << 20 | 0xc0_0000 | (burst.at.since_start().as_millis() as u32 & 0xf) << 16;
         let announces = (0..burst.peers).map(|number| {
             let peer = Peer { swarm: self.world.plan.swarms, number: first + number, seeder: true };
             let clients = self.clone();
@@ -185,7 +186,7 @@ impl Clients {
         let plan = &self.world.plan;
         let mut random = SmallRng::seed_from_u64(plan.seed ^ 0x3a7c);
         sleep(Duration::from_secs(6)).await;
-        while self.world.now() < plan.end - QUIET_PERIOD && plan.profile != Profile::Steady {
+        while self.world.now() < plan.end.saturating_sub(QUIET_PERIOD) && plan.profile != Profile::Steady {
             let swarm = random.random_range(0..plan.swarms);
             let peer = Peer { swarm, number: (self.region as u32) << 20 | 0xfe000, seeder: false };
             self.announce(peer, Event::None, &mut random).await;
@@ -199,7 +200,7 @@ impl Clients {
         if plan.profile == Profile::Steady {
             return;
         }
-        sleep(plan.end + Duration::from_secs(1) - self.world.now()).await;
+        sleep((plan.end + Duration::from_secs(1)).duration_since(self.world.now())).await;
         let nodes = self.world.nodes_of(self.region);
         for swarm in 0..plan.swarms {
             for node in &nodes {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Partition, Second, Stamp, Store};
 use tidings_tracker::partition::anti_entropy::scan::{ScanCursor, ScanScope};
@@ -28,7 +29,7 @@ pub struct Custody {
     memories: BTreeMap<usize, Records>,
     disks: BTreeMap<usize, Disk>,
     /// When the last census began.
-    census_at: Duration,
+    census_at: Uptime,
 }
 
 type Records = BTreeMap<(InfoHash, PeerAddr), Version>;
@@ -37,7 +38,7 @@ type Records = BTreeMap<(InfoHash, PeerAddr), Version>;
 #[derive(Clone, Copy, Debug)]
 struct Version {
     stamp: Stamp,
-    announced: Duration,
+    announced: Uptime,
     /// The node neither holds the partition nor is assigned it, so it may be about to drop the record.
     is_in_transit: bool,
 }
@@ -47,7 +48,7 @@ struct Disk {
     /// By partition.
     chunks: Vec<Vec<u8>>,
     records: Records,
-    written: Duration,
+    written: Uptime,
 }
 
 impl Version {
@@ -90,7 +91,7 @@ async fn read(world: &World, owners: &Owners, routes: &SharedRoutes) -> Records 
     records
 }
 
-fn versions<F: AddressFamily>(store: &Store<F>, now: Second, time: Duration) -> Vec<((InfoHash, PeerAddr), Version)> {
+fn versions<F: AddressFamily>(store: &Store<F>, now: Second, time: Uptime) -> Vec<((InfoHash, PeerAddr), Version)> {
     let mut versions = Vec::new();
     for (info_hash, _, records) in (0..store.len()).filter_map(|at| store.swarm(at)) {
         for record in records.iter().filter(|record| !record.expired(now, TTL)) {
@@ -124,7 +125,7 @@ pub async fn save(world: &World, node: usize, owners: &Owners, routes: &SharedRo
 pub async fn restore(world: &World, node: usize, owners: &Owners) {
     let saved = world.custody.lock().disks.get(&node).map(|disk| (disk.chunks.clone(), disk.written));
     let Some((chunks, written)) = saved else { return };
-    let age = (world.now() - written).as_secs() as u32;
+    let age = world.now().duration_since(written).as_secs() as u32;
     for (partition, chunk) in owners.partitions().iter().zip(chunks) {
         let merged = owners.visit(partition, move |partitions, now| merge::merge_chunk(&chunk, age, partitions, now));
         merged.await.expect("the owner is running").expect("the chunk is valid");

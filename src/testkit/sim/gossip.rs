@@ -16,7 +16,7 @@ use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
 use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
 use tidings_cluster::{Members, NodeDescriptor, PartitionSet, Suspicions};
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::faults;
 use tidings_swarm::MAX_SKEW;
 use tidings_tracker::partition::Gossip;
@@ -47,7 +47,7 @@ pub struct GossipState {
 
 struct Known {
     state: GossipState,
-    seen: Duration,
+    seen: Uptime,
 }
 
 pub struct ScriptedGossip {
@@ -104,7 +104,7 @@ pub async fn start(
         let mut known: BTreeMap<(Arc<str>, u64), (GossipId, Known)> = BTreeMap::new();
         let mut random = SmallRng::seed_from_u64(seed);
         let start_time = world.now();
-        let mut guard = PauseGuard::new(GOSSIP_INTERVAL, Duration::ZERO);
+        let mut guard = PauseGuard::new(GOSSIP_INTERVAL, Uptime::ZERO);
         let mut rounds = interval(GOSSIP_INTERVAL);
         let mut heartbeat = 0;
         let clocks = &script.clocks;
@@ -123,6 +123,7 @@ pub async fn start(
                 _ = rounds.tick() => round = true,
             }
             let now = world.now();
+            let uptime = Uptime::ZERO + now.duration_since(start_time);
             let mut own = script.own.lock().clone();
             own.me.link.set_port(world.link_port(node));
             if round {
@@ -141,22 +142,22 @@ pub async fn start(
                     let payload = Payload::GossipMessage(message.clone());
                     world.send_gossip(node, &socket, SocketAddr::new(partner, PORT), payload).await;
                 }
-                guard.wake(now - start_time);
+                guard.wake(uptime);
             }
             let observed: Vec<ObservedNode> = known
                 .values()
                 .map(|(start, known)| ObservedNode {
                     start: start.clone(),
-                    alive: now.saturating_sub(known.seen) < FAILURE_TIMEOUT,
+                    alive: now.duration_since(known.seen) < FAILURE_TIMEOUT,
                     heartbeat: known.state.heartbeat,
                     advertised: Ok(known.state.advertised.clone()),
                 })
                 .collect();
-            if !guard.holds(now - start_time) {
+            if !guard.holds(uptime) {
                 view.set_clocks(clocks.readings(clock.uptime()));
             }
             let before = sender.borrow().clone();
-            let (members, _) = view.update(&observed, &own, &before, guard.holds(now - start_time), now - start_time);
+            let (members, _) = view.update(&observed, &own, &before, guard.holds(uptime), uptime);
             if *before != members && sender.send(Arc::new(members)).is_err() {
                 return;
             }
@@ -182,7 +183,7 @@ fn merge(
     known: &mut BTreeMap<(Arc<str>, u64), (GossipId, Known)>,
     message: GossipMessage,
     own: &GossipId,
-    now: Duration,
+    now: Uptime,
 ) {
     for (start, state) in message {
         if start == *own {

@@ -39,7 +39,7 @@ use rand::rngs::SmallRng;
 use sickness::Endpoint;
 use tickets::{Payload, Tickets};
 use tidings_cluster::link::Link;
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_events::Queue;
 use tidings_node::server::Departure;
 use tidings_swarm::MAX_SKEW;
@@ -56,7 +56,7 @@ pub const EPOCH: u64 = 1_700_000_000_000;
 pub struct World {
     pub plan: Plan,
     /// Simulated time, for use between steps when no host is running.
-    pub time: Mutex<Duration>,
+    pub time: Mutex<Uptime>,
     trace: Mutex<Vec<String>>,
     violations: Mutex<Vec<Violation>>,
     pub nodes: Mutex<BTreeMap<usize, NodeState>>,
@@ -91,9 +91,9 @@ pub struct NodeState {
     pub name: String,
     pub region: usize,
     /// Time at which the node began serving clients; `None` while it is down.
-    pub serving: Option<Duration>,
+    pub serving: Option<Uptime>,
     /// The process is paused until this time, while incoming datagrams queue up.
-    pub paused_until: Duration,
+    pub paused_until: Uptime,
     /// Set from when the node is told to stop or to leave until its next start.
     pub departure: Option<Departure>,
     /// The node has left the cluster permanently.
@@ -112,7 +112,7 @@ pub struct NodeState {
     pub nonces: BTreeSet<u16>,
     pub restarts: u64,
     /// The time of each request forwarded over a long path, and what the link added to its timeout.
-    pub distant_forwards: Vec<(Duration, Duration)>,
+    pub distant_forwards: Vec<(Uptime, Duration)>,
     /// Number of permanent outbound connections to each node that have closed.
     pub disconnects: BTreeMap<usize, u64>,
 }
@@ -165,8 +165,8 @@ impl World {
     }
 
     /// The time since the start of the simulation, the same on all hosts.
-    pub fn now(&self) -> Duration {
-        turmoil::sim_elapsed().unwrap_or_else(|| *self.time.lock())
+    pub fn now(&self) -> Uptime {
+        turmoil::sim_elapsed().map_or_else(|| *self.time.lock(), |elapsed| Uptime::ZERO + elapsed)
     }
 
     /// Whether the process of a node is not paused.
@@ -215,7 +215,7 @@ impl World {
 
     pub fn trace(&self, line: impl AsRef<str>) {
         let now = self.now();
-        self.trace.lock().push(format!("{:>9.3} {}", now.as_secs_f64(), line.as_ref()));
+        self.trace.lock().push(format!("{:>9.3} {}", now.since_start().as_secs_f64(), line.as_ref()));
     }
 
     pub fn violated(&self, invariant: &'static str, message: impl Into<String>) {
@@ -270,7 +270,7 @@ impl NodeState {
             name: plan::name(at),
             region: spec.region,
             serving: None,
-            paused_until: Duration::ZERO,
+            paused_until: Uptime::ZERO,
             departure: None,
             gone: false,
             incarnation: 0,
@@ -290,8 +290,8 @@ impl NodeState {
 /// The clock of one node incarnation.
 pub struct SimClock {
     /// Returns the true time since the start of the simulation.
-    time: Box<dyn Fn() -> Duration + Send + Sync>,
-    started: Duration,
+    time: Box<dyn Fn() -> Uptime + Send + Sync>,
+    started: Uptime,
     offset: Arc<AtomicI64>,
 }
 
@@ -301,7 +301,7 @@ impl SimClock {
         Self::with_time(move || world.now(), offset)
     }
 
-    fn with_time(time: impl Fn() -> Duration + Send + Sync + 'static, offset: Arc<AtomicI64>) -> Self {
+    fn with_time(time: impl Fn() -> Uptime + Send + Sync + 'static, offset: Arc<AtomicI64>) -> Self {
         let started = time();
         Self { time: Box::new(time), started, offset }
     }
@@ -310,9 +310,9 @@ impl SimClock {
 impl Clock for SimClock {
     fn now(&self) -> Now {
         let now = (self.time)();
-        let wall = EPOCH + now.as_millis() as u64;
+        let wall = EPOCH + now.since_start().as_millis() as u64;
         Now {
-            uptime: now.saturating_sub(self.started),
+            uptime: Uptime::ZERO + now.duration_since(self.started),
             wall_millis: wall.saturating_add_signed(self.offset.load(Relaxed)),
         }
     }

@@ -334,7 +334,7 @@ impl Frontend {
                 world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);
                 let was_bypassed = self.is_bypassed(&announce.info_hash);
                 // The kernel of a paused node would have noted when the datagram arrived.
-                let waited = start_time.saturating_sub(request.sent + world.plan.local_round_trip());
+                let waited = start_time.duration_since(request.sent + world.plan.local_round_trip());
                 let received = self.clock.uptime().saturating_sub(waited);
                 let replied = router.announce_received_at(*announce, received).await;
                 if was_bypassed || self.is_bypassed(&announce.info_hash) {
@@ -349,7 +349,7 @@ impl Frontend {
         tail_latency::check_response(world, self.node, start_time);
         if hedges() > hedges_before {
             world.checked(HEDGES);
-            let took = world.now().saturating_sub(start_time);
+            let took = world.now().duration_since(start_time);
             world.trace(format!("{} hedged during a request that took {took:?}", plan::name(self.node)));
             route = Route::Detour;
         }

@@ -1,8 +1,8 @@
 //! Client-side history of announces and acknowledgements, against which the cluster is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Family, PeerAddr, PeerList};
 use tidings_swarm::{AddressFamily, Role, V4, V6};
 
@@ -16,9 +16,9 @@ pub type Key = (u32, PeerAddr);
 /// One announce to one node.
 #[derive(Clone, Copy, Debug)]
 pub struct Op {
-    pub sent: Duration,
+    pub sent: Uptime,
     /// Time of the acknowledgement. An unacknowledged announce may or may not take effect.
-    pub acked: Option<Duration>,
+    pub acked: Option<Uptime>,
     pub stopped: bool,
     pub seeder: bool,
     /// The event was `completed`.
@@ -56,7 +56,7 @@ impl Op {
     }
 
     /// Returns when the client had its reply or gave up.
-    pub fn ended(&self) -> Duration {
+    pub fn ended(&self) -> Uptime {
         self.acked.unwrap_or(self.sent + CLIENT_TIMEOUT)
     }
 
@@ -98,7 +98,7 @@ impl Oracle {
         self.ops.iter().filter(move |((of, _), _)| *of == swarm).map(|(_, ops)| ops.as_slice())
     }
 
-    pub fn acked(&mut self, key: Key, at: usize, now: Duration, route: Route) {
+    pub fn acked(&mut self, key: Key, at: usize, now: Uptime, route: Route) {
         if let Some(op) = self.ops.get_mut(&key).and_then(|ops| ops.get_mut(at)) {
             op.acked = Some(now);
             op.route = route;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use tidings_common::clock::Uptime;
 use turmoil::{Builder, Sim};
 
 use super::chaos::{self, Chaos, client_name};
@@ -52,7 +53,7 @@ pub fn hosts(world: &Arc<World>) -> Sim<'static> {
 }
 
 /// Runs a plan, calling `each_second` once per simulated second.
-pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
+pub fn run(plan: Plan, mut each_second: impl FnMut(Uptime)) -> RunReport {
     let world = World::new(plan);
     let plan = world.plan.clone();
     let mut sim = hosts(&world);
@@ -62,7 +63,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
     let mut observed = invariants::Observations::default();
     let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
     loop {
-        let now = sim.elapsed();
+        let now = Uptime::ZERO + sim.elapsed();
         *world.time.lock() = now;
         if u32::is_multiple_of(steps, 50) {
             each_second(now);
@@ -72,7 +73,7 @@ pub fn run(plan: Plan, mut each_second: impl FnMut(Duration)) -> RunReport {
             world.violated("run", format!("a host failed: {error}"));
             break;
         }
-        *world.time.lock() = sim.elapsed();
+        *world.time.lock() = Uptime::ZERO + sim.elapsed();
         steps += 1;
         if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
             invariants::check_periodic(&world, &mut observed);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use tidings_common::clock::Uptime;
 use tokio::io::{AsyncWrite, DuplexStream};
 
 use super::World;
@@ -97,11 +98,11 @@ impl Sickness {
 
 impl Symptom {
     /// Returns the time for which a packet that is sent at `now` is held, unless it is lost.
-    pub fn delay(&self, now: Duration) -> Duration {
+    pub fn delay(&self, now: Uptime) -> Duration {
         match *self {
             Self::Slow(delay) => delay,
             Self::Stalling { stall, period } => {
-                stall.saturating_sub(Duration::from_millis((now.as_millis() % period.as_millis()) as u64))
+                stall.saturating_sub(Duration::from_millis((now.since_start().as_millis() % period.as_millis()) as u64))
             }
             Self::Lossy(_) => Duration::ZERO,
         }

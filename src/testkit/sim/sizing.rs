@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use tidings_accounting::{AccountId, Accounting, Counters, LedgerParts, Options, Profile, Report, Storage};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::Event;
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +64,7 @@ pub async fn measure(accounts: usize) -> Sizing {
     let skipped_seconds = Arc::new(AtomicU64::new(0));
     let skipped = skipped_seconds.clone();
     let start = Instant::now();
-    let time = move || start.elapsed() + Duration::from_secs(skipped.load(Relaxed));
+    let time = move || Uptime::ZERO + start.elapsed() + Duration::from_secs(skipped.load(Relaxed));
     let clock = Arc::new(SimClock::with_time(time, Arc::default()));
     let accounting = start_ledger(&disk, clock.clone()).await;
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tidings_common::clock::Uptime;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::sleep;
 
@@ -65,14 +66,14 @@ pub type Addresses = (SocketAddr, SocketAddr);
 struct Retransmission {
     addresses: Addresses,
     delay: Duration,
-    arrival: Duration,
+    arrival: Uptime,
 }
 
 /// The state of all paths.
 pub(super) struct Wan {
     path: Path,
     random: Mutex<SmallRng>,
-    busy_until: Mutex<BTreeMap<Direction, Duration>>,
+    busy_until: Mutex<BTreeMap<Direction, Uptime>>,
     retransmissions: Mutex<Vec<Retransmission>>,
 }
 
@@ -95,7 +96,7 @@ impl Wan {
     ///
     /// A segment counts as a reply if a retransmission has just arrived on its connection. Their combined delay is
     /// limited to that of [`MAX_LOSSES`] consecutive losses, which is what the timeouts of a link allow for.
-    fn loss_delay(&self, (from, to): Addresses, now: Duration, sent: Duration) -> Duration {
+    fn loss_delay(&self, (from, to): Addresses, now: Uptime, sent: Uptime) -> Duration {
         let latency = self.path.latency;
         let mut recent = self.retransmissions.lock();
         recent.retain(|it| now <= it.arrival + 2 * STEP);
@@ -110,7 +111,7 @@ impl Wan {
     }
 
     /// Queues a segment on a path, and returns when it has been transmitted.
-    fn reserve(&self, direction: Direction, now: Duration, bytes: usize) -> Duration {
+    fn reserve(&self, direction: Direction, now: Uptime, bytes: usize) -> Uptime {
         let Some(bandwidth) = self.path.bandwidth else { return now };
         let mut paths = self.busy_until.lock();
         let busy_until = paths.entry(direction).or_default();
@@ -132,7 +133,7 @@ pub fn shape(
     addresses: Addresses,
     socket: impl AsyncWrite + Unpin + Send + 'static,
 ) -> DuplexStream {
-    let mut next_send = Duration::ZERO;
+    let mut next_send = Uptime::ZERO;
     send_buffer(world.clone(), socket, move |now, length| {
         let wan = &world.wan;
         let sent = wan.reserve(direction, now, length);
@@ -144,16 +145,16 @@ pub fn shape(
 /// The fate of a segment.
 pub(super) struct Timing {
     /// When it reaches the socket, unless an earlier segment holds it up.
-    pub due: Duration,
+    pub due: Uptime,
     /// When the next segment may be sent.
-    pub next_send: Duration,
+    pub next_send: Uptime,
 }
 
 /// Returns a send buffer for `socket`. `schedule` is called with the time and the length of each segment.
 pub(super) fn send_buffer(
     world: Arc<World>,
     socket: impl AsyncWrite + Unpin + Send + 'static,
-    schedule: impl FnMut(Duration, usize) -> Timing + Send + 'static,
+    schedule: impl FnMut(Uptime, usize) -> Timing + Send + 'static,
 ) -> DuplexStream {
     let (writer, buffer) = duplex(SEND_BUFFER);
     tokio::spawn(async move { transmit(&world, schedule, buffer, socket).await });
@@ -162,13 +163,13 @@ pub(super) fn send_buffer(
 
 async fn transmit(
     world: &World,
-    mut schedule: impl FnMut(Duration, usize) -> Timing,
+    mut schedule: impl FnMut(Uptime, usize) -> Timing,
     mut buffer: DuplexStream,
     mut socket: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let mut in_flight: VecDeque<(Duration, Vec<u8>)> = VecDeque::new();
+    let mut in_flight: VecDeque<(Uptime, Vec<u8>)> = VecDeque::new();
     let mut segment = [0; MSS];
-    let mut next_send = Duration::ZERO;
+    let mut next_send = Uptime::ZERO;
     let mut open = true;
     while open || !in_flight.is_empty() {
         let due = in_flight.front().map(|(due, _)| *due);
@@ -195,13 +196,13 @@ async fn transmit(
 }
 
 /// Rounds down to a step. Hosts run one after another within a step, so finer times are not ordered between them.
-fn step_start(time: Duration) -> Duration {
-    STEP * (time.as_millis() / STEP.as_millis()) as u32
+fn step_start(time: Uptime) -> Uptime {
+    Uptime::ZERO + STEP * (time.since_start().as_millis() / STEP.as_millis()) as u32
 }
 
 /// Waits for the step that contains `time`.
-async fn wait_for_step(world: &World, time: Duration) {
-    let wait = step_start(time).saturating_sub(world.now());
+async fn wait_for_step(world: &World, time: Uptime) {
+    let wait = step_start(time).duration_since(world.now());
     if !wait.is_zero() {
         sleep(wait).await;
     }

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::Guard;
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_protocol::{Event, InfoHash, health_check, query, udp};
 
@@ -25,13 +25,13 @@ pub enum RawAnnounce<'a> {
 pub struct Admission<'a> {
     access: &'a Access,
     lists: Guard<Arc<AccessLists>>,
-    uptime: Duration,
+    uptime: Uptime,
 }
 
 impl<'a> Admission<'a> {
     /// Loads the current rules for requests received at `uptime`.
     #[inline]
-    pub fn new(access: &'a Access, uptime: Duration) -> Self {
+    pub fn new(access: &'a Access, uptime: Uptime) -> Self {
         Self { access, lists: access.lists(), uptime }
     }
 

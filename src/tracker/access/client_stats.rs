@@ -64,7 +64,7 @@ impl ClientStats {
 
     /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.
     pub fn count(&self, client: IpAddr, peer_id: Option<&[u8; 20]>, now: Now) {
-        self.busiest.lock().count(self.names.name(client, now), now.uptime);
+        self.busiest.lock().count(self.names.name(client, now), now.uptime.since_start());
         if let Some(peer_id) = peer_id {
             self.programs[program(peer_id)].fetch_add(SAMPLED as u64, Relaxed);
         }
@@ -73,7 +73,7 @@ impl ClientStats {
     /// Returns the top `limit` clients of the last five to ten minutes, each as its daily pseudonym and a lower bound
     /// on its requests per second.
     pub fn busiest(&self, now: Now, limit: usize) -> Vec<(Pseudonym, f64)> {
-        self.busiest.lock().list(now.uptime, limit)
+        self.busiest.lock().list(now.uptime.since_start(), limit)
     }
 
     /// Estimated announces since startup, by client software.
@@ -99,14 +99,15 @@ fn program(peer_id: &[u8; 20]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+
+    use tidings_common::clock::Uptime;
 
     use super::*;
 
     #[test]
     fn counts_by_software_and_pseudonym() {
         let stats = ClientStats::new(Pseudonyms::random(rand::random), rand::random);
-        let now = Now { uptime: Duration::from_secs(10), ..Now::default() };
+        let now = Now { uptime: Uptime::from_secs(10), ..Now::default() };
         let [one, two]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse().unwrap());
         for peer_id in
             [b"-qB5110-abcdefghijkl", b"-qB4650-abcdefghijkl", b"-zz1000-abcdefghijkl", b"A2-1-37-0-abcdefghij"]

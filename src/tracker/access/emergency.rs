@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_config::Settings;
 
 use super::interval::AnnounceIntervals;
@@ -61,45 +61,45 @@ impl Emergency {
     }
 
     #[inline]
-    pub fn is_on(&self, uptime: Duration) -> bool {
+    pub fn is_on(&self, uptime: Uptime) -> bool {
         millis(uptime) < self.end.load(Relaxed)
     }
 
     /// Time until emergency mode expires; zero if it is off.
-    pub fn remaining(&self, uptime: Duration) -> Duration {
+    pub fn remaining(&self, uptime: Uptime) -> Duration {
         let left = self.end.load(Relaxed).saturating_sub(millis(uptime));
         Duration::from_millis(left.try_into().unwrap_or(0))
     }
 
     /// The announce intervals in effect at `uptime`.
     #[inline]
-    pub fn intervals(&self, uptime: Duration) -> AnnounceIntervals {
+    pub fn intervals(&self, uptime: Uptime) -> AnnounceIntervals {
         self.intervals[usize::from(self.is_on(uptime))]
     }
 
     /// Returns the intervals for clients that normally announce every `seconds` instead of every `announce.interval`.
     /// Emergency mode lengthens them by the same factor, up to `emergency.interval`.
-    pub fn scaled_intervals(&self, seconds: u32, uptime: Duration) -> AnnounceIntervals {
+    pub fn scaled_intervals(&self, seconds: u32, uptime: Uptime) -> AnnounceIntervals {
         let current = self.intervals(uptime).normal;
         AnnounceIntervals::new((seconds * current / self.intervals[0].normal).min(current.max(seconds)))
     }
 
     /// Peer TTL in seconds. It stays extended for one more TTL after emergency mode, because clients keep the long
     /// interval until their next announce.
-    pub fn peer_ttl(&self, uptime: Duration) -> u16 {
+    pub fn peer_ttl(&self, uptime: Uptime) -> u16 {
         let [normal, longer] = self.peer_ttls;
         let until = self.end.load(Relaxed).saturating_add(i64::from(longer) * 1000);
         if millis(uptime) < until { longer } else { normal }
     }
 
     /// Divisor for the per-client rate limits.
-    pub(super) fn rate_limit_divisor(&self, uptime: Duration) -> u32 {
+    pub(super) fn rate_limit_divisor(&self, uptime: Uptime) -> u32 {
         if self.is_on(uptime) { RATE_LIMIT_DIVISOR } else { 1 }
     }
 
     /// Charges a request to the node-wide rate limit; `false` if the limit is exceeded.
-    pub(super) fn admits(&self, uptime: Duration) -> bool {
-        let now = uptime.as_nanos() as u64;
+    pub(super) fn admits(&self, uptime: Uptime) -> bool {
+        let now = uptime.since_start().as_nanos() as u64;
         let take = |used: u64| {
             let used = used.max(now) + self.cost;
             (used <= now + self.cost.max(BURST_TOLERANCE.as_nanos() as u64)).then_some(used)
@@ -108,8 +108,8 @@ impl Emergency {
     }
 }
 
-fn millis(uptime: Duration) -> i64 {
-    uptime.as_millis() as i64
+fn millis(uptime: Uptime) -> i64 {
+    uptime.since_start().as_millis() as i64
 }
 
 #[cfg(test)]
@@ -121,8 +121,8 @@ mod tests {
     /// Process start time, in milliseconds since the Unix epoch.
     const START: u64 = 1_700_000_000_000;
 
-    const fn at(second: u64) -> Duration {
-        Duration::from_secs(second)
+    const fn at(second: u64) -> Uptime {
+        Uptime::from_secs(second)
     }
 
     /// Sets the expiry to `end` at time `now`, both in seconds of uptime.
@@ -136,14 +136,14 @@ mod tests {
         let emergency = Emergency::new(&Settings::default());
         assert_eq!(
             (emergency.intervals(at(5)).normal, emergency.peer_ttl(at(5)), emergency.remaining(at(5))),
-            (1800, 3600, at(0))
+            (1800, 3600, Duration::ZERO)
         );
         end(&emergency, 100, 10);
         assert_eq!(
             (emergency.intervals(at(99)).normal, emergency.peer_ttl(at(99)), emergency.remaining(at(99))),
-            (3600, 6240, at(1))
+            (3600, 6240, Duration::from_secs(1))
         );
-        assert_eq!((emergency.intervals(at(100)).normal, emergency.remaining(at(101))), (1800, at(0)));
+        assert_eq!((emergency.intervals(at(100)).normal, emergency.remaining(at(101))), (1800, Duration::ZERO));
         assert_eq!([6339, 6340].map(|second| emergency.peer_ttl(at(second))), [6240, 3600]);
     }
 
@@ -179,10 +179,11 @@ mod tests {
         let emergency = config::Emergency { max_requests_per_second: 1000, ..config::Emergency::default() };
         let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
         // 4,000 a second for three seconds.
-        let admitted = (0..12_000).filter(|quarter| emergency.admits(Duration::from_micros(250 * quarter))).count();
+        let admitted =
+            (0..12_000).filter(|quarter| emergency.admits(Uptime::ZERO + Duration::from_micros(250 * quarter))).count();
         assert!((3000..=3201).contains(&admitted), "{admitted}");
         let unlimited = Emergency::new(&Settings::default());
-        assert!((0..10_000).all(|_| unlimited.admits(Duration::ZERO)));
+        assert!((0..10_000).all(|_| unlimited.admits(Uptime::ZERO)));
     }
 
     #[test]
@@ -190,7 +191,7 @@ mod tests {
         for rate in 1..=6 {
             let emergency = config::Emergency { max_requests_per_second: rate, ..config::Emergency::default() };
             let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
-            let admitted = (0..10_000).filter(|millis| emergency.admits(Duration::from_millis(*millis))).count() as u32;
+            let admitted = (0..10_000).filter(|millis| emergency.admits(Uptime::from_millis(*millis))).count() as u32;
             assert!((10 * rate..=10 * rate + 1).contains(&admitted), "{admitted} in 10 s at {rate}/s");
         }
     }

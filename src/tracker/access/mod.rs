@@ -38,6 +38,7 @@ pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists};
 pub use share::{Full, Share};
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_config::Settings;
 use tidings_protocol::{Host, InfoHash, LocalNetworks, health_check};
@@ -269,14 +270,14 @@ impl Access {
 
     /// Reports how full a queue is that requests share, from 0 to 1. As it fills, the largest senders are refused.
     #[inline]
-    pub fn report_fill(&self, fill: f32, uptime: Duration) {
+    pub fn report_fill(&self, fill: f32, uptime: Uptime) {
         self.rates.pressure.raise(fill, uptime);
     }
 
     /// Reports that a socket has not been empty since the uptime `began`. Half a second counts as a full queue.
-    pub(crate) fn report_backlog(&self, began: Duration, uptime: Duration) {
+    pub(crate) fn report_backlog(&self, began: Uptime, uptime: Uptime) {
         const MAX_BACKLOG: Duration = Duration::from_millis(500);
-        self.report_fill(uptime.saturating_sub(began).div_duration_f32(MAX_BACKLOG), uptime);
+        self.report_fill(uptime.duration_since(began).div_duration_f32(MAX_BACKLOG), uptime);
     }
 
     pub fn stats(&self) -> &ClientStats {
@@ -304,7 +305,7 @@ mod tests {
     }
 
     const ANNOUNCE: Kind = Kind::Announce;
-    const NOW: Now = Now { uptime: Duration::from_secs(5), wall_millis: 5_000 };
+    const NOW: Now = Now { uptime: Uptime::from_secs(5), wall_millis: 5_000 };
 
     fn check(access: &Access, kind: Kind, ip: &str) -> Result<(), Refusal> {
         let admission = Admission::new(access, NOW.uptime);

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use foldhash::SharedSeed;
 use foldhash::quality::SeedableRandomState;
+use tidings_common::clock::Uptime;
 use tidings_config::RateLimit;
 use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
 use zerocopy::FromZeros;
@@ -197,7 +198,7 @@ impl RateLimits {
         host: Host,
         payer: Payer,
         cost: Cost,
-        uptime: Duration,
+        uptime: Uptime,
         divisor: u32,
     ) -> Result<(), Refusal> {
         let Some(quotas) = self.quotas else { return Ok(()) };
@@ -252,7 +253,7 @@ impl RateLimits {
     /// Charges an announce to its torrent. Returns `false` if it exceeds the per-torrent rate. Stops are counted
     /// separately, because clients do not repeat them.
     #[inline]
-    pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Duration) -> bool {
+    pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Uptime) -> bool {
         let Some((quota, table)) = &self.torrents else { return true };
         let now = ticks(uptime);
         let balance = table.balance(self.hasher.hash_one((info_hash.0, is_stop)), *quota, now);
@@ -264,8 +265,8 @@ impl RateLimits {
     }
 }
 
-fn ticks(uptime: Duration) -> u64 {
-    (uptime.as_nanos() >> TICK_BITS) as u64
+fn ticks(uptime: Uptime) -> u64 {
+    (uptime.since_start().as_nanos() >> TICK_BITS) as u64
 }
 
 impl Table {
@@ -314,7 +315,7 @@ mod tests {
     use super::*;
     use crate::access::emergency::RATE_LIMIT_DIVISOR;
 
-    const NOW: Duration = Duration::from_secs(9);
+    const NOW: Uptime = Uptime::from_secs(9);
 
     fn limits(settings: RateLimit) -> RateLimits {
         RateLimits::new(&settings, 3)
@@ -330,7 +331,7 @@ mod tests {
     }
 
     impl RateLimits {
-        fn allow(&self, host: Host, uptime: Duration) -> bool {
+        fn allow(&self, host: Host, uptime: Uptime) -> bool {
             self.charge(host, Payer::Host, Cost::Request, uptime, 1).is_ok()
         }
 
@@ -356,7 +357,7 @@ mod tests {
             for gap in gaps {
                 at += gap;
                 tokens = (tokens + gap as f64 / 1000.0 * f64::from(rate)).min(capacity);
-                let allowed = limits.allow(host(1, 1), Duration::from_millis(at));
+                let allowed = limits.allow(host(1, 1), Uptime::from_millis(at));
                 // Ticks are rounded.
                 let slack = 0.02 * capacity + 0.01;
                 let matches = if allowed { tokens >= 1.0 - slack } else { tokens < 1.0 + slack };
@@ -437,7 +438,7 @@ mod tests {
         for divisor in [1, RATE_LIMIT_DIVISOR] {
             let limits = limits(RateLimit::default());
             let allowed = |cost, second, count| {
-                let charge = || limits.charge(host(1, 1), Payer::Host, cost, Duration::from_secs(second), divisor);
+                let charge = || limits.charge(host(1, 1), Payer::Host, cost, Uptime::from_secs(second), divisor);
                 (0..count).filter(|_| charge().is_ok()).count()
             };
             assert_eq!(allowed(Cost::Request, 1, 80_000), 80_000);
@@ -455,10 +456,10 @@ mod tests {
             ..RateLimit::default()
         });
         let allowed = |hash: u8| {
-            (0..500).filter(|_| limits.allow_torrent(&InfoHash([hash; 20]), false, Duration::from_secs(9))).count()
+            (0..500).filter(|_| limits.allow_torrent(&InfoHash([hash; 20]), false, Uptime::from_secs(9))).count()
         };
         assert_eq!([allowed(1), allowed(2), allowed(1)], [100, 100, 0]);
-        let stops = (0..500).filter(|_| limits.allow_torrent(&InfoHash([1; 20]), true, Duration::from_secs(9)));
+        let stops = (0..500).filter(|_| limits.allow_torrent(&InfoHash([1; 20]), true, Uptime::from_secs(9)));
         assert_eq!(stops.count(), 100);
     }
 
@@ -467,7 +468,7 @@ mod tests {
     fn address_flood_does_not_affect_others() {
         let limits = small();
         let greedy: Vec<Host> = (0..1000).map(|number| host(0xc000_0000 + number, 1)).collect();
-        let start = Duration::from_secs(100);
+        let start = Uptime::from_secs(100);
         for client in &greedy {
             while limits.allow(*client, start) {}
         }
@@ -495,7 +496,7 @@ mod tests {
         for divisor in [1, 2, 4, 10, 1000] {
             let limits = RateLimits::new(&settings, 7);
             let allow = |second: &u64| {
-                limits.charge(host(1, 1), Payer::Host, Cost::Request, Duration::from_secs(*second), divisor).is_ok()
+                limits.charge(host(1, 1), Payer::Host, Cost::Request, Uptime::from_secs(*second), divisor).is_ok()
             };
             assert_eq!((0..1000).filter(allow).count() as u32, 1000 / divisor, "divisor {divisor}");
         }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::Host;
 
 /// The fill of a queue above which bursts shrink.
@@ -127,7 +127,7 @@ pub(super) struct Pressure {
 impl Pressure {
     /// Reports the fill of a queue, from 0 to 1.
     #[inline]
-    pub(super) fn raise(&self, fill: f32, uptime: Duration) {
+    pub(super) fn raise(&self, fill: f32, uptime: Uptime) {
         if fill > ONSET {
             let halvings = MAX_HALVINGS * (fill.min(LIMIT) - ONSET) / (LIMIT - ONSET);
             self.recovered.fetch_max(millis(uptime) + (halvings * RECOVERY_MILLIS as f32) as u64, Relaxed);
@@ -136,15 +136,15 @@ impl Pressure {
 
     /// Returns how often to halve a burst.
     #[inline]
-    pub(super) fn halvings(&self, uptime: Duration) -> u32 {
+    pub(super) fn halvings(&self, uptime: Uptime) -> u32 {
         let left = self.recovered.load(Relaxed).saturating_sub(millis(uptime));
         // A thread's reading of the clock may be older than another's report.
         left.div_ceil(RECOVERY_MILLIS).min(MAX_HALVINGS as u64) as u32
     }
 }
 
-fn millis(uptime: Duration) -> u64 {
-    uptime.as_secs() * 1000 + u64::from(uptime.subsec_millis())
+fn millis(uptime: Uptime) -> u64 {
+    uptime.as_secs() * 1000 + u64::from(uptime.since_start().subsec_millis())
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::future::BoxFuture;
 use hyper::{Request, StatusCode};
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, AnnounceReply, InfoHash, TrackerMessage};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::RequestTrace;
@@ -62,7 +62,7 @@ pub trait Permit: Send + Sync {
     fn has_failed(&self) -> bool;
 
     /// Adds spans for what [`serve`](Self::serve) has waited for beside the routing. `dispatched` is the uptime of its start.
-    fn add_spans(&self, trace: &mut RequestTrace, dispatched: Duration);
+    fn add_spans(&self, trace: &mut RequestTrace, dispatched: Uptime);
 }
 
 /// The routes that a site calls on the HTTP listeners. `client` is `None` if a proxy may be hiding the caller's address.

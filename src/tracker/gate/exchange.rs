@@ -1,8 +1,8 @@
 //! An admitted request, from its admission to the record of its outcome.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Counts, Family, InfoHash, Source, TrackerMessage};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -30,8 +30,7 @@ pub struct Exchange {
 #[derive(Clone, Copy)]
 struct Routed {
     result: Result<Source, Reason>,
-    /// An uptime.
-    ended: Duration,
+    ended: Uptime,
 }
 
 impl Exchange {
@@ -50,7 +49,7 @@ impl Exchange {
     }
 
     /// Returns the uptime at which the request was received.
-    pub(crate) fn received(&self) -> Duration {
+    pub(crate) fn received(&self) -> Uptime {
         self.request.times.received
     }
 
@@ -163,7 +162,7 @@ impl Exchange {
             _ => self.outcomes.now(),
         };
         let received = self.request.times.received;
-        let latency = now.saturating_sub(received);
+        let latency = now.duration_since(received);
         let source = self.source();
         let family = Family::of(self.caller.ip);
         if self.request.is_health_check() {

@@ -8,8 +8,8 @@ mod authorizer;
 mod exchange;
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, InfoHash, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::key;
@@ -29,8 +29,7 @@ pub struct Gate<'a> {
     admission: Admission<'a>,
     outcomes: &'a Arc<Outcomes>,
     authorizer: Option<&'a Arc<dyn Authorizer>>,
-    /// An uptime.
-    received: Duration,
+    received: Uptime,
 }
 
 /// What a transport knows about the sender of a request.
@@ -90,7 +89,7 @@ impl<'a> Gate<'a> {
         access: &'a Access,
         outcomes: &'a Arc<Outcomes>,
         authorizer: Option<&'a Arc<dyn Authorizer>>,
-        received: Duration,
+        received: Uptime,
     ) -> Self {
         Self { access, admission: Admission::new(access, received), outcomes, authorizer, received }
     }
@@ -98,7 +97,7 @@ impl<'a> Gate<'a> {
     /// Dates the requests back to the uptime `received`. Rate limits keep the present time, because they would take the
     /// wait for a debt.
     #[inline]
-    pub(crate) fn received_at(self, received: Duration) -> Self {
+    pub(crate) fn received_at(self, received: Uptime) -> Self {
         Self { received, ..self }
     }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link, LinkError, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
+use tidings_common::clock::Uptime;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -93,16 +94,16 @@ pub struct MetadataService {
 /// What this node knows about the tables of another. All times are uptimes.
 #[derive(Default)]
 struct RemoteState {
-    heard_at: Duration,
+    heard_at: Uptime,
     is_complete: bool,
     /// Its latest digest of each table.
     digests: BTreeMap<String, u64>,
     /// When its digests last matched all local ones.
-    equal_at: Option<Duration>,
+    equal_at: Option<Uptime>,
     /// The tables that have been equal to, or pulled from, this node's since the last silence.
     synced: BTreeSet<&'static str>,
     /// For each table, the time of the first difference that has been neither pulled nor resolved.
-    behind_since: BTreeMap<&'static str, Duration>,
+    behind_since: BTreeMap<&'static str, Uptime>,
 }
 
 /// How the tables of this node compare with those of another that is sending its digests.
@@ -112,7 +113,7 @@ pub struct TableAgreement {
     /// Whether the other node's tables are [complete](Metadata::is_complete).
     pub is_complete: bool,
     /// The uptime at which all tables were last equal.
-    pub equal_at: Option<Duration>,
+    pub equal_at: Option<Uptime>,
     /// Whether this node has fetched every table since it came into contact with the other.
     pub has_synced: bool,
     /// A table whose difference has lasted longer than a pull should take.
@@ -163,7 +164,7 @@ impl MetadataService {
         let now = self.metadata.shared.clock.uptime();
         let own = self.metadata.tables[table].digest();
         let mut remotes = self.remotes.lock();
-        remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+        remotes.retain(|_, remote| now.duration_since(remote.heard_at) < SILENCE);
         expected.all(|node| remotes.contains_key(&node))
             && remotes.values().all(|remote| remote.digests.get(table) == Some(&own))
     }
@@ -172,10 +173,10 @@ impl MetadataService {
     pub fn agreements(&self) -> Vec<TableAgreement> {
         let now = self.metadata.shared.clock.uptime();
         let mut remotes = self.remotes.lock();
-        remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+        remotes.retain(|_, remote| now.duration_since(remote.heard_at) < SILENCE);
         let describe = |(node, remote): (&NodeId, &RemoteState)| {
             let mut behind = remote.behind_since.iter();
-            let diverged = behind.find(|(_, since)| now.saturating_sub(**since) >= TOLERATED_DIFFERENCE);
+            let diverged = behind.find(|(_, since)| now.duration_since(**since) >= TOLERATED_DIFFERENCE);
             TableAgreement {
                 node: node.clone(),
                 is_complete: remote.is_complete,
@@ -237,7 +238,7 @@ impl MetadataService {
 
     async fn sync_pending(self, table: &'static str, links: Arc<Links>) {
         let queue = &self.queues[table];
-        let mut next_warning = Duration::ZERO;
+        let mut next_warning = Uptime::ZERO;
         // An attempt that fails because of damage can cost a whole table, and fails again until either side changes.
         let mut futile = BTreeMap::new();
         loop {
@@ -285,7 +286,7 @@ impl MetadataService {
         let differing: Vec<&'static str> = self.queues.keys().copied().filter(|name| differs(name)).collect();
         {
             let mut remotes = self.remotes.lock();
-            remotes.retain(|_, remote| now.saturating_sub(remote.heard_at) < SILENCE);
+            remotes.retain(|_, remote| now.duration_since(remote.heard_at) < SILENCE);
             let remote = remotes.entry(from.clone()).or_default();
             remote.heard_at = now;
             remote.digests.clone_from(digests);

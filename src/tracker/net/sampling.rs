@@ -1,6 +1,6 @@
 //! Samples a socket's traffic for signs of packet loss, at a cost that does not grow with the traffic.
 
-use std::time::Duration;
+use tidings_common::clock::Uptime;
 
 /// The sample has between half this and this many events per second, or all of them if they are fewer.
 const MAX_SAMPLES_PER_SECOND: u64 = 128;
@@ -12,14 +12,14 @@ pub(crate) struct Sampling {
     mask: u64,
     /// Events since the uptime `since`.
     events: u64,
-    since: Duration,
+    since: Uptime,
 }
 
 impl Sampling {
     /// Counts events at the uptime `now`.
-    pub(crate) fn count(&mut self, events: usize, now: Duration) {
+    pub(crate) fn count(&mut self, events: usize, now: Uptime) {
         self.events += events as u64;
-        let seconds = now.saturating_sub(self.since).as_secs();
+        let seconds = now.duration_since(self.since).as_secs();
         if let Some(rate) = self.events.checked_div(seconds) {
             self.mask = rate.div_ceil(MAX_SAMPLES_PER_SECOND).next_power_of_two() - 1;
             self.events = 0;

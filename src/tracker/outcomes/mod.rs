@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::{Announce, Family, Source, health_check};
 use tidings_swarm::{KeyedHash, Partition, PartitionCount};
 use tidings_telemetry::exemplars::{BucketExemplars, Exemplar, Exemplars};
@@ -145,7 +145,7 @@ impl Outcomes {
         &self.traces
     }
 
-    pub fn now(&self) -> Duration {
+    pub fn now(&self) -> Uptime {
         self.clock.uptime()
     }
 
@@ -322,7 +322,7 @@ impl Outcomes {
         duration: Duration,
         trace: TraceContext,
     ) {
-        let at = Duration::from_millis(self.clock.now().wall_millis);
+        let at = self.clock.now().wall_time();
         let exemplars = &self.exemplars[by as usize][family as usize][source as usize];
         exemplars.put(Exemplar { trace: trace.trace, duration, at });
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
+use tidings_common::clock::Uptime;
 use tidings_telemetry::outcome::{Outcome, Reason};
 
 use super::request::{Request, Subject};
@@ -50,7 +51,7 @@ impl Default for Recent {
 
 impl Slot {
     /// Returns the count and the age, unless the entry is empty or has expired.
-    fn read(&self, now: Duration) -> Option<(u32, Duration)> {
+    fn read(&self, now: Uptime) -> Option<(u32, Duration)> {
         let state = self.state.load(Relaxed);
         let count = (state >> 32) as u32;
         let age = Duration::from_secs(now.as_secs().saturating_sub(state & u64::from(u32::MAX)));
@@ -74,8 +75,8 @@ impl Recent {
         }
     }
 
-    /// Returns what has happened to a subject, most recent first. `now` is an uptime.
-    pub fn get(&self, subject: Subject, now: Duration) -> Vec<RecentCount> {
+    /// Returns what has happened to a subject, most recent first.
+    pub fn get(&self, subject: Subject, now: Uptime) -> Vec<RecentCount> {
         let find = |reason| {
             let (key, slot) = self.slot(subject.normalized(), reason);
             let (count, age) = slot.read(now).filter(|_| slot.key.load(Relaxed) == key)?;
@@ -87,7 +88,7 @@ impl Recent {
     }
 
     /// Erases the expired entries.
-    pub fn forget(&self, now: Duration) {
+    pub fn forget(&self, now: Uptime) {
         for slot in self.slots.iter().filter(|slot| slot.key.load(Relaxed) != 0 && slot.read(now).is_none()) {
             slot.key.store(0, Relaxed);
         }
@@ -129,13 +130,13 @@ mod tests {
         let recent = Recent::default();
         let refuse = |client: u32, reason| {
             let caller = Caller::udp(std::net::Ipv4Addr::from_bits(client).into());
-            recent.add(&Request::other(Action::Connect, caller, Duration::ZERO), reason);
+            recent.add(&Request::other(Action::Connect, caller, Uptime::ZERO), reason);
         };
         refuse(1, Reason::WrongCredential);
         for client in 2..200_000 {
             refuse(client, Reason::BadConnectionId);
         }
-        assert_eq!(recent.get(Subject::Client([0, 0, 0, 1].into()), Duration::ZERO).len(), 1);
+        assert_eq!(recent.get(Subject::Client([0, 0, 0, 1].into()), Uptime::ZERO).len(), 1);
     }
 
     #[test]
@@ -143,11 +144,11 @@ mod tests {
         let recent = Recent::default();
         for (client, second) in [("2001:db8::1", 10), ("2001:db8::2", 20)] {
             let caller = Some(Caller::udp(client.parse().unwrap()));
-            let times = BatchTimes::at(Duration::from_secs(second));
+            let times = BatchTimes::at(Uptime::from_secs(second));
             recent.add(&Request { action: Action::Connect, caller, announce: None, times }, Reason::BlockedNetwork);
         }
         let get = |client: &str, now| recent.get(Subject::Client(client.parse().unwrap()), now);
-        let now = Duration::from_secs(25);
+        let now = Uptime::from_secs(25);
         let expected = RecentCount { reason: Reason::BlockedNetwork, count: 2, age: Duration::from_secs(5) };
         assert_eq!(get("2001:db8::3", now), [expected]);
         assert_eq!(get("2001:db8:1::1", now), []);

@@ -1,9 +1,9 @@
 //! What is known about a request when its outcome is recorded.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, health_check};
 use tidings_telemetry::outcome::{Action, Outcome, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, RequestTrace, TraceContext};
@@ -50,7 +50,7 @@ impl Request {
     }
 
     /// Describes any other request from a client of this node, received at the given uptime.
-    pub(crate) const fn other(action: Action, caller: Caller, received: Duration) -> Self {
+    pub(crate) const fn other(action: Action, caller: Caller, received: Uptime) -> Self {
         Self { action, caller: Some(caller), announce: None, times: BatchTimes::at(received) }
     }
 

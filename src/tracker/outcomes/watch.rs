@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use tidings_common::clock::Uptime;
 use tidings_telemetry::trace::Limiter;
 
 use super::request::{Request, Subject};
@@ -26,8 +27,7 @@ pub struct Watches {
 struct Watch {
     id: u64,
     subject: Subject,
-    /// An uptime.
-    expires: Duration,
+    expires: Uptime,
     limiter: Limiter,
 }
 
@@ -41,7 +41,7 @@ impl Watches {
     ///
     /// # Errors
     /// If eight other watches are active.
-    pub fn start(&self, id: u64, subject: Subject, duration: Duration, now: Duration) -> Result<(), TooManyWatches> {
+    pub fn start(&self, id: u64, subject: Subject, duration: Duration, now: Uptime) -> Result<(), TooManyWatches> {
         let mut active = self.active.write();
         active.retain(|watch| watch.id != id && watch.expires > now);
         if active.len() >= MAX_WATCHES {
@@ -49,19 +49,19 @@ impl Watches {
         }
         let expires = now + duration.min(MAX_WATCH);
         active.push(Watch { id, subject: subject.normalized(), expires, limiter: Limiter::new(TRACES_PER_SECOND) });
-        self.until.fetch_max(expires.as_millis() as u64, Relaxed);
+        self.until.fetch_max(expires.since_start().as_millis() as u64, Relaxed);
         Ok(())
     }
 
     /// Whether any watch may be active at the uptime `now`.
     #[inline]
-    pub(crate) fn any(&self, now: Duration) -> bool {
+    pub(crate) fn any(&self, now: Uptime) -> bool {
         let until = self.until.load(Relaxed);
-        until != 0 && now < Duration::from_millis(until)
+        until != 0 && now < Uptime::from_millis(until)
     }
 
     /// Erases the subjects of expired watches.
-    pub fn forget(&self, now: Duration) {
+    pub fn forget(&self, now: Uptime) {
         self.active.write().retain(|watch| watch.expires > now);
     }
 
@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    fn by_user(user: u32, now: Duration) -> Request {
+    fn by_user(user: u32, now: Uptime) -> Request {
         let caller = Caller { user: Some(user), ..Caller::udp([192, 0, 2, 1].into()) };
         Request { action: Action::Announce, caller: Some(caller), announce: None, times: BatchTimes::at(now) }
     }
@@ -96,9 +96,9 @@ mod tests {
     fn watch_expires_unless_it_is_renewed() {
         let watches = Watches::default();
         let lease = Duration::from_secs(10);
-        let matching_at = |second| watches.matching(&by_user(1, Duration::from_secs(second)));
-        watches.start(7, Subject::User(1), lease, Duration::ZERO).unwrap();
-        watches.start(7, Subject::User(1), lease, Duration::from_secs(5)).unwrap();
+        let matching_at = |second| watches.matching(&by_user(1, Uptime::from_secs(second)));
+        watches.start(7, Subject::User(1), lease, Uptime::ZERO).unwrap();
+        watches.start(7, Subject::User(1), lease, Uptime::from_secs(5)).unwrap();
         assert_eq!([14, 15].map(matching_at), [Some(7), None]);
     }
 
@@ -107,15 +107,15 @@ mod tests {
         let watches = Watches::default();
         let start = |id, now| watches.start(id, Subject::User(id as u32), Duration::MAX, now);
         for id in 0..MAX_WATCHES as u64 {
-            start(id, Duration::ZERO).unwrap();
+            start(id, Uptime::ZERO).unwrap();
         }
-        assert_eq!(start(99, Duration::ZERO), Err(TooManyWatches));
-        assert_eq!(start(3, Duration::ZERO), Ok(()), "a renewal");
+        assert_eq!(start(99, Uptime::ZERO), Err(TooManyWatches));
+        assert_eq!(start(3, Uptime::ZERO), Ok(()), "a renewal");
 
-        let matches: Vec<_> = (0..100).filter_map(|_| watches.matching(&by_user(3, Duration::ZERO))).collect();
+        let matches: Vec<_> = (0..100).filter_map(|_| watches.matching(&by_user(3, Uptime::ZERO))).collect();
         assert_eq!(matches, [3; TRACES_PER_SECOND as usize]);
-        assert_eq!(watches.matching(&by_user(99, Duration::ZERO)), None);
-        assert_eq!(watches.matching(&by_user(3, MAX_WATCH)), None);
-        assert_eq!(start(99, MAX_WATCH), Ok(()));
+        assert_eq!(watches.matching(&by_user(99, Uptime::ZERO)), None);
+        assert_eq!(watches.matching(&by_user(3, Uptime::ZERO + MAX_WATCH)), None);
+        assert_eq!(start(99, Uptime::ZERO + MAX_WATCH), Ok(()));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::{Announce, Counts, Event, Family, InfoHash, PeerAddr};
 use tidings_swarm::{Partition, PartitionCount, *};
 
@@ -51,7 +51,7 @@ impl Node {
     pub(crate) fn new(partitions: PartitionCount, uptime: u64, wall_millis: u64) -> Self {
         let hash = KeyedHash::new(&[1; 16]);
         let quota = Arc::new(Quota::new(1 << 20, 1 << 21, 1 << 21));
-        let now = Now { uptime: Duration::from_secs(uptime), wall_millis };
+        let now = Now { uptime: Uptime::from_secs(uptime), wall_millis };
         let mut partitions = Partitions::new(hash, partitions, TTL, &quota);
         partitions.v4.enable_digests();
         partitions.v6.enable_digests();

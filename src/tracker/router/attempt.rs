@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidings_cluster::link::{Class, Completion, LinkError};
 use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES, Write};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::{Event, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::names::span;
@@ -51,9 +50,9 @@ pub(super) struct Attempt {
     rewrites: u8,
     budget: Budget,
     /// Uptime from which later announces from this node may have overtaken these. Zero after the first holder.
-    overdue_at: Duration,
+    overdue_at: Uptime,
     /// Uptime at which it was sent.
-    sent: Duration,
+    sent: Uptime,
     /// Indexed by position in the request; `None` once the holder has replied.
     entries: Vec<Option<Entry>>,
 }
@@ -77,8 +76,8 @@ impl Attempt {
             kind: Kind::First,
             tried: Vec::new(),
             rewrites: 0,
-            overdue_at: Duration::ZERO,
-            sent: Duration::ZERO,
+            overdue_at: Uptime::ZERO,
+            sent: Uptime::ZERO,
             entries: Vec::new(),
         }
     }
@@ -90,8 +89,8 @@ impl Attempt {
             tried: self.tried.clone(),
             rewrites: self.rewrites,
             budget: self.budget,
-            overdue_at: Duration::ZERO,
-            sent: Duration::ZERO,
+            overdue_at: Uptime::ZERO,
+            sent: Uptime::ZERO,
             entries: Vec::new(),
         };
         if kind == Kind::Rewrite {

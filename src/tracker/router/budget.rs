@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidings_cluster::link::Link;
+use tidings_common::clock::Uptime;
 use tidings_swarm::Partition;
 
 use crate::partition::Routes;
@@ -18,20 +19,20 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 pub(super) struct Budget {
     request_timeout: Duration,
     /// Uptime at which the budget is spent, not counting any allowance.
-    deadline: Duration,
+    deadline: Uptime,
     /// The greatest allowance of the attempts so far.
     allowance: Duration,
 }
 
 impl Budget {
     /// Starts the budget of a request at the uptime `now`.
-    pub(super) fn new(request_timeout: Duration, now: Duration) -> Self {
+    pub(super) fn new(request_timeout: Duration, now: Uptime) -> Self {
         Self { request_timeout, deadline: now + request_timeout * MAX_TIMEOUTS, allowance: Duration::ZERO }
     }
 
     /// Returns the base timeout of the next attempt, or `None` if the budget is spent.
-    pub(super) fn remaining(&self, now: Duration) -> Option<Duration> {
-        let left = (self.deadline + self.allowance).saturating_sub(now).min(self.request_timeout);
+    pub(super) fn remaining(&self, now: Uptime) -> Option<Duration> {
+        let left = (self.deadline + self.allowance).duration_since(now).min(self.request_timeout);
         if left < MIN_TIMEOUT { None } else { Some(left) }
     }
 
@@ -59,7 +60,7 @@ mod tests {
 
     /// Returns the timeouts of the attempts on unresponsive holders with the given allowances, in milliseconds.
     fn timeouts(allowances: [u64; 3]) -> Vec<u128> {
-        let mut now = Duration::from_secs(7);
+        let mut now = Uptime::from_secs(7);
         let mut budget = Budget::new(Duration::from_millis(250), now);
         let attempt = |allowance| {
             let base = budget.remaining(now)?;

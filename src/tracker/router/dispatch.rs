@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
+use tidings_common::clock::Uptime;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, AnnounceReply, Source};
 use tidings_telemetry::outcome::Reason;
@@ -140,7 +141,7 @@ impl Router {
     pub async fn announce_received_at(
         &self,
         announce: Announce,
-        received: Duration,
+        received: Uptime,
     ) -> Result<AnnounceReply, Unavailable> {
         let caller = Caller::udp(announce.peer.ip());
         let times = BatchTimes::at(received);
@@ -177,7 +178,7 @@ impl Router {
             received = receive(&mut receiver, extension.unwrap_or_default()).await;
         }
         let mut routed = received.unwrap_or_else(|Unavailable| {
-            let has_timed_out = self.clock.uptime().saturating_sub(times.received) >= timeout;
+            let has_timed_out = self.clock.uptime().duration_since(times.received) >= timeout;
             let reason = if has_timed_out { Reason::Timeout } else { Reason::Lost };
             // An existing trace is still with the announce, and ends with it.
             let trace = if was_traced { TraceSlot::Missed } else { TraceSlot::Unsampled };

@@ -9,10 +9,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, Audience, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
@@ -108,7 +108,7 @@ impl Forwarding {
         self.router.send_to_owners(here, self.times);
     }
 
-    fn cached_reply(&self, request: &AnnounceRequest, now: Duration) -> Option<CachedReply> {
+    fn cached_reply(&self, request: &AnnounceRequest, now: Uptime) -> Option<CachedReply> {
         // A stopping node no longer holds its partitions, but its copies are better than any earlier reply.
         let table = &self.cluster.routes.load().table;
         if table.is_stopping() && table.is_assigned_here(self.router.owners.partition(request.hash)) {

@@ -28,7 +28,7 @@ pub use hedge::HedgeBudget;
 pub use service::{ReplicationService, TrackerService};
 pub use stale::StaleCache;
 use tidings_cluster::{NodeId, NodeIndex};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::{InfoHash, LocalNetworks};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::Traces;
@@ -198,9 +198,9 @@ impl Router {
 
 impl ClusterRouting {
     /// Returns increasing times for announces that were received at the given uptime.
-    fn issue_times(&self, count: usize, received: Duration) -> impl Iterator<Item = HlcTime> + use<> {
+    fn issue_times(&self, count: usize, received: Uptime) -> impl Iterator<Item = HlcTime> + use<> {
         let now = self.clock.now();
-        let waited = now.uptime.saturating_sub(received);
+        let waited = now.uptime.duration_since(received);
         self.announce_clock.issue(count, now.wall_millis).map(move |time| backdate(time, waited))
     }
 

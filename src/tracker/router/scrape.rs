@@ -288,7 +288,7 @@ impl Router {
         let role = if uploader { Role::Seeder } else { Role::Leecher };
         self.visit_owner(self.owners.owner_of_swarm(key.hash), move |partitions: &mut Partitions, now| {
             // The clock varies enough to spread clients over a swarm, and keeps simulations deterministic.
-            let random = tidings_swarm::mix(key.hash ^ now.uptime.as_nanos() as u64);
+            let random = tidings_swarm::mix(key.hash ^ now.uptime.since_start().as_nanos() as u64);
             let second = Second::new(now.uptime.as_secs());
             let want = num_want.into();
             // The default key has port 0, which no peer has.

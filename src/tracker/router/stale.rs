@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Audience, Counts, Family};
 use tidings_swarm::PeerFilter;
 
@@ -44,7 +45,7 @@ pub struct SwarmReply<'a> {
 type Key = (u64, Family, Audience);
 
 struct Entry {
-    at: Duration,
+    at: Uptime,
     counts: Counts,
     peers: Box<[u8]>,
 }
@@ -54,7 +55,7 @@ struct Entry {
 struct LastBan {
     generation: u64,
     /// The uptime from which replies are free of that user's peers.
-    effective_at: Duration,
+    effective_at: Uptime,
 }
 
 impl StaleCache {
@@ -70,7 +71,7 @@ impl StaleCache {
     }
 
     /// Returns the time of the oldest entry that may be served. Replies do not name users, so a ban outdates them all.
-    fn valid_from(&self, now: Duration) -> Duration {
+    fn valid_from(&self, now: Uptime) -> Uptime {
         let mut last_ban = self.last_ban.lock();
         let generation = self.bans.list().user_generation;
         if generation != last_ban.generation {
@@ -80,13 +81,13 @@ impl StaleCache {
     }
 
     /// Stores the replies of a batch.
-    pub fn put(&self, mut replies: Vec<SwarmReply<'_>>, now: Duration) {
+    pub fn put(&self, mut replies: Vec<SwarmReply<'_>>, now: Uptime) {
         let Some(entries) = &self.entries else { return };
         if now < self.valid_from(now) {
             return;
         }
         let mut entries = entries.lock();
-        let is_fresh = |entry: &Entry| now.saturating_sub(entry.at) < REFRESH_INTERVAL;
+        let is_fresh = |entry: &Entry| now.duration_since(entry.at) < REFRESH_INTERVAL;
         // Look up all entries first, so that CPU cache misses overlap. Empty peer lists are not worth caching.
         replies.retain(|reply| {
             !reply.peers.is_empty() && !entries.peek(&(reply.hash, reply.family, reply.audience)).is_some_and(is_fresh)
@@ -97,10 +98,10 @@ impl StaleCache {
     }
 
     /// Evicts expired entries.
-    pub(crate) fn evict_expired(&self, now: Duration) {
+    pub(crate) fn evict_expired(&self, now: Uptime) {
         let Some(entries) = &self.entries else { return };
         let mut entries = entries.lock();
-        while entries.peek_lru().is_some_and(|(_, entry)| now.saturating_sub(entry.at) > self.ttl) {
+        while entries.peek_lru().is_some_and(|(_, entry)| now.duration_since(entry.at) > self.ttl) {
             entries.pop_lru();
         }
     }
@@ -113,7 +114,7 @@ impl StaleCache {
     }
 
     /// Returns a torrent's cached counts.
-    pub(super) fn counts(&self, hash: u64, now: Duration) -> Option<Counts> {
+    pub(super) fn counts(&self, hash: u64, now: Uptime) -> Option<Counts> {
         let entries = self.entries.as_ref()?.lock();
         let entry = latest(&entries, hash)?;
         (entry.at >= self.valid_from(now)).then_some(entry.counts)
@@ -127,7 +128,7 @@ impl StaleCache {
         family: Family,
         audience: Audience,
         num_want: u16,
-        now: Duration,
+        now: Uptime,
     ) -> Option<(Counts, Vec<u8>)> {
         let entries = self.entries.as_ref()?.lock();
         let valid_from = self.valid_from(now);
@@ -164,6 +165,10 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    const fn at(second: u64) -> Uptime {
+        Uptime::from_secs(second)
+    }
+
     fn reply(hash: u64, counts: Counts, peers: &[u8]) -> Vec<SwarmReply<'_>> {
         vec![SwarmReply { hash, family: Family::V4, audience: Audience::Local, counts, peers }]
     }
@@ -172,44 +177,44 @@ mod tests {
     fn keeps_last_reply_until_ttl() {
         let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
         let counts = Counts { seeders: 1, ..Counts::default() };
-        cache.put(reply(1, counts, &[1; 12]), SECOND);
-        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 61 * SECOND), Some((counts, vec![1; 12])));
-        assert_eq!(cache.get(1, Family::V4, Audience::Local, 1, 61 * SECOND), Some((counts, vec![1; 6])));
-        assert_eq!(cache.get(1, Family::V6, Audience::Local, 1, SECOND), None);
-        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 62 * SECOND), None);
-        cache.put(reply(1, counts, &[2; 6]), 3 * SECOND);
-        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, 3 * SECOND).unwrap().1, [2; 6]);
+        cache.put(reply(1, counts, &[1; 12]), at(1));
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, at(61)), Some((counts, vec![1; 12])));
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 1, at(61)), Some((counts, vec![1; 6])));
+        assert_eq!(cache.get(1, Family::V6, Audience::Local, 1, at(1)), None);
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, at(62)), None);
+        cache.put(reply(1, counts, &[2; 6]), at(3));
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, at(3)).unwrap().1, [2; 6]);
         let held = || cache.entries.as_ref().unwrap().lock().len();
-        cache.evict_expired(63 * SECOND);
+        cache.evict_expired(at(63));
         assert_eq!(held(), 1);
-        cache.evict_expired(64 * SECOND);
+        cache.evict_expired(at(64));
         assert_eq!(held(), 0);
     }
 
     #[test]
     fn prefers_a_reply_to_the_same_audience() {
         let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
-        let peers = |audience| cache.get(1, Family::V4, audience, 50, 5 * SECOND).unwrap().1;
-        cache.put(reply(1, Counts::default(), &[10; 6]), SECOND);
+        let peers = |audience| cache.get(1, Family::V4, audience, 50, at(5)).unwrap().1;
+        cache.put(reply(1, Counts::default(), &[10; 6]), at(1));
         assert_eq!(peers(Audience::Internet), [10; 6]);
 
         let counts = Counts { seeders: 1, ..Counts::default() };
         let later = SwarmReply { hash: 1, family: Family::V4, audience: Audience::Internet, counts, peers: &[8; 6] };
-        cache.put(vec![later], 5 * SECOND);
+        cache.put(vec![later], at(5));
         assert_eq!(peers(Audience::Local), [10; 6]);
         assert_eq!(peers(Audience::Internet), [8; 6]);
-        assert_eq!(cache.counts(1, 5 * SECOND), Some(counts));
+        assert_eq!(cache.counts(1, at(5)), Some(counts));
     }
 
     #[test]
     fn announces_and_scrapes_get_the_latest_counts_of_either_family() {
         let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
         let counts = Counts { seeders: 2, ..Counts::default() };
-        cache.put(reply(1, Counts::default(), &[1; 6]), SECOND);
+        cache.put(reply(1, Counts::default(), &[1; 6]), at(1));
         let later = SwarmReply { hash: 1, family: Family::V6, audience: Audience::Local, counts, peers: &[2; 18] };
-        cache.put(vec![later], 2 * SECOND);
-        assert_eq!(cache.counts(1, 2 * SECOND), Some(counts));
-        assert_eq!(cache.get(1, Family::V4, Audience::Local, 1, 2 * SECOND), Some((counts, vec![1; 6])));
+        cache.put(vec![later], at(2));
+        assert_eq!(cache.counts(1, at(2)), Some(counts));
+        assert_eq!(cache.get(1, Family::V4, Audience::Local, 1, at(2)), Some((counts, vec![1; 6])));
     }
 
     #[test]
@@ -217,12 +222,12 @@ mod tests {
         let settings = Settings::default();
         let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
         let cache = StaleCache::new(2, 60 * SECOND, access.bans().clone());
-        let put = |second| cache.put(reply(1, Counts::default(), &[[1; 6], [2; 6]].concat()), second * SECOND);
-        let get = |second| cache.get(1, Family::V4, Audience::Local, 1, second * SECOND).map(|(_, peers)| peers);
-        put(1u32);
+        let put = |second| cache.put(reply(1, Counts::default(), &[[1; 6], [2; 6]].concat()), at(second));
+        let get = |second| cache.get(1, Family::V4, Audience::Local, 1, at(second)).map(|(_, peers)| peers);
+        put(1);
         let blocked = ["1.1.1.1/32".parse::<IpNet>().unwrap()].into_iter().collect();
         access.replace(FileLists { blocked, ..FileLists::default() });
-        assert_eq!(get(1u32), Some(vec![2; 6]));
+        assert_eq!(get(1), Some(vec![2; 6]));
 
         access.bans().set_users(vec![7], |_| true);
         put(3);
@@ -236,13 +241,13 @@ mod tests {
     fn respects_capacity_including_zero() {
         let cache = StaleCache::new(2, SECOND, Arc::default());
         for hash in 0..3 {
-            cache.put(reply(hash, Counts::default(), &[0; 6]), SECOND);
+            cache.put(reply(hash, Counts::default(), &[0; 6]), at(1));
         }
         let held: Vec<_> =
-            (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, SECOND).is_some()).collect();
+            (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, at(1)).is_some()).collect();
         assert_eq!(held, [1, 2]);
         let off = StaleCache::new(0, SECOND, Arc::default());
-        off.put(reply(0, Counts::default(), &[0; 6]), SECOND);
-        assert_eq!(off.get(0, Family::V4, Audience::Local, 1, SECOND), None);
+        off.put(reply(0, Counts::default(), &[0; 6]), at(1));
+        assert_eq!(off.get(0, Family::V4, Audience::Local, 1, at(1)), None);
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidings_api::{AclAction, AclName, AclRequest};
+use tidings_common::clock::Uptime;
 use tidings_config::Settings;
 use tidings_protocol::InfoHash;
 use tidings_swarm::{MAX_SKEW, PeerFilter};
@@ -121,7 +122,7 @@ fn unset_clock_does_not_restart_emergency() {
     let dir = tempfile::tempdir().unwrap();
     let open_at = |now| open(Some(dir.path()), WallClock::at(now));
     open_at(START).0.emergency.set(Duration::from_secs(1), audit()).unwrap();
-    let is_active_at = |now| open_at(now).1.emergency().is_on(Duration::ZERO);
+    let is_active_at = |now| open_at(now).1.emergency().is_on(Uptime::ZERO);
     assert!(!is_active_at(START - YEAR_MILLIS));
     assert!(is_active_at(START - MAX_SKEW.as_millis() as u64), "a small skew is tolerated");
     assert!(!is_active_at(START + 1000));
@@ -133,7 +134,7 @@ fn emergency_stops_after_forward_clock_jump() {
     let (tables, access) = open(None, clock.clone());
     let set = |seconds| {
         tables.emergency.set(Duration::from_secs(seconds), audit()).unwrap();
-        (tables.emergency.status().remaining.as_secs(), access.emergency().is_on(Duration::ZERO))
+        (tables.emergency.status().remaining.as_secs(), access.emergency().is_on(Uptime::ZERO))
     };
     assert_eq!(set(60), (60, true));
     clock.advance(3_600_000);

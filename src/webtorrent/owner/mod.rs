@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_protocol::{Counts, Host};
 use tidings_swarm::{KeyedHash, Partition};
@@ -185,8 +186,8 @@ impl Totals {
 struct Swarms {
     partitions: BTreeMap<u16, Leases>,
     /// From when it knows the peers that other nodes had registered with its predecessor.
-    settled_at: Duration,
-    next_expiry: Duration,
+    settled_at: Uptime,
+    next_expiry: Uptime,
 }
 
 /// The leases for one partition, and their peers.
@@ -200,18 +201,18 @@ struct Leases {
 
 struct Lease {
     id: u64,
-    renewed: Duration,
+    renewed: Uptime,
 }
 
 impl Swarms {
     /// Creates an owner without peers, which neither selects nor counts before `settled_at`.
-    fn new(settled_at: Duration) -> Self {
-        Self { partitions: BTreeMap::new(), settled_at, next_expiry: Duration::ZERO }
+    fn new(settled_at: Uptime) -> Self {
+        Self { partitions: BTreeMap::new(), settled_at, next_expiry: Uptime::ZERO }
     }
 
     /// Applies a command of the node `from`. `random` determines the selected peers.
-    fn apply(&mut self, from: &NodeId, partition: Partition, command: Command, now: Duration, random: u64) -> Verdict {
-        let time_to_settle = self.settled_at.saturating_sub(now);
+    fn apply(&mut self, from: &NodeId, partition: Partition, command: Command, now: Uptime, random: u64) -> Verdict {
+        let time_to_settle = self.settled_at.duration_since(now);
         let leases = self.partitions.entry(partition.0).or_default();
         match command {
             Command::Add { lease, .. }
@@ -264,8 +265,8 @@ impl Swarms {
 
     /// Removes the leases that have not been renewed, with their peers, and ends the periods that are over. Call it
     /// once in each [`EXPIRY_INTERVAL`].
-    fn expire(&mut self, now: Duration) {
-        let delay = now.saturating_sub(self.next_expiry);
+    fn expire(&mut self, now: Uptime) {
+        let delay = now.duration_since(self.next_expiry);
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.partitions.retain(|_, leases| {
             if delay > MAX_EXPIRY_DELAY || faults::ENDLESS_LEASES.is_on() {
@@ -273,7 +274,7 @@ impl Swarms {
                     lease.renewed = now;
                 }
             }
-            let has_ended = |_: &NodeId, lease: &mut Lease| now.saturating_sub(lease.renewed) > LEASE_TTL;
+            let has_ended = |_: &NodeId, lease: &mut Lease| now.duration_since(lease.renewed) > LEASE_TTL;
             let ended: Vec<_> = leases.by_node.extract_if(.., has_ended).collect();
             for (node, _) in ended {
                 leases.remove_peers_of(&node);
@@ -290,13 +291,13 @@ impl Swarms {
 
 impl Leases {
     /// Returns whether `lease` is the node's present one.
-    fn renew(&mut self, node: &NodeId, lease: u64, now: Duration) -> bool {
+    fn renew(&mut self, node: &NodeId, lease: u64, now: Uptime) -> bool {
         let Some(present) = self.by_node.get_mut(node).filter(|present| present.id == lease) else { return false };
         present.renewed = now;
         true
     }
 
-    fn begin(&mut self, node: &NodeId, lease: u64, now: Duration) {
+    fn begin(&mut self, node: &NodeId, lease: u64, now: Uptime) {
         if self.by_node.insert(node.clone(), Lease { id: lease, renewed: now }).is_some() {
             self.remove_peers_of(node);
         }
@@ -333,7 +334,7 @@ impl Leases {
         });
     }
 
-    fn end_periods(&mut self, now: Duration) {
+    fn end_periods(&mut self, now: Uptime) {
         while let Some((_, key)) = self.periods.pop_front_if(|(end, _)| *end <= now) {
             if let Some(swarm) = self.swarms.get_mut(&key.info_hash) {
                 swarm.end_period(key.peer_id);

@@ -5,6 +5,7 @@ use std::iter::once;
 use std::time::Duration;
 
 use tidings_cluster::NodeId;
+use tidings_common::clock::Uptime;
 use tidings_protocol::Counts;
 use tidings_tracker::access::Share;
 
@@ -25,7 +26,7 @@ const MAX_EXAMINED: usize = 128;
 const MAX_FOREIGN_STANDBYS: usize = 4;
 
 /// When the [`OFFER_PERIOD`] of each peer ends, earliest first.
-pub(super) type Periods = VecDeque<(Duration, PeerKey)>;
+pub(super) type Periods = VecDeque<(Uptime, PeerKey)>;
 
 #[derive(Default)]
 pub(super) struct Swarm {
@@ -268,7 +269,7 @@ impl Swarm {
         offerer: &PeerInfo,
         selected: Vec<Id>,
         periods: &mut Periods,
-        now: Duration,
+        now: Uptime,
     ) -> Vec<Recipient> {
         let mut recipients = Vec::with_capacity(selected.len());
         for peer_id in selected {

@@ -10,7 +10,7 @@ const HOSTILE: u64 = 1000;
 /// An owner at which the nodes `a` and `b` have leases.
 struct Fixture {
     swarms: Swarms,
-    now: Duration,
+    now: Uptime,
     random: u64,
 }
 
@@ -40,7 +40,7 @@ fn seeder(number: u8) -> PeerInfo {
 
 impl Fixture {
     fn new() -> Self {
-        let mut it = Self { swarms: Swarms::new(Duration::ZERO), now: Duration::ZERO, random: 0 };
+        let mut it = Self { swarms: Swarms::new(Uptime::ZERO), now: Uptime::ZERO, random: 0 };
         it.register("a", LEASE, &[]);
         it.register("b", LEASE, &[]);
         it
@@ -328,7 +328,7 @@ fn standby_of_the_same_host_comes_before_a_displaced_impostor() {
 #[test]
 fn restarted_owner_selects_nobody_until_all_nodes_have_registered() {
     let mut it = Fixture::new();
-    it.swarms = Swarms::new(SETTLE_TIME);
+    it.swarms = Swarms::new(Uptime::ZERO + SETTLE_TIME);
     assert!(matches!(it.apply("b", Command::Add { lease: LEASE, peers: vec![seeder(1)] }), Verdict::UnknownLease));
     it.register("a", LEASE, &[]);
     let verdict = it.apply("a", Command::Announce { lease: LEASE, peer: leecher(2), offers: scheduled(1) });

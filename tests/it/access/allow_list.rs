@@ -122,7 +122,7 @@ fn strangers_raise_no_condition() {
             !http::announce_for(&stranger, site.tracker.http[0], &Announce { info_hash: [1; 20], ..leecher(1) })
                 .is_served()
         );
-        clock.uptime() > Duration::from_secs(12)
+        clock.uptime().since_start() > Duration::from_secs(12)
     });
     let status = site.run("status");
     assert!(status.contains("denied_torrent") && !status.contains("clients_affected"), "{status}");

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_config::{RateLimit, Settings};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_tracker::access::{Access, Admission, Cost, Emergency, FileLists, Payer};
@@ -22,7 +23,7 @@ fn forged_addresses_take_no_memory() {
     let is_admitted = |number: u32| {
         // Each address once, in random order, a million a second.
         let client = IpAddr::from(number.wrapping_mul(0x9E37_79B1).to_be_bytes());
-        Admission::new(&access, Duration::from_micros(number.into()))
+        Admission::new(&access, Uptime::ZERO + Duration::from_micros(number.into()))
             .charge(client, Payer::Unverified, Cost::Request)
             .is_ok()
     };

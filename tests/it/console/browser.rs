@@ -67,7 +67,11 @@ fn renders_all_views_without_external_requests() {
         page.contains("node_unreachable") || page.contains("eu-1 is down")
     });
     let mut figures = Figures::default();
-    figures.within("time until the banner shows an isolated region", cut.now().uptime, Duration::from_secs(2));
+    figures.within(
+        "time until the banner shows an isolated region",
+        cut.uptime().since_start(),
+        Duration::from_secs(2),
+    );
     wait_until("the open page shows the failure", || page.has("eu-1 is down") || page.has("node_unreachable"));
     drop(page);
     browser.check("the open page");

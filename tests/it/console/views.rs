@@ -80,7 +80,7 @@ fn every_node_shows_the_whole_cluster() {
         sleep(Duration::from_millis(600));
         let start = SystemClock::start();
         cluster.get("us-1", &format!("/console/{view}")).unwrap();
-        let elapsed = start.now().uptime;
+        let elapsed = start.uptime().since_start();
         figures.within(&format!("page {view:?} while a node hangs"), elapsed, Duration::from_millis(300));
     }
     figures.assert_passed();

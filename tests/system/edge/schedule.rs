@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
+use tidings_common::clock::Uptime;
 use tidings_edge::plans::Routes;
 use tidings_edge::pop::{Health, HealthPolicy, Steering};
 use tidings_testkit::binary::env_number;
@@ -56,20 +57,20 @@ struct ModelPop {
     works: bool,
     drained: bool,
     /// Health state and next check time, while the agent is running.
-    agent: Option<(Health, Duration)>,
+    agent: Option<(Health, Uptime)>,
     preferred: bool,
     fallback: bool,
     /// The time of the last event.
-    changed: Duration,
+    changed: Uptime,
 }
 
 impl ModelPop {
     fn new() -> Self {
-        let agent = Some(agent(Duration::ZERO));
-        Self { works: true, drained: false, agent, preferred: false, fallback: true, changed: Duration::ZERO }
+        let agent = Some(agent(Uptime::ZERO));
+        Self { works: true, drained: false, agent, preferred: false, fallback: true, changed: Uptime::ZERO }
     }
 
-    fn inject(&mut self, event: Event, now: Duration) {
+    fn inject(&mut self, event: Event, now: Uptime) {
         self.changed = now;
         match event {
             Event::KillTracker | Event::HangTracker | Event::KillAllTrackers => self.works = false,
@@ -84,7 +85,7 @@ impl ModelPop {
     }
 
     /// Runs the agent's checks up to a time.
-    fn advance(&mut self, until: Duration) {
+    fn advance(&mut self, until: Uptime) {
         while let Some((health, next)) = self.agent.as_mut().filter(|(_, next)| *next <= until) {
             health.observe(self.works, *next);
             let Steering { preferred, fallback, .. } = Steering::new(health.verdict(), self.drained, Routes::Preferred);
@@ -95,7 +96,7 @@ impl ModelPop {
     }
 }
 
-fn agent(now: Duration) -> (Health, Duration) {
+fn agent(now: Uptime) -> (Health, Uptime) {
     let [interval, fast_interval] = [1000, 200].map(Duration::from_millis);
     (Health::new(HealthPolicy { rise: 3, fall: 3, interval, fast_interval }), now)
 }
@@ -105,7 +106,7 @@ fn agent(now: Duration) -> (Health, Duration) {
 fn model_always_keeps_fallback_route() {
     for seed in 0..choose(2_000, 100_000) {
         let mut pops = [(); POPS].map(|()| ModelPop::new());
-        let mut now = Duration::ZERO;
+        let mut now = Uptime::ZERO;
         for (at, event, pause) in fault_schedule(seed, 100) {
             match event {
                 Event::KillAllTrackers => {
@@ -120,7 +121,7 @@ fn model_always_keeps_fallback_route() {
                 pop.advance(now);
                 assert!(pop.fallback, "seed {seed}: fallback route withdrawn at {now:?}");
                 let is_good = pop.works && !pop.drained;
-                let had_time = pop.agent.is_some() && now - pop.changed > Duration::from_secs(3);
+                let had_time = pop.agent.is_some() && now.duration_since(pop.changed) > Duration::from_secs(3);
                 assert!(is_good || !had_time || !pop.preferred, "seed {seed}: unhealthy PoP preferred at {now:?}");
             }
         }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_swarm::MAX_SKEW;
 
 use crate::membership::member::NodeId;
@@ -82,9 +82,9 @@ struct KnownClock {
     wall: u64,
     /// The best recent offset, and the uptime when it was measured.
     millis: i64,
-    measured: Duration,
+    measured: Uptime,
     /// Uptime at the most recent datagram.
-    last_seen: Duration,
+    last_seen: Uptime,
     established: bool,
     starved: bool,
     warned: SkewLevel,
@@ -97,7 +97,7 @@ struct Unverified {
     wall: u64,
     millis: i64,
     /// Uptime when it first arrived.
-    seen: Duration,
+    seen: Uptime,
 }
 
 /// Severity of a clock offset, used to deduplicate warnings.
@@ -133,9 +133,9 @@ impl Clocks {
     }
 
     /// Whether a node has said within the last ten seconds that it is starved of CPU.
-    pub fn is_starved(&self, node: &NodeId, uptime: Duration) -> bool {
+    pub fn is_starved(&self, node: &NodeId, uptime: Uptime) -> bool {
         let known = self.known.lock();
-        known.get(node).is_some_and(|known| known.starved && uptime.saturating_sub(known.last_seen) <= STARVED_TTL)
+        known.get(node).is_some_and(|known| known.starved && uptime.duration_since(known.last_seen) <= STARVED_TTL)
     }
 
     /// Updates the sender's offset from an authenticated header, and warns about large offsets.
@@ -146,7 +146,7 @@ impl Clocks {
             return known.measure(sealed, millis, now.uptime);
         }
         if known.len() >= MAX_NODES {
-            known.retain(|_, known| now.uptime.saturating_sub(known.last_seen) <= READING_TTL);
+            known.retain(|_, known| now.uptime.duration_since(known.last_seen) <= READING_TTL);
         }
         if known.len() < MAX_NODES {
             let mut fresh = KnownClock::new(sealed, millis, now.uptime);
@@ -156,13 +156,13 @@ impl Clocks {
     }
 
     /// Returns the offsets of the nodes seen within the last minute, sorted by node id.
-    pub fn readings(&self, uptime: Duration) -> Vec<ClockReading> {
+    pub fn readings(&self, uptime: Uptime) -> Vec<ClockReading> {
         self.fresh(uptime, |known| (known.millis, known.last_seen))
     }
 
     /// Like [`Self::readings`], but includes a node that has restarted with a wrong clock. A replay of a dead node's
     /// datagrams looks the same, so the result is for operators only.
-    pub fn latest_readings(&self, uptime: Duration) -> Vec<ClockReading> {
+    pub fn latest_readings(&self, uptime: Uptime) -> Vec<ClockReading> {
         self.fresh(uptime, |known| match known.unverified {
             Some(Unverified { millis, seen, .. }) => (millis, seen),
             None => (known.millis, known.last_seen),
@@ -170,11 +170,11 @@ impl Clocks {
     }
 
     /// `select` returns an offset, and the uptime when it was last confirmed.
-    fn fresh(&self, uptime: Duration, select: impl Fn(&KnownClock) -> (i64, Duration)) -> Vec<ClockReading> {
+    fn fresh(&self, uptime: Uptime, select: impl Fn(&KnownClock) -> (i64, Uptime)) -> Vec<ClockReading> {
         let mut readings = Vec::new();
         for (node, known) in self.known.lock().iter() {
             let (millis, seen) = select(known);
-            if uptime.saturating_sub(seen) <= READING_TTL {
+            if uptime.duration_since(seen) <= READING_TTL {
                 readings.push(ClockReading { node: node.clone(), millis, established: known.established });
             }
         }
@@ -184,7 +184,7 @@ impl Clocks {
 }
 
 impl KnownClock {
-    fn new(sealed: &SealHeader, millis: i64, uptime: Duration) -> Self {
+    fn new(sealed: &SealHeader, millis: i64, uptime: Uptime) -> Self {
         Self {
             session: sealed.session,
             counter: sealed.counter,
@@ -199,15 +199,15 @@ impl KnownClock {
         }
     }
 
-    fn measure(&mut self, sealed: &SealHeader, millis: i64, uptime: Duration) {
+    fn measure(&mut self, sealed: &SealHeader, millis: i64, uptime: Uptime) {
         let warned = self.warned;
         if sealed.session != self.session {
             // Only datagrams within the skew limit have passed the replay check.
-            let trusted = !exceeds_max_skew(self.millis) && uptime.saturating_sub(self.last_seen) <= READING_TTL;
+            let trusted = !exceeds_max_skew(self.millis) && uptime.duration_since(self.last_seen) <= READING_TTL;
             if exceeds_max_skew(millis) && (trusted || sealed.wall <= self.wall) {
                 // A running node's clock advances. Without this, one recorded datagram would keep a dead node alive.
                 let is_newer = self.unverified.is_none_or(|last| sealed.wall > last.wall);
-                if is_newer && uptime.saturating_sub(self.last_seen) > BEST_READING_WINDOW {
+                if is_newer && uptime.duration_since(self.last_seen) > BEST_READING_WINDOW {
                     self.unverified = Some(Unverified { wall: sealed.wall, millis, seen: uptime });
                 }
                 return;
@@ -216,7 +216,7 @@ impl KnownClock {
         } else if sealed.counter <= self.counter {
             return;
         } else {
-            let measured = if millis >= self.millis || uptime.saturating_sub(self.measured) > BEST_READING_WINDOW {
+            let measured = if millis >= self.millis || uptime.duration_since(self.measured) > BEST_READING_WINDOW {
                 (millis, uptime)
             } else {
                 (self.millis, self.measured)

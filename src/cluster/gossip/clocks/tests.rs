@@ -3,7 +3,7 @@ use super::*;
 const WALL: u64 = 1_700_000_000_000;
 
 fn now(seconds: u64) -> Now {
-    Now { uptime: Duration::from_secs(seconds), wall_millis: WALL + seconds * 1000 }
+    Now { uptime: Uptime::from_secs(seconds), wall_millis: WALL + seconds * 1000 }
 }
 
 /// A header from node "b", whose clock is `ahead` seconds fast, sent at local uptime `at`.
@@ -13,7 +13,7 @@ fn sealed(session: u64, counter: u64, ahead: i64, at: u64) -> SealHeader {
 }
 
 fn seconds(clocks: &Clocks, at: u64) -> Option<i64> {
-    clocks.readings(Duration::from_secs(at)).first().map(|reading| reading.millis / 1000)
+    clocks.readings(Uptime::from_secs(at)).first().map(|reading| reading.millis / 1000)
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn least_delayed_recent_datagram_wins() {
     // The sender's clock is stepped.
     clocks.measure(&sealed(1, 3, -70, 14), now(14));
     assert_eq!(seconds(&clocks, 14), Some(-70));
-    assert!(clocks.readings(Duration::from_secs(14))[0].exceeds_max_skew());
+    assert!(clocks.readings(Uptime::from_secs(14))[0].exceeds_max_skew());
     assert_eq!(seconds(&clocks, 75), None, "the reading expires after a minute");
 }
 
@@ -59,9 +59,9 @@ fn tracked_nodes_are_bounded() {
     for at in 0..MAX_NODES + 9 {
         clocks.measure(&node(at), now(0));
     }
-    assert_eq!(clocks.readings(Duration::ZERO).len(), MAX_NODES);
+    assert_eq!(clocks.readings(Uptime::ZERO).len(), MAX_NODES);
     clocks.measure(&node(MAX_NODES + 1), now(61));
-    assert_eq!(clocks.readings(Duration::from_secs(61)).len(), 1);
+    assert_eq!(clocks.readings(Uptime::from_secs(61)).len(), 1);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn warns_once_per_skew_level() {
 #[test]
 fn restart_with_a_slow_clock_shows_only_in_the_latest_readings() {
     let clocks = Clocks::default();
-    let latest = |at| clocks.latest_readings(Duration::from_secs(at)).first().map(|reading| reading.millis / 1000);
+    let latest = |at| clocks.latest_readings(Uptime::from_secs(at)).first().map(|reading| reading.millis / 1000);
     clocks.measure(&sealed(1, 9, 0, 1000), now(1000));
     clocks.measure(&sealed(2, 0, -420, 1001), now(1001));
     assert_eq!(latest(1001), Some(0), "the first session may still be running");
@@ -106,5 +106,5 @@ fn repeated_replay_does_not_keep_a_dead_node_in_the_latest_readings() {
     for at in (1010..1100).step_by(10) {
         clocks.measure(&sealed(1, 5, 0, 500), now(at));
     }
-    assert_eq!(clocks.latest_readings(Duration::from_secs(1100)), []);
+    assert_eq!(clocks.latest_readings(Uptime::from_secs(1100)), []);
 }

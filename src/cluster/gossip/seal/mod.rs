@@ -22,7 +22,7 @@ use arc_swap::ArcSwap;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use parking_lot::Mutex;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_swarm::MAX_SKEW;
 
 use crate::gossip::clocks::{Clocks, SealHeader};
@@ -228,7 +228,7 @@ impl Seal {
     pub(super) fn record_rejection(&self, error: OpenError, from: SocketAddr) {
         let reason = &self.reasons[error.index()];
         let count = reason.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let now = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.clock.uptime().since_start().as_millis()).unwrap_or(u64::MAX);
         let until = reason.quiet_until.load(Ordering::Relaxed);
         if now < until || error == OpenError::Own {
             return;
@@ -285,14 +285,14 @@ impl Seal {
         Ok(payload)
     }
 
-    pub(super) fn uptime(&self) -> Duration {
+    pub(super) fn uptime(&self) -> Uptime {
         self.clock.uptime()
     }
 
     /// Returns an empty datagram from which a node with a skewed clock can measure its offset, or `None` if rate
     /// limited.
     pub(super) fn clock_notice(&self) -> Option<Vec<u8>> {
-        let now = u64::try_from(self.clock.uptime().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.clock.uptime().since_start().as_millis()).unwrap_or(u64::MAX);
         let until = self.no_notice_until.load(Ordering::Relaxed);
         let next = now.saturating_add(NOTICE_INTERVAL.as_millis() as u64);
         let allowed = now >= until

@@ -18,7 +18,7 @@ impl Clock for ManualClock {
 const WALL: u64 = 1_700_000_000_000;
 
 fn at(wall_millis: u64) -> Arc<ManualClock> {
-    Arc::new(ManualClock(Mutex::new(Now { uptime: Duration::ZERO, wall_millis })))
+    Arc::new(ManualClock(Mutex::new(Now { uptime: Uptime::ZERO, wall_millis })))
 }
 
 fn ring(keys: &[u8]) -> KeyRing {
@@ -113,7 +113,7 @@ fn rejects_timestamps_beyond_max_skew() {
     let datagram = Seal::new("c", "b".into(), keys, at(u64::MAX)).seal(b"x").unwrap();
     let ours = seal("c", &[1]);
     assert!(matches!(ours.open(&datagram, from()), Err(OpenError::TooOld { .. })));
-    assert!(ours.clocks().readings(Duration::ZERO)[0].exceeds_max_skew(), "the offset is still measured");
+    assert!(ours.clocks().readings(Uptime::ZERO)[0].exceeds_max_skew(), "the offset is still measured");
 }
 
 #[test]
@@ -149,10 +149,10 @@ fn rate_limits_logs_per_reason() {
             let _ = ours.open(&ours.seal(b"never logged").unwrap(), from());
         }
         assert_eq!(lines.count(), 2);
-        clock.0.lock().uptime = LOG_INTERVAL - Duration::from_millis(1);
+        clock.0.lock().uptime += LOG_INTERVAL - Duration::from_millis(1);
         let _ = ours.open(b"junk", from());
         assert_eq!(lines.count(), 2);
-        clock.0.lock().uptime = LOG_INTERVAL;
+        clock.0.lock().uptime += Duration::from_millis(1);
         let _ = ours.open(b"junk", from());
         assert_eq!(lines.count(), 3);
     });

@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
@@ -101,7 +101,7 @@ struct SealedSocket {
     /// Consecutive receive errors. A field, because chitchat cancels `recv` every round.
     failures: u32,
     /// Uptime at which `outer` was last seen empty. No datagram has been queued for longer.
-    empty_at: Duration,
+    empty_at: Uptime,
     buffer: Box<[u8]>,
 }
 
@@ -179,7 +179,7 @@ impl SealedSocket {
         // chitchat cancels this wait in every round, which keeps `empty_at` recent.
         let (length, from) = self.outer.recv_from(&mut self.buffer).await?;
         self.failures = 0;
-        let queued = self.seal.uptime().saturating_sub(self.empty_at);
+        let queued = self.seal.uptime().duration_since(self.empty_at);
         let payload = match self.seal.open_queued(&self.buffer[..length], from, queued) {
             Ok(payload) if !payload.is_empty() => payload,
             Err(OpenError::TooOld { empty: false, .. }) => {

@@ -132,7 +132,7 @@ struct FixedClock(u64);
 
 impl Clock for FixedClock {
     fn now(&self) -> Now {
-        Now { uptime: Duration::ZERO, wall_millis: self.0 }
+        Now { uptime: Uptime::ZERO, wall_millis: self.0 }
     }
 }
 
@@ -148,7 +148,7 @@ async fn skewed_node_gets_one_clock_notice() {
     // Both nodes measure the offset.
     drain_until(&mut *sender, || wrong.counts().too_old == 1).await;
     let hours = |transport: &SealedTransport| {
-        let readings = transport.clocks().readings(Duration::ZERO);
+        let readings = transport.clocks().readings(Uptime::ZERO);
         readings.iter().map(|reading| (reading.millis as f64 / 3_600_000.0).round()).collect::<Vec<_>>()
     };
     assert_eq!((hours(&right), hours(&wrong)), (vec![24.0], vec![-24.0]));

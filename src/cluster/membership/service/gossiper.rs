@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version};
+use tidings_common::clock::Uptime;
 
 use super::{MembershipConfig, MembershipError};
 use crate::membership::advertised::Advertised;
@@ -118,7 +119,7 @@ pub(super) struct DeadNodes {
 struct DeadNode {
     /// Its newest generation.
     observation: ObservedNode,
-    since: Duration,
+    since: Uptime,
 }
 
 impl DeadNodes {
@@ -127,7 +128,7 @@ impl DeadNodes {
     }
 
     /// Records the dead nodes in `observed`, and adds those that chitchat has dropped. `now` must be monotonic.
-    pub(super) fn update(&mut self, observed: &mut Vec<ObservedNode>, now: Duration) {
+    pub(super) fn update(&mut self, observed: &mut Vec<ObservedNode>, now: Uptime) {
         self.record(observed, now);
         for DeadNode { observation, .. } in self.nodes.values() {
             match observed.iter_mut().find(|other| other.start == observation.start) {
@@ -145,7 +146,7 @@ impl DeadNodes {
         Some(node.observation.start.gossip)
     }
 
-    fn record(&mut self, observed: &[ObservedNode], now: Duration) {
+    fn record(&mut self, observed: &[ObservedNode], now: Uptime) {
         let others = observed.iter().filter(|node| node.advertised.is_ok() && *node.start.id != *self.me.as_str());
         for dead in others.clone().filter(|node| !node.alive) {
             match self.nodes.get_mut(&dead.start.id) {
@@ -157,6 +158,6 @@ impl DeadNodes {
         for live in others.filter(|node| node.alive) {
             self.nodes.remove(&live.start.id);
         }
-        self.nodes.retain(|_, node| now.saturating_sub(node.since) < RETENTION);
+        self.nodes.retain(|_, node| now.duration_since(node.since) < RETENTION);
     }
 }

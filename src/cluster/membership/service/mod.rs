@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use parking_lot::Mutex;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -223,7 +223,7 @@ pub struct MembershipStatus {
     /// Node generations ignored because of invalid gossip state.
     pub ignored: u64,
     /// The uptime at the last update of the members.
-    pub last_update: Duration,
+    pub last_update: Uptime,
 }
 
 /// State shared by the membership task and its handle.

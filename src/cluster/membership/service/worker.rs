@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::ChitchatHandle;
 use chitchat::transport::Transport;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -40,10 +40,11 @@ pub(super) struct Worker {
     view: View,
     dead_nodes: DeadNodes,
     guard: PauseGuard,
+    /// The origin of the times of `guard`, `view` and `restarts`, which follow tokio's clock rather than the node's.
     started: Instant,
     generation: u64,
     /// Times of the restarts within [`RESTART_WINDOW`].
-    restarts: VecDeque<Duration>,
+    restarts: VecDeque<Uptime>,
     /// The gossip addresses of the nodes that were alive at the last refresh.
     live_addrs: Vec<SocketAddr>,
     /// Ticks since the start, which pace the gossip with seeds and dead nodes.
@@ -62,7 +63,7 @@ impl Worker {
         Self {
             view: View::new(config.me.clone(), config.advertise),
             dead_nodes: DeadNodes::new(config.me.id.clone()),
-            guard: PauseGuard::new(period(&config), Duration::ZERO),
+            guard: PauseGuard::new(period(&config), Uptime::ZERO),
             started: Instant::now(),
             generation: config.me.incarnation,
             restarts: VecDeque::new(),
@@ -167,7 +168,7 @@ impl Worker {
 
     /// Publishes the local state and updates the member list. Returns false if the local state was modified remotely.
     async fn refresh(&mut self, gossip: &mut Gossiper) -> bool {
-        let now = self.started.elapsed();
+        let now = Uptime::ZERO + self.started.elapsed();
         if let Some(late) = self.guard.wake(now) {
             tracing::warn!(
                 event = "pause_detected",
@@ -242,8 +243,8 @@ impl Worker {
     /// Restarts gossip, retrying until it succeeds. Meanwhile announces continue between the last known members.
     async fn restart(&mut self) -> Gossiper {
         loop {
-            let now = self.started.elapsed();
-            self.restarts.retain(|at| now - *at < RESTART_WINDOW);
+            let now = Uptime::ZERO + self.started.elapsed();
+            self.restarts.retain(|at| now.duration_since(*at) < RESTART_WINDOW);
             let pause = if self.restarts.len() < MAX_RESTARTS {
                 RESTART_DELAY
             } else {
@@ -266,7 +267,7 @@ impl Worker {
         self.generation = (self.generation + 1).max(self.clock.now().wall_millis);
         let own = self.shared.own.lock().to_keys();
         let gossip = start(&self.config, self.generation, &self.live_addrs, own, &*self.transport).await?;
-        let now = self.started.elapsed();
+        let now = Uptime::ZERO + self.started.elapsed();
         // The time that the restart took is not a pause.
         self.guard.restart(now);
         self.guard.hold(now, RESTART_HOLD);

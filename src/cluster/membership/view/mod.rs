@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 
 use crate::gossip::clocks::ClockReading;
@@ -57,7 +58,7 @@ pub struct View {
 
 #[derive(Debug)]
 struct KnownMember {
-    since: Duration,
+    since: Uptime,
     was_alive: bool,
     heartbeat: u64,
     /// Number of heartbeat increases after [`SETTLE_TIME`].
@@ -102,7 +103,7 @@ impl View {
         own: &Advertised,
         before: &Members,
         hold: bool,
-        now: Duration,
+        now: Uptime,
     ) -> (Members, Option<Conflict>) {
         let present: HashSet<&GossipId> = observed.iter().map(|observation| &observation.start).collect();
         self.known.retain(|start, _| present.contains(start));
@@ -151,15 +152,16 @@ impl View {
         if hold {
             keep_alive(&mut members, before, &rejected);
         }
-        let disagreement =
-            others.disagreement(&agreeing, &neighbours).filter(|vote| !vote.outvoted || now >= VOTE_DELAY);
+        let disagreement = others
+            .disagreement(&agreeing, &neighbours)
+            .filter(|vote| !vote.outvoted || now.since_start() >= VOTE_DELAY);
         let conflict = duplicate.or(disagreement.map(Conflict::Disagreement));
         let participates = !conflict.as_ref().is_some_and(Conflict::is_outvoted);
         members.insert(self.me.id.clone(), own.member(participates));
         (Members(members.into_values().collect()), conflict)
     }
 
-    fn record(&mut self, observation: &ObservedNode, now: Duration) {
+    fn record(&mut self, observation: &ObservedNode, now: Uptime) {
         let known = self.known.entry(observation.start.clone()).or_insert(KnownMember {
             since: now,
             was_alive: false,
@@ -170,14 +172,14 @@ impl View {
         known.was_alive |= observation.alive;
         if observation.heartbeat > known.heartbeat {
             known.heartbeat = observation.heartbeat;
-            known.late_heartbeats += u32::from(now - known.since > SETTLE_TIME);
+            known.late_heartbeats += u32::from(now.duration_since(known.since) > SETTLE_TIME);
         }
     }
 
     /// Returns a conflict if this node must yield to a live node with the same id. The node that joined first wins,
     /// regardless of clocks. Stale gossip about this node's previous run is not a conflict. A copy of its disk may
     /// advertise the same address, so only heartbeats tell the two apart.
-    fn duplicate_of_self(&mut self, observation: &ObservedNode, now: Duration) -> Option<Conflict> {
+    fn duplicate_of_self(&mut self, observation: &ObservedNode, now: Uptime) -> Option<Conflict> {
         let known = self.known.get(&observation.start)?;
         if !observation.alive || known.late_heartbeats < DUPLICATE_HEARTBEATS {
             return None;
@@ -187,8 +189,8 @@ impl View {
         let theirs = state.map_or(observation.start.generation, |state| state.me.incarnation);
         let started_later = (theirs, other) < (self.me.incarnation, self.gossip);
         let established = state.is_some_and(|state| !state.held.is_empty());
-        let newcomer = known.since <= SETTLE_TIME && (established || started_later);
-        if newcomer || (started_later && now - known.since > DUPLICATE_TIMEOUT) {
+        let newcomer = known.since.since_start() <= SETTLE_TIME && (established || started_later);
+        if newcomer || (started_later && now.duration_since(known.since) > DUPLICATE_TIMEOUT) {
             return Some(Conflict::DuplicateId { id: self.me.id.clone(), other, newcomer });
         }
         if !self.warned_of_duplicate {
@@ -198,13 +200,14 @@ impl View {
         None
     }
 
-    fn usable<'a>(&mut self, observation: &'a ObservedNode, now: Duration) -> Option<&'a Advertised> {
+    fn usable<'a>(&mut self, observation: &'a ObservedNode, now: Uptime) -> Option<&'a Advertised> {
         let error = match &observation.advertised {
             Ok(state) => return Some(state),
             Err(error) => error,
         };
         let known = self.known.get_mut(&observation.start)?;
-        let pending = matches!(error, AdvertisedError::Missing(_)) && now - known.since < INCOMPLETE_STATE_TIMEOUT;
+        let pending =
+            matches!(error, AdvertisedError::Missing(_)) && now.duration_since(known.since) < INCOMPLETE_STATE_TIMEOUT;
         if observation.alive && !pending && !known.warned {
             known.warned = true;
             self.ignored += 1;
@@ -247,19 +250,21 @@ impl View {
 
     /// Whether this node is starting and has seen an incompatible node. It then admits no members until [`VOTE_DELAY`],
     /// because it would start serving before it is known which side is misconfigured.
-    fn is_undecided(&self, observed: &[ObservedNode], before: &Members, now: Duration) -> bool {
+    fn is_undecided(&self, observed: &[ObservedNode], before: &Members, now: Uptime) -> bool {
         let disagrees = |observation: &ObservedNode| {
             observation
                 .advertised
                 .as_ref()
                 .is_ok_and(|state| state.me.id != self.me.id && self.difference(&state.me).is_some())
         };
-        now < VOTE_DELAY && before.0.len() < 2 && observed.iter().any(disagrees)
+        now.since_start() < VOTE_DELAY && before.0.len() < 2 && observed.iter().any(disagrees)
     }
 
     /// A node counts once it was seen alive; one known only as dead counts after [`SETTLE_TIME`].
-    fn admits(&self, observation: &ObservedNode, now: Duration) -> bool {
-        self.known.get(&observation.start).is_some_and(|known| known.was_alive || now - known.since > SETTLE_TIME)
+    fn admits(&self, observation: &ObservedNode, now: Uptime) -> bool {
+        self.known
+            .get(&observation.start)
+            .is_some_and(|known| known.was_alive || now.duration_since(known.since) > SETTLE_TIME)
     }
 }
 

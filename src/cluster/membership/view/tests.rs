@@ -50,7 +50,7 @@ impl Observer {
     }
 
     fn observe(&mut self, at: u64, hold: bool, observation: &[ObservedNode]) {
-        let now = Duration::from_millis(at);
+        let now = Uptime::from_millis(at);
         (self.members, self.conflict) = self.view.update(observation, &self.own, &self.members, hold, now);
     }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::{Members, NodeId, Region};
 
 #[cfg(test)]
@@ -57,11 +59,11 @@ struct TrackedMember {
     region: Region,
     weight: u16,
     /// The uptime until which a dead member counts for placement; `None` while it is alive.
-    dead_until: Option<Duration>,
+    dead_until: Option<Uptime>,
 }
 
 impl TrackedMember {
-    fn counts(&self, uptime: Duration) -> bool {
+    fn counts(&self, uptime: Uptime) -> bool {
         self.dead_until.is_none_or(|until| uptime < until)
     }
 }
@@ -73,7 +75,7 @@ impl StableMembership {
     }
 
     /// Applies the current member list and returns the eligible members. Call on every change, and periodically.
-    pub fn update(&mut self, uptime: Duration, members: &Members) -> StableMembers {
+    pub fn update(&mut self, uptime: Uptime, members: &Members) -> StableMembers {
         self.record(uptime, members);
         let counting = self.known.iter().filter(|(_, known)| known.counts(uptime));
         counting
@@ -81,7 +83,7 @@ impl StableMembership {
             .collect()
     }
 
-    fn record(&mut self, uptime: Duration, members: &Members) {
+    fn record(&mut self, uptime: Uptime, members: &Members) {
         let deadline = uptime + self.rebalance_delay;
         for member in &members.0 {
             // Gateway nodes are never assigned partitions.

@@ -11,8 +11,8 @@ enum Liveness {
 }
 use Liveness::{Down, Leaving, Up};
 
-fn at(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
+fn at(seconds: u64) -> Uptime {
+    Uptime::from_secs(seconds)
 }
 
 /// Members called a, b, c and so on, all in one region.

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::sim::World;
 use crate::sim::clients::CLIENT_TIMEOUT;
 use crate::sim::plan::{Profile, name};
@@ -21,7 +23,7 @@ const REMEASURE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Returns the earliest time at which a slowdown may still determine the round trip to `node`. A link is remeasured
 /// only while the node responds, so a fault that follows a slowdown preserves the slow measurement.
-fn measured_since(world: &World, node: usize, region: usize) -> Duration {
+fn measured_since(world: &World, node: usize, region: usize) -> Uptime {
     let faults = world.faults.lock();
     let last_crash = faults.crashes.iter().rfind(|crash| crash.node == node);
     let is_down = world.nodes.lock()[&node].running.is_none();
@@ -51,16 +53,16 @@ pub fn record_forward(world: &World, from: usize, to: usize) {
 }
 
 /// Returns the time that a node may take for a request that it handles between two times.
-fn max_latency(world: &World, node: usize, from: Duration, to: Duration) -> Duration {
+fn max_latency(world: &World, node: usize, from: Uptime, to: Uptime) -> Duration {
     let nodes = world.nodes.lock();
     let forwards = nodes[&node].distant_forwards.iter().filter(|(at, _)| (from..=to).contains(at));
     MAX_LATENCY + 2 * forwards.map(|(_, allowance)| *allowance).max().unwrap_or_default()
 }
 
 /// Checks a node's response. `shed` is set if the node shed load while it handled the request.
-pub fn check_response(world: &World, node: usize, start_time: Duration, ok: bool, shed: bool) {
+pub fn check_response(world: &World, node: usize, start_time: Uptime, ok: bool, shed: bool) {
     world.checked(NAME);
-    let took = world.now().saturating_sub(start_time);
+    let took = world.now().duration_since(start_time);
     // Only bursts can legitimately exceed `limits.max_in_flight`.
     let may_reject = shed && !world.plan.bursts.is_empty();
     let may_be_lost = world.plan.has_owner_failure(node, start_time.saturating_sub(RESTART_WINDOW), world.now());
@@ -74,7 +76,7 @@ pub fn check_response(world: &World, node: usize, start_time: Duration, ok: bool
 /// Checks an announce that failed on every node. `timeouts` has the node and send time of each attempt that timed out.
 ///
 /// A timeout is acceptable only if that node was down, stalled or waiting for a distant holder during the attempt.
-pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Duration)]) {
+pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Uptime)]) {
     for &(node, sent) in timeouts {
         let serving = world.nodes.lock()[&node].serving.is_some_and(|since| since <= sent);
         let stalled = world.faults.lock().stalled(node, sent, sent + CLIENT_TIMEOUT);

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_config::Ack;
 
 use crate::sim::World;
@@ -47,7 +48,7 @@ pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &Retur
         }
         world.checked(NAME);
         if !returned.0.contains(peer) {
-            missing.push(format!("{peer:?} of {:.3}", last.sent.as_secs_f64()));
+            missing.push(format!("{peer:?} of {:.3}", last.sent.since_start().as_secs_f64()));
         }
     }
     drop((oracle, faults));
@@ -60,7 +61,7 @@ pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &Retur
 }
 
 /// Returns whether the holder that served `request` may not have received an announce yet.
-fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Duration, request: &Op) -> bool {
+fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, request: &Op) -> bool {
     let plan = &world.plan;
     // The owner has waited for the only other holder, so a detour of the request changes nothing.
     let is_everywhere = plan.ack == Ack::Replica && plan.replicas == 2;
@@ -75,13 +76,13 @@ fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Duration, re
 /// Returns whether a crash may have erased an announce before it was replicated.
 ///
 /// In [`Profile::Sick`], one healthy node crashes and another can hold its hints, so `ack = "replica"` leaves no gap.
-fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Duration) -> bool {
+fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Uptime) -> bool {
     let is_protected = world.plan.profile == Profile::Sick && world.plan.ack == Ack::Replica;
     !is_protected && faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
 }
 
 /// Returns whether faults beyond a single tolerated crash may currently hide this announce.
-fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Duration, now: Duration) -> bool {
+fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, now: Uptime) -> bool {
     let plan = &world.plan;
     // A sick owner reaches no replica in time.
     let may_be_alone =

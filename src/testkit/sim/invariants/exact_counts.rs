@@ -6,7 +6,8 @@
 //! the peer was downloading.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+
+use tidings_common::clock::Uptime;
 
 use crate::sim::World;
 use crate::sim::dump::Dump;
@@ -53,7 +54,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
 
 /// Returns the greatest permitted count; `None` if copies may have rejected flagged records for their stamps.
 fn most(world: &World, swarm: u32) -> Option<u32> {
-    if world.plan.has_excess_skew(Duration::ZERO, world.now()) {
+    if world.plan.has_excess_skew(Uptime::ZERO, world.now()) {
         return None;
     }
     Some(world.oracle.lock().peers(swarm).filter(|ops| has_completed(ops)).count() as u32)

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::sim::World;
 use crate::sim::clients::CLIENT_TIMEOUT;
 use crate::sim::oracle::ReturnedPeers;
@@ -13,7 +15,7 @@ const SLACK: Duration = Duration::from_secs(4);
 
 pub fn check_reply(world: &World, swarm: u32, returned: &ReturnedPeers, stale: bool) {
     let now = world.now();
-    let deadline = |sent: Duration| {
+    let deadline = |sent: Uptime| {
         // A record does not age while a stall holds its announce or delta in the network.
         let lifetime = Duration::from_secs(TTL.into()) + SLACK + world.faults.lock().stall_time(sent, now);
         sent + CLIENT_TIMEOUT + if stale { 2 * lifetime } else { lifetime }

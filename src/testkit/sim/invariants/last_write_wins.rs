@@ -27,7 +27,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
             let Some(role) = record.map(|record| record.role) else { continue };
             world.checked(NAME);
             if role != expected {
-                let at = last.sent.as_secs_f64();
+                let at = last.sent.since_start().as_secs_f64();
                 let message =
                     format!("{peer:?} of swarm {swarm} is {role:?} on n{node}, but {expected:?} since {at:.3}");
                 world.violated(NAME, message);

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_swarm::Role;
 
 use crate::sim::World;
@@ -27,7 +28,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
         let region = stop.region;
         let disrupted = (0..3).any(|region| faults.net(region, before.sent, settled))
             || stop.is_excused
-            || world.plan.has_excess_skew(before.sent, Duration::MAX)
+            || world.plan.has_excess_skew(before.sent, Uptime::MAX)
             || may_be_reordered(&world.plan, &faults, ops)
             || faults.crashed(region, before.sent.saturating_sub(Duration::from_secs(25)), settled) > 0;
         if !stop.stopped || before.stopped || before.region != region || disrupted {

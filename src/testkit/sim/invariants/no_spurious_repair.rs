@@ -9,14 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidings_cluster::rpc::{PullRequest, ReplicationRequest, decode};
 
 use crate::sim::World;
-use crate::sim::plan::{Profile, WARMUP_PERIOD};
+use crate::sim::plan::{Profile, WARMUP_END};
 
 pub const NAME: &str = "no spurious repair";
 
 /// Checks an outgoing replication request. A repair that finds nothing is not counted as a mismatch, but costs a scan.
 pub fn check_request(world: &World, node: usize, body: &[u8]) {
     if world.plan.profile == Profile::Steady
-        && world.now() > WARMUP_PERIOD
+        && world.now() > WARMUP_END
         && let Ok(ReplicationRequest::Pull(partition, request)) = decode(body)
         && !matches!(request, PullRequest::Digest(_))
     {

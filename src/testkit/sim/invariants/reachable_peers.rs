@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_common::clock::Uptime;
 
 use super::signal_delivery::Signals;
 use crate::sim::World;
@@ -44,7 +45,7 @@ pub struct Audit {
 struct Probe {
     task: Task,
     socket: Socket,
-    deadline: Duration,
+    deadline: Uptime,
     /// The torrents without a reply.
     replies: BTreeSet<&'static str>,
     /// The torrents and peers without an answer.

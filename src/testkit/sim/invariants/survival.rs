@@ -42,7 +42,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
             let is_live = copy.records.get(&(info_hash(*swarm), *peer)).is_some_and(|held| held.role != Role::Stopped);
             if is_live == last.stopped {
                 let write = if last.stopped { "stop" } else { "announce" };
-                let sent = last.sent.as_secs_f64();
+                let sent = last.sent.since_start().as_secs_f64();
                 world.violated(
                     NAME,
                     format!("n{node} has lost the {write} of {peer:?} in swarm {swarm}, sent at {sent:.3}"),

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_config::Ack;
 
 use crate::sim::World;
@@ -15,7 +16,7 @@ pub const NAME: &str = "tail latency";
 const DETECTION_PERIOD: Duration = Duration::from_secs(5);
 
 /// Checks a response that a node is sending now.
-pub fn check_response(world: &World, node: usize, start_time: Duration) {
+pub fn check_response(world: &World, node: usize, start_time: Uptime) {
     let plan = &world.plan;
     if plan.sole_patient().is_none_or(|patient| patient == Scope::Node(node)) {
         return;
@@ -27,7 +28,7 @@ pub fn check_response(world: &World, node: usize, start_time: Duration) {
         return;
     }
     world.checked(NAME);
-    let took = world.now().saturating_sub(start_time);
+    let took = world.now().duration_since(start_time);
     let allowed = max_latency(plan, region_size);
     if took > allowed {
         world.violated(NAME, format!("{} took {took:?} to respond, not {allowed:?}", name(node)));

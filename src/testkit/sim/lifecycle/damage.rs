@@ -1,10 +1,9 @@
 //! Disks that damage their files or lose power, and what a node must make of that.
 
-use std::time::Duration;
-
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tidings_accounting::{ACCOUNTS_DIR, JOURNAL_DIR};
+use tidings_common::clock::Uptime;
 use tidings_common::record_log::{RecordLog, Uncommitted};
 use tidings_private::Shortfall;
 use tidings_tracker::metadata::TABLES_DIR;
@@ -20,7 +19,7 @@ pub(super) enum Integrity {
     #[default]
     Untouched,
     /// The node may not have noticed yet, or may have reported it until this time.
-    Damaged { since: Duration },
+    Damaged { since: Uptime },
     /// The node has had time to notice.
     Scrubbed,
 }

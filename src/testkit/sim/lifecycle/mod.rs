@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tidings_common::clock::Uptime;
 
 use self::administrators::Token;
 use self::clients::Clients;
@@ -87,7 +88,7 @@ pub struct Report {
 struct Simulation {
     random: SmallRng,
     /// Does not include skipped days.
-    now: Duration,
+    now: Uptime,
     /// The true time in milliseconds, including skipped days.
     time: Arc<AtomicU64>,
     skipped_days: u64,
@@ -98,12 +99,12 @@ struct Simulation {
     network: Network,
     cuts: BTreeSet<(usize, usize)>,
     /// For each connected pair of processes, since when. A process is its node and its number of starts.
-    connected_since: BTreeMap<[(usize, u64); 2], Duration>,
+    connected_since: BTreeMap<[(usize, u64); 2], Uptime>,
     /// For each node, since when its disk has been working.
-    working_since: [Duration; NODES],
+    working_since: [Uptime; NODES],
     integrity: [Integrity; NODES],
     /// When a disk was last stalled.
-    stalled_at: Option<Duration>,
+    stalled_at: Option<Uptime>,
     leaving: Option<Leave>,
     /// The process of another cluster that runs in place of a node, and that gossip has failed to keep out.
     stranger: Option<(usize, u64)>,
@@ -158,7 +159,7 @@ impl Simulation {
         let has_wrong_clocks = seed % 2 == 1;
         Self {
             random: SmallRng::seed_from_u64(seed),
-            now: Duration::ZERO,
+            now: Uptime::ZERO,
             hosts: (0..NODES).map(host).collect(),
             time,
             skipped_days: 0,
@@ -167,7 +168,7 @@ impl Simulation {
             network: Network::default(),
             cuts: BTreeSet::new(),
             connected_since: BTreeMap::new(),
-            working_since: [Duration::ZERO; NODES],
+            working_since: [Uptime::ZERO; NODES],
             integrity: Default::default(),
             stalled_at: None,
             leaving: None,
@@ -181,7 +182,7 @@ impl Simulation {
     }
 
     fn log(&mut self, message: String) {
-        self.report.log.push(format!("{:7.2} {message}", self.now.as_secs_f64()));
+        self.report.log.push(format!("{:7.2} {message}", self.now.since_start().as_secs_f64()));
     }
 
     fn violated(&mut self, invariant: &'static str, message: String) {
@@ -224,7 +225,7 @@ impl Simulation {
         }
         self.follow_power();
         self.continue_leave();
-        if self.now.subsec_millis() == 0 {
+        if self.now.since_start().subsec_millis() == 0 {
             let leaving = self.leaving.as_ref().map(|leave| leave.node);
             for host in self.hosts.iter().filter(|host| Some(host.number) != leaving) {
                 if let Some(process) = host.usable() {
@@ -249,7 +250,10 @@ impl Simulation {
             }
         }
         // Like the partition manager, repeat it: links switch to a new incarnation only at a later call.
-        if connected == self.connected_since && !connected.is_empty() && !self.now.subsec_millis().is_multiple_of(250) {
+        if connected == self.connected_since
+            && !connected.is_empty()
+            && !self.now.since_start().subsec_millis().is_multiple_of(250)
+        {
             return;
         }
         self.network.set_connected(
@@ -266,7 +270,7 @@ impl Simulation {
 
     /// Returns a node and the others with a working disk that it has been connected to for `time`.
     fn contacts(&self, node: usize, time: Duration) -> Nodes {
-        let has_lasted = |since: Duration| since + time <= self.now;
+        let has_lasted = |since: Uptime| since + time <= self.now;
         let links = self.connected_since.iter().filter(|([one, _], since)| one.0 == node && has_lasted(**since));
         let others = links.map(|([_, other], _)| other.0).filter(|other| has_lasted(self.working_since[*other]));
         others.fold(1 << node, |nodes, other| nodes | 1 << other)
@@ -283,7 +287,7 @@ impl Simulation {
         }
         for node in (0..NODES).filter(|node| self.working_since[*node] + REPAIR_TIME <= self.now) {
             let group = self.contacts(node, REPAIR_TIME);
-            self.oracle.spread(group, self.now - REPAIR_TIME);
+            self.oracle.spread(group, self.now.saturating_sub(REPAIR_TIME));
         }
     }
 

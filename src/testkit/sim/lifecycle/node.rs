@@ -12,7 +12,7 @@ use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, RemoteNode, Security, Services, VERSIONS};
 use tidings_cluster::rpc::Hello;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_private::directory::Directory;
@@ -70,7 +70,7 @@ pub(super) struct Backup {
 impl Host {
     fn clock(&self) -> Arc<dyn Clock> {
         let millis = self.time.clone();
-        let time = move || Duration::from_millis(millis.load(Relaxed));
+        let time = move || Uptime::from_millis(millis.load(Relaxed));
         Arc::new(SimClock::with_time(time, self.offset.clone()))
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Duration;
 
 use tidings_accounting::{AccountId, Totals};
 use tidings_api::UserAccess;
+use tidings_common::clock::Uptime;
 use tidings_private::Private;
 use tidings_private::directory::PasskeyDigest;
 use tidings_protocol::InfoHash;
@@ -35,7 +35,7 @@ struct Fact {
     /// The node that has made it, and has sent it to the others.
     origin: usize,
     /// When it was made, or last restored.
-    since: Duration,
+    since: Uptime,
     /// In each of these sets, at least one node has a copy.
     copies: BTreeSet<Nodes>,
     /// Whether all nodes have had it, so that none can be unaware of the others.
@@ -61,7 +61,7 @@ pub(super) struct Requirements {
 
 impl Oracle {
     /// `holder` is the node that has stored it, unless that one has lost its data again.
-    pub(super) fn promise(&mut self, promise: Promise, origin: usize, holder: Option<usize>, now: Duration) {
+    pub(super) fn promise(&mut self, promise: Promise, origin: usize, holder: Option<usize>, now: Uptime) {
         let copies = holder.iter().map(|holder| 1 << holder).collect();
         self.facts.push(Fact {
             promise,
@@ -80,7 +80,7 @@ impl Oracle {
     }
 
     /// The nodes of `group` have been connected and healthy since `since`, for long enough to repair everything.
-    pub(super) fn spread(&mut self, group: Nodes, since: Duration) {
+    pub(super) fn spread(&mut self, group: Nodes, since: Uptime) {
         for fact in self.facts.iter_mut().filter(|fact| fact.since <= since) {
             if fact.copies.iter().any(|nodes| nodes & !group == 0) {
                 fact.copies.extend((0..NODES).map(|node| 1 << node).filter(|node| node & group != 0));
@@ -92,7 +92,7 @@ impl Oracle {
     /// The nodes of `group` have been connected to `origin` throughout `period`, and for a while before and after.
     ///
     /// Tables are pulled from one node at a time, so a stalled disk anywhere delays withdrawals by its timeout.
-    pub(super) fn push(&mut self, origin: usize, group: Nodes, period: &Range<Duration>, was_any_stalled: bool) {
+    pub(super) fn push(&mut self, origin: usize, group: Nodes, period: &Range<Uptime>, was_any_stalled: bool) {
         let recent = self.facts.iter_mut().filter(|fact| period.contains(&fact.since) && !fact.is_in_backup);
         let is_prompt = |fact: &Fact| matches!(fact.promise, Promise::Credit(..)) || !was_any_stalled;
         for fact in recent.filter(|fact| fact.origin == origin && is_prompt(fact)) {
@@ -128,7 +128,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn restore(&mut self, node: usize, now: Duration) {
+    pub(super) fn restore(&mut self, node: usize, now: Uptime) {
         for fact in self.facts.iter_mut().filter(|fact| fact.is_in_backup) {
             fact.copies.insert(1 << node);
             fact.since = now;
@@ -136,7 +136,7 @@ impl Oracle {
     }
 
     /// Returns what a node that has been in contact with `reachable` must know of the facts from before `before`.
-    pub(super) fn requirements(&self, reachable: Nodes, before: Duration) -> Requirements {
+    pub(super) fn requirements(&self, reachable: Nodes, before: Uptime) -> Requirements {
         let mut required = Requirements::default();
         // The bytes of an announce count only if the earlier ones of its client are known.
         let mut interrupted = BTreeSet::new();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tidings_common::clock::Uptime;
 use tidings_config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
@@ -20,8 +21,8 @@ use super::wan::Path;
 
 /// Peer TTL in seconds.
 pub const TTL: u16 = 120;
-/// Fault-free period at the start of a run.
-pub const WARMUP_PERIOD: Duration = Duration::from_secs(14);
+/// The end of the fault-free period at the start of a run.
+pub const WARMUP_END: Uptime = Uptime::from_secs(14);
 /// Period without client traffic before the final checks.
 pub const QUIET_PERIOD: Duration = Duration::from_secs(8);
 
@@ -88,7 +89,7 @@ pub struct NodeSpec {
 /// Many peers that join a dedicated swarm at once.
 #[derive(Clone, Copy, Debug)]
 pub struct Burst {
-    pub at: Duration,
+    pub at: Uptime,
     pub region: usize,
     pub peers: u32,
 }
@@ -148,11 +149,11 @@ pub struct Plan {
     pub swarms: u32,
     pub clients: u32,
     pub bursts: Vec<Burst>,
-    pub events: Vec<(Duration, Event)>,
+    pub events: Vec<(Uptime, Event)>,
     /// Time at which all faults end.
-    pub faults_end: Duration,
+    pub faults_end: Uptime,
     /// Deadline for convergence.
-    pub end: Duration,
+    pub end: Uptime,
 }
 
 const fn secs(seconds: u64) -> Duration {
@@ -192,7 +193,7 @@ impl Plan {
             // A generator of its own leaves the other events as they are.
             let mut random = SmallRng::seed_from_u64(self.seed ^ 0xfa11);
             for _ in 0..random.random_range(1..4) {
-                let at = random.random_range(WARMUP_PERIOD..self.faults_end);
+                let at = Uptime::ZERO + random.random_range(WARMUP_END.since_start()..self.faults_end.since_start());
                 let node = random.random_range(0..self.nodes.len());
                 self.events.push((at, Event::FailOwner { node, owner: random.random_range(0..OWNERS) }));
             }
@@ -246,8 +247,8 @@ impl Plan {
             clients: random.random_range(8..16),
             bursts: Vec::new(),
             events: Vec::new(),
-            faults_end: secs(60),
-            end: secs(60 + 78),
+            faults_end: Uptime::from_secs(60),
+            end: Uptime::from_secs(60 + 78),
         };
         match profile {
             Profile::Nodes => plan.sequential_faults(&mut random, false),
@@ -260,19 +261,19 @@ impl Plan {
                 plan.hint_bytes = 100;
                 plan.ack = Ack::Owner;
                 plan.clients = 25;
-                let mut at = WARMUP_PERIOD;
-                while at < secs(29) {
+                let mut at = WARMUP_END;
+                while at < Uptime::from_secs(29) {
                     let time = Duration::from_millis(random.random_range(600..800));
                     plan.events.push((at, Event::Stall { node: random.random_range(0..plan.nodes.len()), time }));
                     at += time + Duration::from_millis(900);
                 }
-                (plan.faults_end, plan.end) = (secs(30), secs(30 + 14));
+                (plan.faults_end, plan.end) = (Uptime::from_secs(30), Uptime::from_secs(30 + 14));
             }
             Profile::Steady => {
                 plan.swarms = 1;
                 plan.clients = 120;
                 plan.local_latency = Duration::from_millis(60);
-                (plan.faults_end, plan.end) = (secs(60), secs(60 + 20));
+                (plan.faults_end, plan.end) = (Uptime::from_secs(60), Uptime::from_secs(60 + 20));
             }
             Profile::Rolling => plan.rolling_restart(&mut random),
             Profile::Restarts => plan.restarts(&mut random),
@@ -299,10 +300,10 @@ impl Plan {
     }
 
     fn sequential_faults(&mut self, random: &mut SmallRng, network: bool) {
-        let mut at = WARMUP_PERIOD;
+        let mut at = WARMUP_END;
         let mut total = self.nodes.len();
         let mut left = Vec::new();
-        while at < self.faults_end - secs(8) {
+        while at < self.faults_end.saturating_sub(secs(8)) {
             let time = Duration::from_millis(random.random_range(500..9_000));
             let node = random.random_range(0..self.nodes.len());
             if left.contains(&node) {
@@ -339,9 +340,9 @@ impl Plan {
         let clock = random.random_range(95_000..600_000);
         let region = random.random_range(0..self.regions);
         let clock = if random.random_bool(0.7) { clock } else { -clock };
-        self.events.push((secs(9), Event::Join { region, clock }));
-        let mut at = WARMUP_PERIOD;
-        while at < self.faults_end - secs(10) {
+        self.events.push((Uptime::from_secs(9), Event::Join { region, clock }));
+        let mut at = WARMUP_END;
+        while at < self.faults_end.saturating_sub(secs(10)) {
             let time = Duration::from_millis(random.random_range(1_000..9_000));
             let region = random.random_range(0..self.regions);
             let nodes = (0..self.nodes.len()).filter(|node| self.nodes[*node].region == region);
@@ -358,7 +359,7 @@ impl Plan {
     fn bursts(&mut self, random: &mut SmallRng) {
         self.hint_bytes = 1 << 20;
         for _ in 0..random.random_range(2..5) {
-            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..10_000));
+            let at = WARMUP_END + Duration::from_millis(random.random_range(0..10_000));
             let region = random.random_range(0..self.regions);
             let peers = random.random_range(500..2_500);
             self.bursts.push(Burst { at, region, peers });
@@ -366,12 +367,12 @@ impl Plan {
             let time = random.random_range(300..800);
             self.events.push((at, Event::Stall { node, time: Duration::from_millis(time) }));
         }
-        (self.faults_end, self.end) = (secs(30), secs(30 + 14));
+        (self.faults_end, self.end) = (Uptime::from_secs(30), Uptime::from_secs(30 + 14));
     }
 
     fn storm(&mut self, random: &mut SmallRng) {
         for _ in 0..random.random_range(5..14) {
-            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
+            let at = WARMUP_END + Duration::from_millis(random.random_range(0..34_000));
             let time = Duration::from_millis(random.random_range(200..11_000));
             let node = random.random_range(0..self.nodes.len());
             let event = match random.random_range(0..10) {
@@ -397,7 +398,7 @@ impl Plan {
         while self.region_size(0) < 3 {
             self.nodes.push(NodeSpec { region: 0, clock: 0 });
         }
-        let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..2_000));
+        let at = WARMUP_END + Duration::from_millis(random.random_range(0..2_000));
         let home: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].region == 0).collect();
         let position = random.random_range(0..home.len());
         let neighbour = home[(position + random.random_range(1..home.len())) % home.len()];
@@ -405,7 +406,7 @@ impl Plan {
         let shortest = if random.random_bool(0.8) { sickness.symptom.demotion_period() } else { secs(1) };
         let time = shortest + Duration::from_millis(random.random_range(0..8_000));
         let during = at + time.mul_f64(random.random_range(0.0..0.9));
-        let rest = at + time - during;
+        let rest = (at + time).duration_since(during);
         let mut probation = PROBATION;
         self.faults_end = at + time;
         match random.random_range(0..12) {
@@ -440,7 +441,7 @@ impl Plan {
     fn sick_storm(&mut self, random: &mut SmallRng) {
         self.storm(random);
         for _ in 0..random.random_range(1..4) {
-            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
+            let at = WARMUP_END + Duration::from_millis(random.random_range(0..34_000));
             let time = Duration::from_millis(random.random_range(1_000..24_000));
             let sickness = Sickness::random(self.random_scope(random), random);
             self.events.push((at, Event::Sick { sickness, time }));
@@ -458,7 +459,7 @@ impl Plan {
 
     fn clocks(&mut self, random: &mut SmallRng) {
         for _ in 0..random.random_range(2..6) {
-            let at = WARMUP_PERIOD + Duration::from_millis(random.random_range(0..34_000));
+            let at = WARMUP_END + Duration::from_millis(random.random_range(0..34_000));
             let node = random.random_range(0..self.nodes.len());
             let time = Duration::from_millis(random.random_range(200..11_000));
             let event = match random.random_range(0..4) {
@@ -535,21 +536,21 @@ impl Plan {
     }
 
     /// Whether an [`Event::Slow`] is in effect at any point between two times.
-    pub fn has_slowdown(&self, from: Duration, to: Duration) -> bool {
+    pub fn has_slowdown(&self, from: Uptime, to: Uptime) -> bool {
         self.events
             .iter()
             .any(|&(at, event)| matches!(event, Event::Slow { time, .. } if at <= to && at + time >= from))
     }
 
     /// Whether an owner actor of a node fails between two times.
-    pub fn has_owner_failure(&self, node: usize, from: Duration, to: Duration) -> bool {
+    pub fn has_owner_failure(&self, node: usize, from: Uptime, to: Uptime) -> bool {
         self.events.iter().any(|&(at, event)| {
             matches!(event, Event::FailOwner { node: other, .. } if other == node) && (from..=to).contains(&at)
         })
     }
 
     /// Whether clock skew can affect stamps issued between two times.
-    pub fn has_skew(&self, from: Duration, to: Duration) -> bool {
+    pub fn has_skew(&self, from: Uptime, to: Uptime) -> bool {
         self.nodes.iter().any(|node| node.clock != 0)
             || self.events.iter().any(|&(at, event)| {
                 let Event::Clock { millis, time, .. } = event else { return false };
@@ -560,7 +561,7 @@ impl Plan {
     }
 
     /// Whether two clocks, each within [`MAX_SKEW`] of true time, are further apart than that between two times.
-    pub fn has_opposed_clocks(&self, from: Duration, to: Duration) -> bool {
+    pub fn has_opposed_clocks(&self, from: Uptime, to: Uptime) -> bool {
         let offsets = self.events.iter().filter_map(|&(at, event)| match event {
             Event::Clock { node, millis, time } if at <= to && at + time >= from => Some((node, millis)),
             _ => None,
@@ -570,7 +571,7 @@ impl Plan {
     }
 
     /// Whether skew beyond [`MAX_SKEW`] can affect records between two times. Such records remain for up to a TTL.
-    pub fn has_excess_skew(&self, from: Duration, to: Duration) -> bool {
+    pub fn has_excess_skew(&self, from: Uptime, to: Uptime) -> bool {
         self.profile == Profile::Clocks && self.has_skew(from.saturating_sub(secs(TTL.into())), to)
     }
 }

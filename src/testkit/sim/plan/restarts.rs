@@ -5,8 +5,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
+use tidings_common::clock::Uptime;
 
-use super::{Event, NodeSpec, Plan, Profile, Seeds, WARMUP_PERIOD, secs};
+use super::{Event, NodeSpec, Plan, Profile, Seeds, WARMUP_END, secs};
 use crate::sim::sickness::{Scope, Sickness};
 
 const MAX_NODES: usize = 5;
@@ -23,15 +24,15 @@ impl Plan {
         order.shuffle(random);
         for node in order {
             let down = Duration::from_millis(random.random_range(0..1_500));
-            self.events.push((WARMUP_PERIOD, Event::Stop { node, down }));
+            self.events.push((WARMUP_END, Event::Stop { node, down }));
         }
     }
 
     pub(super) fn restarts(&mut self, random: &mut SmallRng) {
         self.small_cluster(random, 1);
         let mut total = self.nodes.len();
-        let mut at = WARMUP_PERIOD;
-        while at < self.faults_end - secs(5) {
+        let mut at = WARMUP_END;
+        while at < self.faults_end.saturating_sub(secs(5)) {
             let node = random.random_range(0..total);
             match random.random_range(0..10) {
                 0 if total < MAX_NODES => {
@@ -69,12 +70,12 @@ impl Plan {
         self.disks = (0..MAX_NODES).filter(|_| random.random_bool(share_with_disk)).collect();
         self.seeds = if random.random_bool(0.4) { Seeds::FirstOnly } else { Seeds::FirstThree };
         // The first announces are still alive at the end.
-        self.faults_end = secs(45);
-        self.end = secs(90);
+        self.faults_end = Uptime::from_secs(45);
+        self.end = Uptime::from_secs(90);
     }
 
     fn add_fault(&mut self, random: &mut SmallRng) {
-        let at = random.random_range(WARMUP_PERIOD..self.faults_end - secs(3));
+        let at = Uptime::ZERO + random.random_range(WARMUP_END.since_start()..self.faults_end.since_start() - secs(3));
         let time = Duration::from_millis(random.random_range(500..12_000));
         let node = random.random_range(0..self.nodes.len());
         match random.random_range(0..6) {
@@ -87,7 +88,7 @@ impl Plan {
     }
 
     /// Pauses all nodes again and again for three seconds, each at its own times.
-    fn starve(&mut self, random: &mut SmallRng, from: Duration) {
+    fn starve(&mut self, random: &mut SmallRng, from: Uptime) {
         for node in 0..self.nodes.len() {
             for second in 0..3 {
                 let at = from + secs(second) + Duration::from_millis(random.random_range(0..300));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
+use tidings_common::clock::Uptime;
 
 use super::socket::{Connectivity, Socket, Software, address};
 use crate::sim::World;
@@ -62,7 +63,7 @@ struct Browser {
     announced: BTreeSet<String>,
     connectivity: Connectivity,
     /// When it acts next, or returns if it is offline.
-    wakes_at: Duration,
+    wakes_at: Uptime,
 }
 
 impl Browsers {
@@ -100,7 +101,7 @@ impl Browsers {
 }
 
 impl Shared {
-    fn after(&mut self, millis: std::ops::Range<u64>) -> Duration {
+    fn after(&mut self, millis: std::ops::Range<u64>) -> Uptime {
         self.world.now() + Duration::from_millis(self.random.random_range(millis))
     }
 

@@ -4,12 +4,13 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use turmoil::Sim;
 
 use super::socket::{Socket, Software, address};
 use crate::sim::World;
 use crate::sim::chaos::Chaos;
-use crate::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_PERIOD};
+use crate::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_END};
 use crate::sim::run::{STEP, hosts};
 use crate::sim::wan::Path;
 
@@ -38,15 +39,15 @@ impl Script {
             local_latency: STEP,
             wan: Path::ideal(LATENCY),
             clients: 0,
-            faults_end: Duration::MAX,
+            faults_end: Uptime::MAX,
             ..Plan::of(1, Profile::Steady)
         });
         let mut script = Self { sim: hosts(&world), chaos: Chaos::new(&world), world, sockets: Vec::new() };
-        script.advance(WARMUP_PERIOD);
+        script.advance(WARMUP_END.since_start());
         script
     }
 
-    pub fn now(&self) -> Duration {
+    pub fn now(&self) -> Uptime {
         self.world.now()
     }
 
@@ -79,7 +80,7 @@ impl Script {
         self.advance_to(self.now() + time);
     }
 
-    pub fn advance_to(&mut self, time: Duration) {
+    pub fn advance_to(&mut self, time: Uptime) {
         assert!(time >= self.now(), "{time:?} has passed");
         while self.now() < time {
             self.step();
@@ -101,7 +102,7 @@ impl Script {
     fn step(&mut self) {
         self.chaos.step(&mut self.sim);
         self.sim.step().expect("no host fails");
-        *self.world.time.lock() = self.sim.elapsed();
+        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
         for socket in &mut self.sockets {
             socket.exchange(&self.world);
         }

@@ -2,10 +2,10 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use serde_json::Value;
+use tidings_common::clock::Uptime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
@@ -45,7 +45,7 @@ pub struct Socket {
     pub node: usize,
     pub connectivity: Connectivity,
     /// With the time of arrival. An offline client has them too, so that tests see what the tracker sends in vain.
-    pub frames: Vec<(Duration, Frame)>,
+    pub frames: Vec<(Uptime, Frame)>,
     /// `None` after the end.
     stream: Option<WebSocket<Pipe>>,
     /// The response to the upgrade, as far as it has arrived.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, AbortRegistration};
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_protocol::Host;
 use tidings_telemetry::outcome::{Action, Reason};
@@ -71,7 +72,7 @@ struct Entry {
     transport: Transport,
     bytes: usize,
     /// Updated lazily, so the real last use may be later.
-    used: Duration,
+    used: Uptime,
 }
 
 /// Whom a connection is charged to.
@@ -272,8 +273,8 @@ impl Connections {
         Some((holdings.largest_connection(prefix, resource)?, reason))
     }
 
-    fn last_use(&self, connection: &Connection) -> Duration {
-        connection.activity.last().duration_since(self.created)
+    fn last_use(&self, connection: &Connection) -> Uptime {
+        Uptime::ZERO + connection.activity.last().duration_since(self.created)
     }
 
     fn close(&self, entry: &Entry, reason: Reason) {

@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::Host;
 
 /// The parent of all prefixes.
@@ -35,17 +35,17 @@ struct Level {
 }
 
 /// A parent, the amount and last use of a child, and that child.
-type Rank = (u64, Reverse<usize>, Duration, u64);
+type Rank = (u64, Reverse<usize>, Uptime, u64);
 
 #[derive(Clone, Copy, Default)]
 struct Consumer {
     usage: Usage,
-    used: Duration,
+    used: Uptime,
 }
 
 impl Holdings {
     /// Adds a connection that holds `bytes`, and was last used at the time `used`.
-    pub(super) fn add(&mut self, host: Host, connection: u64, bytes: usize, used: Duration) {
+    pub(super) fn add(&mut self, host: Host, connection: u64, bytes: usize, used: Uptime) {
         let add = |[descriptors, memory]: Usage| [descriptors + 1, memory + bytes];
         self.update(host, connection, add, used);
     }
@@ -53,7 +53,7 @@ impl Holdings {
     /// Removes a connection that holds `bytes`.
     pub(super) fn remove(&mut self, host: Host, connection: u64, bytes: usize) {
         let subtract = |[descriptors, memory]: Usage| [descriptors - 1, memory - bytes];
-        self.update(host, connection, subtract, Duration::ZERO);
+        self.update(host, connection, subtract, Uptime::ZERO);
     }
 
     pub(super) fn total(&self, resource: Resource) -> usize {
@@ -73,7 +73,7 @@ impl Holdings {
         self.levels[2].largest(self.levels[1].largest(prefix, resource)?, resource)
     }
 
-    fn update(&mut self, host: Host, connection: u64, change: impl Fn(Usage) -> Usage, used: Duration) {
+    fn update(&mut self, host: Host, connection: u64, change: impl Fn(Usage) -> Usage, used: Uptime) {
         self.total = change(self.total);
         let path = [(ROOT, host.prefix), (host.prefix, host.id), (host.id, connection)];
         for (level, key) in self.levels.iter_mut().zip(path) {
@@ -103,7 +103,7 @@ impl Level {
     }
 
     fn largest(&self, parent: u64, resource: Resource) -> Option<u64> {
-        let first = self.ranks[resource as usize].range((parent, Reverse(usize::MAX), Duration::ZERO, 0)..).next();
+        let first = self.ranks[resource as usize].range((parent, Reverse(usize::MAX), Uptime::ZERO, 0)..).next();
         first.filter(|rank| rank.0 == parent).map(|rank| rank.3)
     }
 }

@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::pin::Pin;
 
 use socket2::{SockAddr, Socket};
+use tidings_common::clock::Uptime;
 use tidings_common::coalescing::Coalescing;
 use tokio::io::DuplexStream;
 use tokio::net::{UnixListener, UnixStream};
@@ -79,7 +80,7 @@ impl DeferredListener {
     }
 
     fn end_batch(&mut self) {
-        self.coalescing.record(self.accepted, true, self.created.elapsed());
+        self.coalescing.record(self.accepted, true, Uptime::ZERO + self.created.elapsed());
         self.accepted = 0;
         if let Some(pause) = self.coalescing.pause() {
             self.acceptor.unregister();

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::faults;
 use tidings_protocol::Host;
 use tokio::sync::{Notify, oneshot};
@@ -52,7 +52,7 @@ struct Ring<Q> {
 /// A running turn, which ends on drop.
 struct Turn<'a> {
     turns: &'a Turns,
-    began: Duration,
+    began: Uptime,
 }
 
 /// A place in the queue. If it is dropped after its turn was granted, that turn ends.
@@ -174,7 +174,7 @@ impl<Q: Default> Ring<Q> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.turns.end(self.turns.clock.uptime().saturating_sub(self.began));
+        self.turns.end(self.turns.clock.uptime().duration_since(self.began));
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
 
     impl Clock for Work {
         fn now(&self) -> Now {
-            Now { uptime: Duration::from_micros(self.0.load(Relaxed)), wall_millis: 0 }
+            Now { uptime: Uptime::ZERO + Duration::from_micros(self.0.load(Relaxed)), wall_millis: 0 }
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::answered_by::AnsweredBy;
 use tidings_protocol::{ExternalAddrs, Family};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -47,9 +47,9 @@ impl UdpContext {
         self.outcomes.count(Transport::Udp, family, action, reason, datagrams);
     }
 
-    /// Records a datagram from `ip` that is dropped before it reaches a handler. `now` is an uptime.
+    /// Records a datagram from `ip` that is dropped before it reaches a handler.
     #[cold]
-    pub(super) fn discard(&self, ip: IpAddr, reason: Reason, now: Duration) {
+    pub(super) fn discard(&self, ip: IpAddr, reason: Reason, now: Uptime) {
         self.outcomes.refuse(&Request::other(Action::Other, Caller::udp(ip), now), reason, TraceSlot::Unsampled);
     }
 }

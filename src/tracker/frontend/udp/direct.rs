@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
 use tidings_common::task::BoxFuture;
 use tidings_protocol::{Family, Source, udp};
@@ -196,12 +196,12 @@ impl UdpFrontend {
     }
 
     /// Leaves the socket alone for a moment if requests are frequent. It was empty at the uptime `drained_at`.
-    async fn let_datagrams_gather(&mut self, drained_at: Duration) {
+    async fn let_datagrams_gather(&mut self, drained_at: Uptime) {
         let Some(pause) = self.coalescing.pause() else { return };
         // Otherwise each datagram would still wake the thread.
         self.polled.unregister();
         // The pause began with the batch. tokio sleeps for whole milliseconds, and one more than it is asked to.
-        let elapsed = self.context.clock.uptime().saturating_sub(drained_at);
+        let elapsed = self.context.clock.uptime().duration_since(drained_at);
         let left = pause.saturating_sub(elapsed);
         let millis = left.div_duration_f64(MIN_PAUSE).round() as u32;
         sleep(MIN_PAUSE * millis.saturating_sub(1)).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::answered_by::{AnsweredBy, WHICH_NODE};
 use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
@@ -31,7 +31,7 @@ pub(super) struct Handler<'a> {
     gate: Gate<'a>,
     now: Now,
     /// The uptime at which the datagrams arrived.
-    received: Duration,
+    received: Uptime,
     /// Excludes any proxy header.
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.

@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 use crate::net::bind::{Intake, UDP_RECEIVE_BUFFER};
 
 /// A shorter delay is no sign of overload.
@@ -32,21 +34,21 @@ pub(super) enum Overload {
     /// The present interval began with a datagram that `arrived` at this uptime and `waited` this long. The delay has not
     /// fallen in the last `intervals`.
     Suspected {
-        arrived: Duration,
+        arrived: Uptime,
         waited: Duration,
         intervals: u32,
     },
     /// The receive buffer was `resized`, and the `last_late` datagram was read, at these uptimes.
     Shedding {
         intake: Intake,
-        resized: Duration,
-        last_late: Duration,
+        resized: Uptime,
+        last_late: Uptime,
     },
 }
 
 impl Overload {
     /// Notes that the datagram that is read at the uptime `now` has waited for `delay`.
-    pub(super) fn observe(&mut self, delay: Duration, now: Duration) {
+    pub(super) fn observe(&mut self, delay: Duration, now: Uptime) {
         let arrival = now.saturating_sub(delay);
         let suspected = |intervals| Self::Suspected { arrived: arrival, waited: delay, intervals };
         *self = match *self {
@@ -65,7 +67,7 @@ impl Overload {
             Self::Suspected { arrived, .. } if arrival < arrived + INTERVAL => return,
             Self::Suspected { waited, .. } if delay + MIN_FALL < waited => suspected(0),
             Self::Suspected { intervals, .. } if intervals + 1 < STANDING_INTERVALS => suspected(intervals + 1),
-            Self::Suspected { .. } => Self::Shedding { intake: Intake::FULL, resized: Duration::ZERO, last_late: now },
+            Self::Suspected { .. } => Self::Shedding { intake: Intake::FULL, resized: Uptime::ZERO, last_late: now },
         };
     }
 
@@ -90,7 +92,7 @@ mod tests {
     fn sheds_from(delay: impl Fn(u64) -> u64) -> Option<u64> {
         let mut overload = Overload::None;
         (0..20_000).step_by(10).find(|&arrival| {
-            overload.observe(Duration::from_millis(delay(arrival)), Duration::from_millis(arrival + delay(arrival)));
+            overload.observe(Duration::from_millis(delay(arrival)), Uptime::from_millis(arrival + delay(arrival)));
             matches!(overload, Overload::Shedding { .. })
         })
     }
@@ -106,12 +108,12 @@ mod tests {
         let delay = |overload: Overload| Duration::from_micros(overload.intake().buffer as u64);
         let mut overload = Overload::None;
         for millis in 10_000..20_000 {
-            overload.observe(delay(overload), Duration::from_millis(millis));
+            overload.observe(delay(overload), Uptime::from_millis(millis));
         }
         assert!(delay(overload).abs_diff(TARGET) < Duration::from_millis(1) && overload.intake().halves_connects);
-        overload.observe(Duration::ZERO, Duration::from_secs(20));
+        overload.observe(Duration::ZERO, Uptime::from_secs(20));
         assert!(!overload.intake().halves_connects);
-        overload.observe(Duration::ZERO, Duration::from_secs(22));
+        overload.observe(Duration::ZERO, Uptime::from_secs(22));
         assert_eq!(overload.intake(), Intake::FULL);
     }
 

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
+use tidings_common::clock::Uptime;
 use tidings_protocol::udp::{self, ANNOUNCE_REQUEST_LEN, Request};
 
 use crate::net::Sampling;
@@ -54,13 +55,13 @@ impl Repeats {
     }
 
     /// Counts datagrams that were received at the uptime `now`.
-    pub(super) fn count(&mut self, datagrams: usize, now: Duration) {
+    pub(super) fn count(&mut self, datagrams: usize, now: Uptime) {
         self.sampling.count(datagrams, now);
     }
 
     /// Notes a connect or an announce that gets a reply. If it is a repetition, returns how many it stands for.
     #[inline]
-    pub(super) fn check(&mut self, datagram: &[u8], source: SocketAddr, now: Duration) -> Option<u64> {
+    pub(super) fn check(&mut self, datagram: &[u8], source: SocketAddr, now: Uptime) -> Option<u64> {
         if datagram.len() > ANNOUNCE_REQUEST_LEN
             && let Some(weight) = self.check_restart(datagram, source, now)
         {
@@ -75,7 +76,7 @@ impl Repeats {
 
     /// libtorrent, which alone sends its URL (BEP 41), announces `started` until it gets a reply.
     #[inline]
-    fn check_restart(&mut self, datagram: &[u8], source: SocketAddr, now: Duration) -> Option<u64> {
+    fn check_restart(&mut self, datagram: &[u8], source: SocketAddr, now: Uptime) -> Option<u64> {
         let event = *datagram.get(EVENT_OFFSET)?;
         if !matches!(event, STARTED | STOPPED) {
             return None;
@@ -99,9 +100,9 @@ impl Repeats {
     }
 
     /// Notes a request that is in the sample. Returns whether it is a repetition.
-    fn note(&mut self, hash: u64, min_delay: Duration, now: Duration) -> bool {
+    fn note(&mut self, hash: u64, min_delay: Duration, now: Uptime) -> bool {
         let slot = self.slot(hash);
-        let seen = now.as_millis() as u32;
+        let seen = now.since_start().as_millis() as u32;
         let delay = Duration::from_millis(seen.wrapping_sub(slot.seen).into());
         if slot.hash != hash || delay > MAX_DELAY {
             *slot = Slot { hash, seen, repeats: 0 };
@@ -140,7 +141,7 @@ mod tests {
             let mut repeats = Repeats::new();
             let mut found = 0;
             for second in 0..100u32 {
-                let now = Duration::from_secs(second.into());
+                let now = Uptime::from_secs(second.into());
                 // Every fourth request is repeated after 5 s.
                 let lost = (second.saturating_sub(5) * rate..second.saturating_sub(4) * rate).step_by(4);
                 for transaction in (second * rate..(second + 1) * rate).chain(lost) {
@@ -158,7 +159,7 @@ mod tests {
         let count = |period: u64| {
             let mut repeats = Repeats::new();
             let datagram = announce(1, STARTED, &[]);
-            (1..100).filter_map(|round| repeats.check(&datagram, SOURCE, Duration::from_millis(round * period))).count()
+            (1..100).filter_map(|round| repeats.check(&datagram, SOURCE, Uptime::from_millis(round * period))).count()
         };
         assert_eq!([100, 1000, 60_000].map(count), [0, usize::from(MAX_REPEATS), 0]);
     }
@@ -167,7 +168,7 @@ mod tests {
     fn libtorrent_repeats_its_start_in_a_new_transaction() {
         let mut repeats = Repeats::new();
         let mut send = |second: u32, event, options: &[u8]| {
-            repeats.check_restart(&announce(second, event, options), SOURCE, Duration::from_secs(second.into()))
+            repeats.check_restart(&announce(second, event, options), SOURCE, Uptime::from_secs(second.into()))
         };
         let url = b"\x02\x09/announce";
         assert_eq!([send(0, STARTED, url), send(30, STARTED, url)], [None, Some(1)]);

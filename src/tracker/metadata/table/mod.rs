@@ -7,10 +7,10 @@ mod withdrawals;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::clock::Uptime;
 use tokio::sync::watch;
 
 use self::repair::Loss;
@@ -85,7 +85,7 @@ struct LogSummary {
     /// XOR of the hashes of the live rows and the tombstones.
     row_hashes: u64,
     /// Uptime of the last compaction.
-    compacted_at: Duration,
+    compacted_at: Uptime,
     /// While it is set, `seen` covers changes that the table lacks.
     loss: Option<Loss>,
 }

@@ -222,7 +222,7 @@ impl<S: Schema> Replica for Table<S> {
         let log = &self.snapshot().log;
         // Waiting until half of the log is garbage keeps the amortized cost of a write constant.
         let needed = log.live_rows + log.tombstones;
-        let is_overdue = self.shared.clock.uptime().saturating_sub(log.compacted_at) >= MAX_COMPACTION_INTERVAL;
+        let is_overdue = self.shared.clock.uptime().duration_since(log.compacted_at) >= MAX_COMPACTION_INTERVAL;
         // Compaction holds all keys in memory, which a few deletions in a large table do not justify.
         let is_worthwhile = log.stored_rows > needed + needed / 16;
         log.stored_rows >= needed + needed.max(MIN_GARBAGE_ROWS) || (is_overdue && is_worthwhile)

@@ -60,7 +60,7 @@ fn reports_how_long_a_datagram_has_waited() {
     let mut receiver = BatchReceiver::new(16, 80);
     assert_eq!(receiver.receive(server.as_fd()).unwrap(), 2);
     let [first, second] = [0, 1].map(|at| receiver.waited(at));
-    assert!(second >= WAIT && first >= second + WAIT && first <= start.uptime(), "{first:?}, {second:?}");
+    assert!(second >= WAIT && first >= second + WAIT && first <= start.uptime().since_start(), "{first:?}, {second:?}");
     assert!(receiver.local(0).is_some(), "the timestamp hides the destination address");
 }
 

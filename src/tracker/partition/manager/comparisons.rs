@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
+use tidings_common::clock::Uptime;
 use tidings_swarm::Partition;
 
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
@@ -59,7 +60,7 @@ pub(crate) struct Comparisons {
     /// Subset of `nodes` that dropped deltas for this node.
     dropped: BTreeSet<NodeId>,
     /// Comparisons that become urgent at the given uptime.
-    postponed: BTreeMap<(Partition, NodeId), Duration>,
+    postponed: BTreeMap<(Partition, NodeId), Uptime>,
     /// Partitions to be compared with a node as soon as possible.
     urgent: BTreeSet<(Partition, NodeId)>,
     /// Urgent comparisons blocked on a live but unreachable node.
@@ -71,13 +72,13 @@ pub(crate) struct Comparisons {
     /// Running regular comparisons with another region.
     running_cross_region: BTreeSet<Partition>,
     /// The uptime until which regular comparisons with a node are skipped.
-    skipped_until: BTreeMap<NodeId, Duration>,
+    skipped_until: BTreeMap<NodeId, Uptime>,
     /// A comparison may have fetched records from another region that the rest of this region is missing.
     compared_cross_region: bool,
     /// A comparison found records that its partner is missing.
     is_ahead: bool,
     /// Uptime at which `is_ahead` last triggered comparison requests.
-    requested: Option<Duration>,
+    requested: Option<Uptime>,
     regular: RoundRobin,
 }
 
@@ -85,15 +86,15 @@ pub(crate) struct Comparisons {
 /// own comparison without delaying the pending one.
 #[derive(Clone, Copy)]
 struct NodeSchedule {
-    next: Duration,
-    last: Duration,
+    next: Uptime,
+    last: Uptime,
 }
 
 #[derive(Default)]
 struct RoundRobin {
     /// Next partition to compare.
     partition: Partition,
-    due: Duration,
+    due: Uptime,
     /// Completed cycles over all held partitions.
     rounds: usize,
 }
@@ -103,31 +104,31 @@ impl Comparisons {
     ///
     /// `node` may have accepted announces for partitions it does not hold while their holders were unreachable. Such
     /// partitions are compared with another holder, which was sent the same deltas.
-    pub(crate) fn changes_dropped(&mut self, node: NodeId, now: Duration) {
+    pub(crate) fn changes_dropped(&mut self, node: NodeId, now: Uptime) {
         self.dropped.insert(node.clone());
         self.schedule_node(node, now + GAP_DELAY);
     }
 
     /// Schedules a full comparison with a reconnected node.
-    pub(crate) fn node_reconnected(&mut self, node: NodeId, now: Duration) {
+    pub(crate) fn node_reconnected(&mut self, node: NodeId, now: Uptime) {
         // The first comparison repairs quickly; the second covers records still within the digest lag.
         self.schedule_node(node.clone(), now + RECONNECT_DELAY);
         self.schedule_node(node, now + GAP_DELAY);
     }
 
-    fn schedule_node(&mut self, node: NodeId, at: Duration) {
+    fn schedule_node(&mut self, node: NodeId, at: Uptime) {
         let schedule = self.nodes.entry(node).or_insert(NodeSchedule { next: at, last: at });
         schedule.next = schedule.next.min(at);
         schedule.last = schedule.last.max(at);
     }
 
     /// Schedules a comparison with `node` of a partition whose holder in some region has died.
-    pub(crate) fn holder_died(&mut self, partition: Partition, node: NodeId, now: Duration) {
+    pub(crate) fn holder_died(&mut self, partition: Partition, node: NodeId, now: Uptime) {
         self.postponed.insert((partition, node), now + FAILOVER_DELAY);
     }
 
     /// Records the end of a comparison. An urgent comparison is retried if it failed.
-    pub(crate) fn finished(&mut self, partition: Partition, pulled: Result<&PullReport, &PullError>, now: Duration) {
+    pub(crate) fn finished(&mut self, partition: Partition, pulled: Result<&PullReport, &PullError>, now: Uptime) {
         self.running.remove(&partition);
         self.is_ahead |= pulled.is_ok_and(|pulled| pulled.is_ahead);
         let found = pulled.is_ok_and(|pulled| pulled.merged.changed > 0);
@@ -160,8 +161,8 @@ impl Comparisons {
     /// Returns whether other nodes should compare with this node because it is ahead of them.
     ///
     /// Rate-limited to once per [`COMPARISON_INTERVAL`], since a node at its storage limit never catches up.
-    pub(crate) fn take_is_ahead(&mut self, now: Duration) -> bool {
-        let due = self.is_ahead && self.requested.is_none_or(|at| now.saturating_sub(at) >= COMPARISON_INTERVAL);
+    pub(crate) fn take_is_ahead(&mut self, now: Uptime) -> bool {
+        let due = self.is_ahead && self.requested.is_none_or(|at| now.duration_since(at) >= COMPARISON_INTERVAL);
         if due {
             self.is_ahead = false;
             self.requested = Some(now);
@@ -180,7 +181,7 @@ impl Comparisons {
         routes: &Routes,
         held: &PartitionSet,
         records: usize,
-        now: Duration,
+        now: Uptime,
     ) -> Vec<(Partition, PullKind, Arc<Link>)> {
         let mut started = Vec::new();
         self.collect_urgent(routes, held, now);
@@ -190,7 +191,7 @@ impl Comparisons {
     }
 
     /// Moves due comparisons into `urgent`.
-    fn collect_urgent(&mut self, routes: &Routes, held: &PartitionSet, now: Duration) {
+    fn collect_urgent(&mut self, routes: &Routes, held: &PartitionSet, now: Uptime) {
         let due = self.nodes.iter().filter(|(_, schedule)| schedule.next <= now);
         let due: Vec<_> = due.map(|(node, schedule)| (node.clone(), schedule.last)).collect();
         for (node, last) in due {
@@ -241,7 +242,7 @@ impl Comparisons {
         routes: &Routes,
         held: &PartitionSet,
         records: usize,
-        now: Duration,
+        now: Uptime,
         started: &mut Vec<(Partition, PullKind, Arc<Link>)>,
     ) {
         self.skipped_until.retain(|_, until| *until > now);
@@ -319,16 +320,16 @@ mod tests {
     /// Returns the comparisons that "eu-1", holding only partition 1, starts at `second`.
     fn start(comparisons: &mut Comparisons, view: &View, second: u64) -> Vec<Partition> {
         let held = [Partition(1)].into_iter().collect();
-        let started = comparisons.start_due(&view.routes(), &held, 0, Duration::from_secs(second));
+        let started = comparisons.start_due(&view.routes(), &held, 0, Uptime::from_secs(second));
         started.into_iter().map(|(partition, ..)| partition).collect()
     }
 
     #[tokio::test]
     async fn urgent_comparison_waits_for_unreachable_node() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
-        view.refresh(Duration::ZERO);
+        view.refresh(Uptime::ZERO);
         let mut comparisons = Comparisons::default();
-        comparisons.holder_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.holder_died(Partition(1), "eu-2".into(), Uptime::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         view.connect().await;
         assert_eq!(start(&mut comparisons, &view, 4), [Partition(1)]);
@@ -337,27 +338,27 @@ mod tests {
     #[tokio::test]
     async fn futile_transfer_pauses_regular_comparisons() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
-        view.refresh(Duration::ZERO);
+        view.refresh(Uptime::ZERO);
         view.connect().await;
         let mut comparisons = Comparisons::default();
         assert_eq!(start(&mut comparisons, &view, 0), [Partition(1)]);
         let futile = PullReport { bytes: 200_000, ..PullReport::default() };
-        comparisons.finished(Partition(1), Ok(&futile), Duration::ZERO);
+        comparisons.finished(Partition(1), Ok(&futile), Uptime::ZERO);
         assert_eq!([45, 90, 135].map(|second| start(&mut comparisons, &view, second).len()), [0, 0, 1]);
     }
 
     #[tokio::test]
     async fn reconnected_node_is_compared_twice_before_its_regular_turn() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
-        view.refresh(Duration::ZERO);
+        view.refresh(Uptime::ZERO);
         view.connect().await;
         let mut comparisons = Comparisons::default();
-        comparisons.regular.due = COMPARISON_INTERVAL;
-        comparisons.node_reconnected("eu-2".into(), Duration::ZERO);
+        comparisons.regular.due = Uptime::ZERO + COMPARISON_INTERVAL;
+        comparisons.node_reconnected("eu-2".into(), Uptime::ZERO);
         let mut compared_at = Vec::new();
         for second in 0..30 {
             for partition in start(&mut comparisons, &view, second) {
-                comparisons.finished(partition, Ok(&PullReport::default()), Duration::from_secs(second));
+                comparisons.finished(partition, Ok(&PullReport::default()), Uptime::from_secs(second));
                 compared_at.push(second);
             }
         }
@@ -367,10 +368,10 @@ mod tests {
     #[tokio::test]
     async fn skips_comparison_with_former_holder() {
         let mut view = View::new([member("eu-1"), newcomer("eu-2")]).await;
-        view.refresh(Duration::ZERO);
+        view.refresh(Uptime::ZERO);
         view.connect().await;
         let mut comparisons = Comparisons::default();
-        comparisons.holder_died(Partition(1), "eu-2".into(), Duration::ZERO);
+        comparisons.holder_died(Partition(1), "eu-2".into(), Uptime::ZERO);
         assert!(start(&mut comparisons, &view, 3).is_empty());
         assert_eq!(comparisons.waiting(), 0);
     }
@@ -380,12 +381,12 @@ mod tests {
         let mut comparisons = Comparisons::default();
         let more = PullReport { is_ahead: true, ..PullReport::default() };
         let requests = (0..450u64).filter(|tenth| {
-            let now = Duration::from_millis(100 * tenth) + COMPARISON_INTERVAL;
+            let now = Uptime::from_millis(100 * tenth) + COMPARISON_INTERVAL;
             comparisons.running.insert(Partition(1));
             comparisons.finished(Partition(1), Ok(&more), now);
             comparisons.take_is_ahead(now)
         });
         assert_eq!(requests.count(), 1, "expected one request per interval");
-        assert!(comparisons.take_is_ahead(3 * COMPARISON_INTERVAL), "the request must stay pending");
+        assert!(comparisons.take_is_ahead(Uptime::ZERO + 3 * COMPARISON_INTERVAL), "the request must stay pending");
     }
 }

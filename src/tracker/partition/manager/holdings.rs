@@ -20,6 +20,7 @@ use std::time::Duration;
 use tidings_api::Transfer;
 use tidings_cluster::link::Link;
 use tidings_cluster::{NodeId, NodeIndex, PartitionSet, RoutingTable};
+use tidings_common::clock::Uptime;
 use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
@@ -49,7 +50,7 @@ pub(crate) struct Holdings {
 }
 
 struct RunningPull {
-    began: Duration,
+    began: Uptime,
     from: NodeId,
     /// The owner has failed, and with it the records pulled so far.
     lost: bool,
@@ -57,7 +58,7 @@ struct RunningPull {
 
 struct Retry {
     attempts: u32,
-    at: Duration,
+    at: Uptime,
 }
 
 #[derive(Default)]
@@ -92,11 +93,11 @@ impl Holdings {
         foreign.filter(|partition| unconfirmed.contains(*partition) || self.handovers.contains(partition)).count()
     }
 
-    pub(crate) fn transfers(&self, now: Duration) -> Vec<Transfer> {
+    pub(crate) fn transfers(&self, now: Uptime) -> Vec<Transfer> {
         let transfer = |(partition, pull): (&Partition, &RunningPull)| Transfer {
             partition: partition.0,
             from: pull.from.to_string(),
-            elapsed_seconds: now.saturating_sub(pull.began).as_secs_f64(),
+            elapsed_seconds: now.duration_since(pull.began).as_secs_f64(),
         };
         self.pulls.iter().map(transfer).collect()
     }
@@ -123,7 +124,7 @@ impl Holdings {
     }
 
     /// Whether a pull or a handover of a partition is running, or must wait before the next attempt.
-    fn is_busy(&self, partition: Partition, now: Duration) -> bool {
+    fn is_busy(&self, partition: Partition, now: Uptime) -> bool {
         self.pulls.contains_key(&partition)
             || self.handovers.contains(&partition)
             || self.retries.get(&partition).is_some_and(|retry| now < retry.at)
@@ -146,7 +147,7 @@ impl Holdings {
     /// Returns the pulls to start for missing partitions, each with the link to its source.
     ///
     /// A partition with no other holder is held immediately if the membership is `settled`.
-    pub(crate) fn start_pulls(&mut self, routes: &Routes, settled: bool, now: Duration) -> Vec<(Partition, Arc<Link>)> {
+    pub(crate) fn start_pulls(&mut self, routes: &Routes, settled: bool, now: Uptime) -> Vec<(Partition, Arc<Link>)> {
         let table = &routes.table;
         let mut started = Vec::new();
         for partition in self.missing(table) {
@@ -205,7 +206,7 @@ impl Holdings {
     }
 
     /// Records the result of a pull; `None` if it failed.
-    pub(crate) fn pull_ended(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Duration) {
+    pub(crate) fn pull_ended(&mut self, partition: Partition, pulled: Option<&PullReport>, now: Uptime) {
         let Some(pull) = self.pulls.remove(&partition) else { return };
         let attempts = self.retries.remove(&partition).map_or(0, |retry| retry.attempts) + 1;
         match pulled {
@@ -256,7 +257,7 @@ impl Holdings {
         &mut self,
         routes: &Routes,
         unconfirmed: &Unconfirmed,
-        now: Duration,
+        now: Uptime,
     ) -> Vec<(Partition, Vec<Arc<Link>>)> {
         let table = &routes.table;
         let mut started = Vec::new();
@@ -280,7 +281,7 @@ impl Holdings {
         started
     }
 
-    pub(crate) fn handover_ended(&mut self, partition: Partition, now: Duration) {
+    pub(crate) fn handover_ended(&mut self, partition: Partition, now: Uptime) {
         self.handovers.remove(&partition);
         self.retries.insert(partition, Retry { attempts: 0, at: now + RETRY_DELAY });
     }
@@ -335,14 +336,14 @@ mod tests {
     #[tokio::test]
     async fn handover_waits_for_a_link_and_repeats_for_new_records() {
         let mut view = View::new(["eu-1", "eu-2", "eu-3"].map(member)).await;
-        view.refresh(Duration::ZERO);
+        view.refresh(Uptime::ZERO);
         let unconfirmed = Unconfirmed::new(PARTITIONS);
         let mut holdings = everything();
-        assert!(holdings.start_handovers(&view.routes(), &unconfirmed, Duration::ZERO).is_empty());
+        assert!(holdings.start_handovers(&view.routes(), &unconfirmed, Uptime::ZERO).is_empty());
 
         view.connect().await;
         let mut run_handovers = |second| {
-            let now = Duration::from_secs(second);
+            let now = Uptime::from_secs(second);
             let started = holdings.start_handovers(&view.routes(), &unconfirmed, now);
             let started: Vec<_> = started.into_iter().map(|(partition, _)| partition).collect();
             for partition in &started {
@@ -363,7 +364,7 @@ mod tests {
         for (incarnation, yields) in [(1, true), (3, false)] {
             let mut holdings = Holdings::new(PARTITIONS);
             let me = Member { incarnation: 2, ..newcomer("eu-1") };
-            holdings.start_pulls(&Routes::new(table("eu-1", [me.clone()]), vec![None]), true, Duration::ZERO);
+            holdings.start_pulls(&Routes::new(table("eu-1", [me.clone()]), vec![None]), true, Uptime::ZERO);
             assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
             holdings.yield_to_older_holders(&table("eu-1", [me, Member { incarnation, ..member("eu-2") }]));
             assert_eq!(holdings.held.is_empty(), yields);
@@ -374,11 +375,11 @@ mod tests {
     fn pull_is_repeated_if_its_owner_failed() {
         let mut holdings = Holdings::new(PARTITIONS);
         let partitions = [Partition(0), Partition(1)];
-        let running = || RunningPull { began: Duration::ZERO, from: "eu-2".into(), lost: false };
+        let running = || RunningPull { began: Uptime::ZERO, from: "eu-2".into(), lost: false };
         holdings.pulls.extend(partitions.map(|partition| (partition, running())));
         holdings.lose(|partition| partition == Partition(1));
         for partition in partitions {
-            holdings.pull_ended(partition, Some(&PullReport::default()), Duration::ZERO);
+            holdings.pull_ended(partition, Some(&PullReport::default()), Uptime::ZERO);
         }
         assert_eq!(holdings.held.iter().collect::<Vec<_>>(), [Partition(0)]);
     }
@@ -387,14 +388,14 @@ mod tests {
     async fn pulls_prefer_own_region() {
         for (holder, from) in [(member("eu-1"), "eu-1"), (newcomer("eu-1"), "us-1")] {
             let mut view = View::new([newcomer("eu-2"), holder, member("us-1")]).await;
-            view.refresh(Duration::ZERO);
+            view.refresh(Uptime::ZERO);
             view.connect().await;
 
             let mut holdings = Holdings::new(PARTITIONS);
             // The first attempt failed.
-            let retry = |partition| (partition, Retry { attempts: 1, at: Duration::ZERO });
+            let retry = |partition| (partition, Retry { attempts: 1, at: Uptime::ZERO });
             holdings.retries = PARTITIONS.iter().map(retry).collect();
-            let pulls = holdings.start_pulls(&view.routes(), true, Duration::ZERO);
+            let pulls = holdings.start_pulls(&view.routes(), true, Uptime::ZERO);
             assert!(!pulls.is_empty() && pulls.iter().all(|(_, link)| link.target().id.as_str() == from));
         }
     }

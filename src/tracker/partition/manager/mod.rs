@@ -31,7 +31,7 @@ use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
 use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
 use tidings_swarm::{Partition, PartitionCount, Quota};
 use tidings_telemetry::trace::{Traces, names};
@@ -162,11 +162,11 @@ pub struct ManagerState {
     suspicions: Suspicions,
     /// For each restarted owner, a token that is cancelled once its snapshot is restored.
     restores: BTreeMap<OwnerIndex, CancellationToken>,
-    started: Duration,
+    started: Uptime,
     /// When the membership last changed.
-    members_changed: Duration,
+    members_changed: Uptime,
     /// When a tick last found something to reconcile or to watch.
-    busy_at: Duration,
+    busy_at: Uptime,
     tenure: Tenure,
     is_stopping: bool,
     /// No deltas can arrive, so the held partitions are neither advertised nor served.
@@ -274,7 +274,7 @@ fn membership_span(before: &Members, after: &Members) -> tracing::Span {
 }
 
 impl ManagerState {
-    fn now(&self) -> Duration {
+    fn now(&self) -> Uptime {
         self.arguments.clock.uptime()
     }
 
@@ -421,13 +421,13 @@ impl ManagerState {
     }
 
     /// Whether other nodes have had time to advertise what they hold.
-    fn is_settled(&self, now: Duration) -> bool {
+    fn is_settled(&self, now: Uptime) -> bool {
         let settle = match self.members.0.len() {
             2.. => SETTLE_DELAY,
             _ if self.arguments.has_seeds => ISOLATED_SETTLE_DELAY,
             _ => FIRST_NODE_SETTLE_DELAY,
         };
-        now.saturating_sub(self.members_changed.max(self.started)) >= settle
+        now.duration_since(self.members_changed.max(self.started)) >= settle
     }
 
     fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {

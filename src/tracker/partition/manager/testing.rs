@@ -9,7 +9,7 @@ use tidings_cluster::link::net::SystemNet;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember, Suspicions};
-use tidings_common::clock::SystemClock;
+use tidings_common::clock::{SystemClock, Uptime};
 use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
@@ -153,7 +153,7 @@ impl View {
     }
 
     /// Refreshes the topology. New links connect only when the test yields.
-    pub(crate) fn refresh(&mut self, now: Duration) -> TopologyChanges {
+    pub(crate) fn refresh(&mut self, now: Uptime) -> TopologyChanges {
         let me = self.members.get(&self.arguments.me).unwrap();
         self.topology.refresh(
             &self.members,

@@ -19,6 +19,7 @@ use tidings_cluster::{
     Member, Members, NodeId, NodeIndex, PartitionSet, Placement, RoutingTable, StableMembers, StableMembership,
     Suspicions,
 };
+use tidings_common::clock::Uptime;
 use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
 
@@ -40,7 +41,7 @@ pub(crate) struct Topology {
     /// Latest gossip state of each incarnation authenticated over a link.
     proven: BTreeMap<NodeId, Member>,
     /// Uptime at which each unreachable node was lost; zero if it was never reachable.
-    unreachable_since: BTreeMap<NodeId, Duration>,
+    unreachable_since: BTreeMap<NodeId, Uptime>,
     summary: PartitionSummary,
 }
 
@@ -139,7 +140,7 @@ impl Topology {
     }
 
     /// Applies the gossip view and link states, and replaces the routes if needed.
-    pub(crate) fn refresh(&mut self, gossip: &Members, own: OwnState<'_>, now: Duration) -> TopologyChanges {
+    pub(crate) fn refresh(&mut self, gossip: &Members, own: OwnState<'_>, now: Uptime) -> TopologyChanges {
         let mut members = self.with_linked_members(gossip, now);
         // Gateway nodes may be numerous and hold no data, so they do not connect to each other.
         let is_gateway = members.get(&self.arguments.me).is_some_and(|me| me.weight == 0);
@@ -171,11 +172,11 @@ impl Topology {
     ///
     /// Rejected members are not retained. Only certificate and clock need checking, since a running node's cluster
     /// settings never change.
-    fn with_linked_members(&self, gossip: &Members, now: Duration) -> Members {
+    fn with_linked_members(&self, gossip: &Members, now: Uptime) -> Members {
         let ManagerArguments { gossip: source, rebalance_delay, .. } = &*self.arguments;
         let is_kept = |member: &&Member| {
             let unreachable = self.unreachable_since.get(&member.id);
-            let works = unreachable.is_none_or(|since| now.saturating_sub(*since) < *rebalance_delay);
+            let works = unreachable.is_none_or(|since| now.duration_since(*since) < *rebalance_delay);
             let is_revoked = self.remotes.get(&member.id).is_none_or(|remote| remote.link.is_revoked());
             works
                 && !is_revoked
@@ -233,7 +234,7 @@ impl Topology {
     }
 
     /// Tracks unreachable nodes, and returns the nodes that reconnected after an outage.
-    fn update_reachability(&mut self, now: Duration) -> Vec<NodeId> {
+    fn update_reachability(&mut self, now: Uptime) -> Vec<NodeId> {
         let mut reconnected = Vec::new();
         for (id, remote) in &self.remotes {
             if !remote.link.is_routable() {
@@ -242,7 +243,7 @@ impl Topology {
                     self.unreachable_since.insert(id.clone(), now);
                 }
             } else if let Some(since) = self.unreachable_since.remove(id)
-                && now.saturating_sub(since) >= MIN_OUTAGE
+                && now.duration_since(since) >= MIN_OUTAGE
             {
                 tracing::debug!(event = "node_reconnected", node = %id, "node is reachable");
                 reconnected.push(id.clone());
@@ -273,7 +274,7 @@ impl Topology {
     }
 
     /// Recomputes the placement if the stable membership changed, and returns whether it did.
-    fn update_placement(&mut self, members: &Members, now: Duration) -> bool {
+    fn update_placement(&mut self, members: &Members, now: Uptime) -> bool {
         // Anyone with the gossip key can forge members; only a link authenticates a node.
         let mut members = members.clone();
         for member in members.0.iter_mut().filter(|member| member.id != self.arguments.me) {
@@ -377,68 +378,68 @@ mod tests {
     use super::*;
     use crate::partition::manager::testing::{View, links, member, newcomer, until};
 
-    const fn secs(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
+    const fn at(seconds: u64) -> Uptime {
+        Uptime::from_secs(seconds)
     }
 
     #[tokio::test]
     async fn linked_node_survives_gossip_removal() {
         let mut view = View::new(["eu-1", "eu-2", "eu-3"].map(member)).await;
-        view.refresh(secs(1));
+        view.refresh(at(1));
         view.connect().await;
-        view.refresh(secs(2));
+        view.refresh(at(2));
         let alive = |view: &View, id: &str| view.topology.members().get(&id.into()).map(|member| member.alive);
 
         view.members.0.truncate(1);
-        view.refresh(secs(1000));
+        view.refresh(at(1000));
         assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [Some(true); 2]);
 
         // Its clock is two minutes behind.
         let sealed =
             SealHeader { session: 1, counter: 1, wall: 1, node: "eu-2".into(), established: true, starved: false };
-        view.gossip.clocks.measure(&sealed, Now { uptime: secs(1001), wall_millis: 120_001 });
-        view.refresh(secs(1001));
+        view.gossip.clocks.measure(&sealed, Now { uptime: at(1001), wall_millis: 120_001 });
+        view.refresh(at(1001));
         assert_eq!(["eu-2", "eu-3"].map(|id| alive(&view, id)), [None, Some(true)], "rejected node was retained");
 
         // The node is retained for a while, because its link may recover even though gossip will not.
         let link = view.topology.remotes().next().unwrap().link.clone();
         view.others[1].stop().await;
         until(|| !link.is_routable()).await;
-        view.refresh(secs(1002));
-        view.refresh(secs(1061));
+        view.refresh(at(1002));
+        view.refresh(at(1061));
         assert_eq!(alive(&view, "eu-3"), Some(false));
-        view.refresh(secs(1062));
+        view.refresh(at(1062));
         assert_eq!(alive(&view, "eu-3"), None);
     }
 
     #[tokio::test]
     async fn only_holders_are_compared_after_a_reconnect() {
         let mut view = View::new([member("eu-1"), member("eu-2"), newcomer("eu-3")]).await;
-        view.refresh(secs(1));
+        view.refresh(at(1));
         view.connect().await;
-        assert_eq!(view.refresh(secs(100)).reconnected, [NodeId::from("eu-2")]);
+        assert_eq!(view.refresh(at(100)).reconnected, [NodeId::from("eu-2")]);
     }
 
     #[tokio::test]
     async fn restart_requires_authenticated_link() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
-        view.refresh(secs(1));
+        view.refresh(at(1));
         view.connect().await;
-        view.refresh(secs(2));
+        view.refresh(at(2));
         let before = view.members.0[1].clone();
 
         // Nothing listens there.
         view.members.0[1] = Member { incarnation: 3, ..newcomer("eu-2") };
-        assert!(view.refresh(secs(3)).routes.is_none(), "an unauthenticated restart changed the routes");
+        assert!(view.refresh(at(3)).routes.is_none(), "an unauthenticated restart changed the routes");
         assert_eq!(view.topology.members().get(&before.id), Some(&before));
 
         view.others[0].stop().await;
         let again = links("eu-2", 2).await;
         let after = Member { incarnation: 2, link: again.local_addr(), ..newcomer("eu-2") };
         view.members.0[1] = after.clone();
-        let restarted = tokio::time::timeout(secs(60), async {
+        let restarted = tokio::time::timeout(Duration::from_secs(60), async {
             while view.topology.members().get(&after.id) != Some(&after) {
-                view.refresh(secs(4));
+                view.refresh(at(4));
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
@@ -449,7 +450,7 @@ mod tests {
     async fn only_linked_members_are_authenticated() {
         let mut view = View::new(["eu-1", "eu-2"].map(member)).await;
         view.members.0.push(member("us-1"));
-        view.refresh(secs(1));
+        view.refresh(at(1));
         let link = view.topology.remotes().next().unwrap().link.clone();
         until(|| link.is_routable()).await;
         let proven = |view: &View| -> Vec<(String, bool)> {
@@ -459,11 +460,11 @@ mod tests {
 
         // Gossip no longer arrives, but the link works.
         view.members.0[1].alive = false;
-        view.refresh(secs(2));
+        view.refresh(at(2));
         assert_eq!(proven(&view), both(true));
         view.others[0].stop().await;
         until(|| !link.is_routable()).await;
-        view.refresh(secs(3));
+        view.refresh(at(3));
         assert_eq!(proven(&view), both(false));
     }
 }

@@ -275,7 +275,7 @@ struct Applied {
 impl OwnerState {
     /// Applies the announces of a batch and replies to them.
     fn handle_announces(&mut self, mut batch: AnnounceBatch, outbox: &Arc<Outbox>, now: Now) {
-        let waited = now.uptime.saturating_sub(batch.times.received);
+        let waited = now.uptime.duration_since(batch.times.received);
         if waited > MAX_WAIT {
             return batch.shed(Reason::Late);
         }
@@ -385,7 +385,7 @@ impl OwnerState {
         for at in self.partitions.sampler.sample(requests.len()) {
             let info_hash = requests[at].announce.info_hash;
             if !health_check::is_probe(&info_hash) {
-                self.partitions.busiest.count(info_hash, now.uptime);
+                self.partitions.busiest.count(info_hash, now.uptime.since_start());
             }
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use ractor::{ActorRef, MessagingErr};
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::InfoHash;
 use tidings_swarm::{KeyedHash, Partition, PartitionCount, SwarmKey, Totals};
 use tokio::sync::oneshot;
@@ -46,7 +46,7 @@ pub struct OwnerStatus {
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
     /// The uptime at which a leecher last went without a seeder that has a loopback address.
-    pub loopback_seeder_at: Mutex<Option<Duration>>,
+    pub loopback_seeder_at: Mutex<Option<Uptime>>,
     /// The sum of the completed counts in each partition, as of the owner's last tick.
     pub(crate) downloads: Mutex<BTreeMap<Partition, i64>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.

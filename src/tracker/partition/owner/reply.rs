@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_cluster::rpc::TrackerReply;
 use tidings_cluster::rpc::announces::{self, Write};
 use tidings_cluster::{NodeId, NodeIndex};
+use tidings_common::clock::Uptime;
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -74,13 +74,13 @@ impl<'a> ReplyWriter<'a> {
 
     /// Sends the RPC reply, and queues UDP replies for the next outbox flush. Returns the current uptime if there were
     /// UDP replies.
-    pub fn finish(self, remote: Option<&PartialReplies>, times: BatchTimes, outcomes: &Outcomes) -> Option<Duration> {
+    pub fn finish(self, remote: Option<&PartialReplies>, times: BatchTimes, outcomes: &Outcomes) -> Option<Uptime> {
         if let Some(writer) = self.udp {
             writer.finish();
         }
         let answered = if self.tally.is_empty() { None } else { Some(outcomes.now()) };
         if let Some(answered) = answered {
-            let latency = answered.saturating_sub(times.received);
+            let latency = answered.duration_since(times.received);
             outcomes.served_batch(&self.tally, latency);
             if let Some(Exemplar { family, source, trace }) = self.traced {
                 outcomes.traced(Transport::Udp, family, source, latency, trace);
@@ -146,11 +146,11 @@ impl AnnounceRequest {
 
 /// Traces the UDP announces of a slow batch, which an owner began at uptime `began` and has answered.
 #[cold]
-pub(super) fn trace_slow(requests: &mut [AnnounceRequest], times: BatchTimes, began: Duration, outcomes: &Outcomes) {
+pub(super) fn trace_slow(requests: &mut [AnnounceRequest], times: BatchTimes, began: Uptime, outcomes: &Outcomes) {
     for request in requests.iter_mut().filter(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_))) {
         request.trace(SamplingReason::Slow, times, outcomes);
         let Some(mut trace) = request.trace.take() else { continue };
-        let latency = outcomes.now().saturating_sub(times.received);
+        let latency = outcomes.now().duration_since(times.received);
         outcomes.traced(Transport::Udp, request.announce.peer.family(), request.source, latency, trace.context());
         trace.steps().step_at(span::QUEUE, began);
         trace.conclude(served_from(request.source));
@@ -194,7 +194,7 @@ pub(super) struct ReplyContext {
     pub(super) outcomes: Arc<Outcomes>,
     pub(super) times: BatchTimes,
     /// Uptime at which the owner began the batch.
-    pub(super) began: Duration,
+    pub(super) began: Uptime,
     /// The node that must acknowledge, if the routes still have it.
     pub(super) replica: Option<NodeId>,
     /// Reply channel, if the batch was forwarded.

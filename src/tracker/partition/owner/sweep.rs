@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_swarm::{AddressFamily, Layout, Second, Store, Totals};
 
 use super::partitions::Partitions;
@@ -25,26 +25,26 @@ const EXACT_AGE_PERIOD: Duration = Duration::from_secs(Second::MAX_AGE as u64);
 /// Expiry progress of one owner.
 pub(crate) struct Sweep {
     /// The uptime of the last tick.
-    last: Duration,
+    last: Uptime,
     /// One for each store.
     passes: [Passes; Layout::ALL.len()],
-    exact_until: Duration,
+    exact_until: Uptime,
 }
 
 /// The passes over one store.
 #[derive(Clone, Copy)]
 struct Passes {
     /// The uptime when the current pass began.
-    began: Duration,
+    began: Uptime,
     /// The uptime when the last complete pass began.
-    complete: Duration,
+    complete: Uptime,
     /// Peak record count during the current pass. Using the current count would slow a pass as it removes records.
     records: usize,
 }
 
 impl Sweep {
     /// Starts at uptime `now`. The stores must be empty.
-    pub(crate) fn new(now: Duration) -> Self {
+    pub(crate) fn new(now: Uptime) -> Self {
         Self {
             last: now,
             passes: [Passes { began: now, complete: now, records: 0 }; Layout::ALL.len()],
@@ -59,7 +59,7 @@ impl Sweep {
 
     /// Examines records in proportion to the time since the last tick, which compensates for missed ticks.
     pub(crate) fn tick(&mut self, partitions: &mut Partitions, now: Now) {
-        let elapsed = now.uptime.saturating_sub(self.last).min(MAX_CATCH_UP);
+        let elapsed = now.uptime.duration_since(self.last).min(MAX_CATCH_UP);
         self.last = now.uptime;
         let mut complete = now.uptime;
         for (layout, passes) in Layout::ALL.into_iter().zip(&mut self.passes) {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ractor::{Actor, ActorRef};
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_config::Settings;
 use tidings_protocol::{Announce, Event, PeerAddr, Source};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, V4};
@@ -32,7 +32,7 @@ impl Clock for TestClock {
     fn now(&self) -> Now {
         let uptime = self.uptime_millis.load(Relaxed);
         let wall_millis = WALL + uptime - self.set_back.load(Relaxed);
-        Now { uptime: Duration::from_millis(uptime), wall_millis }
+        Now { uptime: Uptime::from_millis(uptime), wall_millis }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{AddressFamily, Store, Totals};
 
@@ -21,12 +22,12 @@ pub(super) struct TorrentCount {
     count: usize,
     /// The totals at the time of `count`.
     totals: [Totals; 2],
-    due: Duration,
+    due: Uptime,
 }
 
 impl TorrentCount {
     /// Returns the count, which is at most two seconds old.
-    pub(super) fn get(&mut self, partitions: &Partitions, uptime: Duration) -> usize {
+    pub(super) fn get(&mut self, partitions: &Partitions, uptime: Uptime) -> usize {
         let totals = partitions.totals();
         if totals != self.totals && uptime >= self.due {
             let samples: usize = map_stores!(partitions, |store| store.len().min(MAX_SAMPLES)).iter().sum();

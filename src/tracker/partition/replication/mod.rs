@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_cluster::link::Health;
 use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_common::faults;
 use tidings_config::Ack;
 use tidings_protocol::InfoHash;
@@ -204,7 +204,7 @@ impl Replication {
         }
     }
 
-    fn push_cross_region(&self, remote: &RemoteHandle, batch: RecordBatch, now: std::time::Duration) {
+    fn push_cross_region(&self, remote: &RemoteHandle, batch: RecordBatch, now: Uptime) {
         self.cross_region_records.fetch_add(batch.records as u64, Relaxed);
         remote.queue.push(batch, true, now, None);
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::Uptime;
+
 /// The window of an idle stream. The receiver merges this much in about a millisecond.
 pub(super) const MIN_WINDOW: usize = 64 << 10;
 /// Enough for 250,000 records per second at a round trip of 400 ms.
@@ -15,7 +17,7 @@ const MAX_PERIOD: Duration = Duration::from_millis(1_500);
 pub(super) struct Window {
     /// Exponentially decaying sum of bytes, as of `updated`.
     recent: f64,
-    updated: Duration,
+    updated: Uptime,
 }
 
 impl Window {
@@ -24,9 +26,9 @@ impl Window {
     }
 
     /// Advances to `now`, and returns the size in bytes.
-    pub(super) fn advance(&mut self, now: Duration, round_trip: Duration) -> usize {
+    pub(super) fn advance(&mut self, now: Uptime, round_trip: Duration) -> usize {
         let period = (3 * round_trip).clamp(MIN_PERIOD, MAX_PERIOD);
-        self.recent *= (-now.saturating_sub(self.updated).div_duration_f64(period)).exp();
+        self.recent *= (-now.duration_since(self.updated).div_duration_f64(period)).exp();
         self.updated = self.updated.max(now);
         MIN_WINDOW.saturating_add(self.recent as usize).min(MAX_WINDOW)
     }
@@ -39,7 +41,7 @@ mod tests {
     #[test]
     fn follows_bandwidth_delay_product() {
         let mut window = Window::default();
-        let mut now = Duration::ZERO;
+        let mut now = Uptime::ZERO;
         for (per_milli, expected) in [(1_000, MIN_WINDOW + 600_000), (50_000, MAX_WINDOW), (0, MIN_WINDOW)] {
             let mut size = 0;
             for _ in 0..10_000 {

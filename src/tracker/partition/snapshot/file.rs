@@ -163,6 +163,8 @@ fn compacted_size([v4, v6]: [Totals; 2]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use tidings_common::clock::Uptime;
+
     use super::*;
 
     /// Whether a file of `megabytes` that is `age` seconds old is compacted.
@@ -171,7 +173,7 @@ mod tests {
         let mut position = AppendPosition::create(&mut file, 0, 0, None).unwrap();
         position.offset = megabytes * 1_000_000;
         let file = SnapshotFile { is_outdated, ..SnapshotFile::new(file, position, Some(0)) };
-        let now = Now { uptime: Duration::ZERO, wall_millis: age * 1_000 };
+        let now = Now { uptime: Uptime::ZERO, wall_millis: age * 1_000 };
         file.needs_compaction([totals, Totals::default()], now, Duration::from_secs(30), Duration::from_secs(2_700))
     }
 

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tidings_common::clock::{Clock, Now};
+use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::disk::DiskMonitor;
 use tidings_swarm::Totals;
 use tokio::sync::oneshot;
@@ -159,7 +159,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Uptime {
         self.clock.uptime()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, HlcTime, KeyedHash, PartitionCount, Quota, Role, Second, Stamp, Store};
 
@@ -38,7 +38,7 @@ impl Tracker {
     fn new(key: u8, partitions: PartitionCount, uptime: u64, wall_millis: u64) -> Self {
         let hash = KeyedHash::new(&[key; 16]);
         let quota = Arc::new(Quota::new(1 << 20, 1 << 20, 1 << 20));
-        let now = Now { uptime: Duration::from_secs(uptime), wall_millis };
+        let now = Now { uptime: Uptime::from_secs(uptime), wall_millis };
         Self { partitions: Partitions::new(hash, partitions, TTL, &quota), count: partitions, hash, now, announces: 0 }
     }
 

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_common::clock::Now;
+use tidings_common::clock::{Now, Uptime};
 use tidings_swarm::Totals;
 use tidings_telemetry::trace::names;
 
@@ -59,9 +59,9 @@ struct Slot {
     /// IPv4 and IPv6 totals at the last flush.
     totals: [Totals; 2],
     /// Uptime of the first error since the last compaction.
-    failing_since: Option<Duration>,
+    failing_since: Option<Uptime>,
     /// Uptime before which no compaction starts.
-    retry_at: Duration,
+    retry_at: Uptime,
     failed_restores: u8,
 }
 
@@ -81,7 +81,7 @@ struct Compaction {
     owner: usize,
     file: SnapshotFile,
     cursor: BaseCursor,
-    began: Duration,
+    began: Uptime,
     span: tracing::Span,
 }
 
@@ -93,7 +93,7 @@ impl SnapshotWriter {
         let mut restored = restore(&context, &handles, None);
         if let Restored { counts: RestoreCounts { kept: peers, expired, rejected }, files: files @ 1.., .. } = restored
         {
-            let took = context.uptime().saturating_sub(began.uptime);
+            let took = context.uptime().duration_since(began.uptime);
             tracing::info!(
                 event = "restore_finished",
                 peers,
@@ -143,7 +143,7 @@ impl SnapshotWriter {
         }
     }
 
-    fn is_flush_due(&self, now: Duration) -> bool {
+    fn is_flush_due(&self, now: Uptime) -> bool {
         let has_changes = self.slots.iter().any(|slot| slot.handle.status().needs_flush.load(Relaxed));
         let interval = if has_changes { FLUSH_INTERVAL } else { IDLE_FLUSH_INTERVAL };
         now >= self.last_flush.uptime + interval || (has_changes && self.compaction.is_none())
@@ -208,7 +208,7 @@ impl SnapshotWriter {
     fn flush(&mut self) {
         let now = self.context.clock.now();
         let before = std::mem::replace(&mut self.last_flush, now);
-        let expected = Duration::from_millis(before.wall_millis) + now.uptime.saturating_sub(before.uptime);
+        let expected = Duration::from_millis(before.wall_millis) + now.uptime.duration_since(before.uptime);
         if Duration::from_millis(now.wall_millis).abs_diff(expected) > MAX_CLOCK_STEP {
             // The times in the files no longer give the ages of their records.
             self.abort_compaction();
@@ -330,7 +330,7 @@ impl SnapshotWriter {
         let _span = span.entered();
         file.end_base(frame.at).map_err(WriteError::Compaction)?;
         self.context.dir.publish(owner)?;
-        let took = self.context.uptime().saturating_sub(began);
+        let took = self.context.uptime().duration_since(began);
         self.context.control.status.last_duration_millis.store(took.as_micros().div_ceil(1_000) as u64, Relaxed);
         tracing::debug!(event = "snapshot_compacted", owner, bytes = file.bytes(), ?took, "compacted a snapshot");
         slot.file = Some(file);

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 use tidings_cluster::rpc::{BUCKETS, PullReply, PullRequest, RejectReason, Selection, Window};
+use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_swarm::{EPOCH_MILLIS, mix};
 use tidings_telemetry::trace::{SpanExt, names};
@@ -366,7 +367,7 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
     }
 
     /// Merges records that were requested at the uptime `requested`, in steps that do not delay announces.
-    async fn merge(&mut self, records: &[u8], requested: Duration) -> Result<(), PullError> {
+    async fn merge(&mut self, records: &[u8], requested: Uptime) -> Result<(), PullError> {
         let mut steps: Vec<RecordBatch> = Vec::new();
         for swarm in CheckedBatch::new(records).map_err(|_| PullError::Malformed)?.swarms() {
             if self.local.shareable_only() && swarm.has_region_local() {
@@ -380,7 +381,7 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         for step in steps {
             let merged = self.local.visit(move |partitions, now| {
                 // Not rounded up, or every pull would make unchanged records a second older.
-                let waited = now.uptime.saturating_sub(requested).as_secs().try_into().unwrap_or(u32::MAX);
+                let waited = now.uptime.duration_since(requested).as_secs().try_into().unwrap_or(u32::MAX);
                 merge::merge_chunk(step.bytes(), waited, partitions, now)
             });
             self.report.merged += merged.await?.map_err(|_| PullError::Malformed)?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tidings_cluster::link::{Class, Link};
 use tidings_cluster::{Level, MAX_SUSPICIONS, NodeId, Region, Suspicion, Suspicions};
+use tidings_common::clock::Uptime;
 
 #[cfg(test)]
 mod tests;
@@ -121,7 +122,7 @@ fn usual_by_region<'a>(
 
 pub(crate) struct Detector {
     me: NodeId,
-    slot_began: Duration,
+    slot_began: Uptime,
     others: BTreeMap<NodeId, LatenessHistory>,
     /// The slots in which this node has paused, one bit each. The lowest is the current slot.
     paused_slots: u32,
@@ -142,12 +143,12 @@ struct LatenessHistory {
 }
 
 impl Detector {
-    pub(crate) fn new(me: NodeId, now: Duration) -> Self {
+    pub(crate) fn new(me: NodeId, now: Uptime) -> Self {
         Self { me, slot_began: now, others: BTreeMap::new(), paused_slots: 0, starved_slots: 0, own: None }
     }
 
     /// Records the readings of all links. `region` and `is_starved` describe this node.
-    pub(crate) fn observe(&mut self, readings: &[Reading<'_>], region: &Region, is_starved: bool, now: Duration) {
+    pub(crate) fn observe(&mut self, readings: &[Reading<'_>], region: &Region, is_starved: bool, now: Uptime) {
         let mut before = std::mem::take(&mut self.others);
         for reading in readings {
             let known = before.remove(reading.node).filter(|history| history.incarnation == reading.incarnation);
@@ -157,7 +158,7 @@ impl Detector {
             self.paused_slots |= u32::from(reading.max_local_delay >= LOCAL_PAUSE);
             self.others.insert(reading.node.clone(), history);
         }
-        if now.saturating_sub(self.slot_began) < SLOT {
+        if now.duration_since(self.slot_began) < SLOT {
             return;
         }
 
@@ -170,15 +171,15 @@ impl Detector {
     }
 
     /// Returns the current suspicions.
-    pub(crate) fn suspicions(&self, now: Duration) -> Suspicions {
+    pub(crate) fn suspicions(&self, now: Uptime) -> Suspicions {
         let others = self.others.iter().map(|(node, history)| (node, history.episode));
         let episodes = [(&self.me, self.own)].into_iter().chain(others);
         let current = episodes.filter_map(|(node, episode)| Some((node.clone(), episode?.suspicion(now)?)));
         current.take(MAX_SUSPICIONS).collect()
     }
 
-    fn end_slot(&mut self, readings: &[Reading<'_>], region: &Region, now: Duration) {
-        let length = now.saturating_sub(self.slot_began);
+    fn end_slot(&mut self, readings: &[Reading<'_>], region: &Region, now: Uptime) {
+        let length = now.duration_since(self.slot_began);
         self.slot_began = now;
         let late_percent =
             |history: &LatenessHistory| (history.lateness.as_micros() * 100 / length.as_micros()).min(100) as u8;
@@ -230,13 +231,13 @@ struct Episode {
     /// The lateness at its beginning. It is not updated, because every change is gossiped and rebuilds all routes.
     percent: u8,
     /// Uptime at which the node was last found late.
-    last_late: Duration,
+    last_late: Uptime,
     relapses: u32,
 }
 
 impl Episode {
     /// Returns the episode of a node that is late now: `previous` prolonged, or a new one.
-    fn after(previous: Option<Self>, percent: u8, now: Duration) -> Self {
+    fn after(previous: Option<Self>, percent: u8, now: Uptime) -> Self {
         let relapses = match previous {
             Some(previous) if now < previous.held_until() => return Self { last_late: now, ..previous },
             Some(previous) if now < previous.held_until() + RELAPSE_PERIOD => MAX_RELAPSES.min(previous.relapses + 1),
@@ -245,12 +246,13 @@ impl Episode {
         Self { percent, last_late: now, relapses }
     }
 
-    fn held_until(self) -> Duration {
+    fn held_until(self) -> Uptime {
         self.last_late + HOLD_DOWN * 2u32.pow(self.relapses)
     }
 
-    fn suspicion(self, now: Duration) -> Option<Suspicion> {
-        let steps = now.checked_sub(self.held_until()).map_or(0, |since| 1 + since.as_secs() / STEP.as_secs());
+    fn suspicion(self, now: Uptime) -> Option<Suspicion> {
+        let held_until = self.held_until();
+        let steps = if now < held_until { 0 } else { 1 + now.duration_since(held_until).as_secs() / STEP.as_secs() };
         let quarters = Level::FULL.quarters().checked_sub(steps.try_into().ok()?)?;
         Some(Suspicion { level: Level::new(quarters)?, percent: self.percent })
     }

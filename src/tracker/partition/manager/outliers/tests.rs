@@ -13,18 +13,18 @@ struct Observer {
     incarnation: u64,
     is_starved: bool,
     local_delay: Duration,
-    now: Duration,
+    now: Uptime,
 }
 
 impl Observer {
     fn new(nodes: &[&str]) -> Self {
         Self {
-            detector: Detector::new("eu-0".into(), Duration::ZERO),
+            detector: Detector::new("eu-0".into(), Uptime::ZERO),
             nodes: nodes.iter().map(|id| (NodeId::from(*id), Region::from(&id[..2]))).collect(),
             incarnation: 1,
             is_starved: false,
             local_delay: Duration::ZERO,
-            now: Duration::ZERO,
+            now: Uptime::ZERO,
         }
     }
 

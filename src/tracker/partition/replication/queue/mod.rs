@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tidings_cluster::link::{Class, Completion, Link, LinkError};
 use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tidings_common::faults;
 use tidings_telemetry::trace::{ErrorType, RequestTrace, Traces, names};
 
@@ -34,13 +34,13 @@ const COALESCED_PER_TICK: usize = 64;
 const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Orders batches by creation time, then by a serial number.
-type Position = (Duration, u64);
+type Position = (Uptime, u64);
 
 /// The deltas of one request.
 struct Batch {
     bytes: Vec<u8>,
     record_count: usize,
-    created: Duration,
+    created: Uptime,
     forward: bool,
     /// Set while clients wait for the batch.
     ack: Option<BatchAck>,
@@ -51,7 +51,7 @@ struct Batch {
 }
 
 impl Batch {
-    fn new(bytes: Vec<u8>, record_count: usize, created: Duration, forward: bool) -> Self {
+    fn new(bytes: Vec<u8>, record_count: usize, created: Uptime, forward: bool) -> Self {
         Self { bytes, record_count, created, forward, ack: None, stand_in: None, traces: Vec::new() }
     }
 
@@ -136,12 +136,12 @@ impl QueueState {
         self.queued_bytes + self.in_flight_bytes
     }
 
-    fn lag(&self, now: Duration) -> Duration {
+    fn lag(&self, now: Uptime) -> Duration {
         let waiting = self.waiting.keys().next().map(|(created, _)| *created);
         let in_flight = self.in_flight.first().map(|(created, _)| *created);
         let urgent = self.urgent.front().map(|batch| batch.created);
         let oldest = [waiting, in_flight, urgent].into_iter().flatten().min();
-        oldest.map(|created| now.saturating_sub(created)).unwrap_or_default()
+        oldest.map(|created| now.duration_since(created)).unwrap_or_default()
     }
 
     fn position(&mut self, batch: &Batch) -> Position {
@@ -199,11 +199,11 @@ impl QueueState {
 
     /// Coalesces one batch; `None` if there is nothing to do. A pass begins once a third of a backlog is new, which
     /// keeps the cost per delta constant.
-    fn coalesce_next(&mut self, now: Duration) -> Option<()> {
+    fn coalesce_next(&mut self, now: Uptime) -> Option<()> {
         if self.pass.is_none() && self.uncoalesced_bytes > self.queued_bytes / 3 && self.lag(now) > BACKLOG_LAG {
             self.uncoalesced_bytes = 0;
             let records = self.waiting.values().map(|batch| batch.record_count).sum();
-            self.pass = Some((Coalescer::new(records), (Duration::MAX, 0)));
+            self.pass = Some((Coalescer::new(records), (Uptime::MAX, 0)));
         }
         let (mut coalescer, visited) = self.pass.take()?;
         let (&position, batch) = self.waiting.range_mut(..visited).next_back()?;
@@ -251,12 +251,12 @@ impl DeltaQueue {
 
     /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
     /// node is found unreachable.
-    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Duration, ack: Option<PendingAck>) {
+    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Uptime, ack: Option<PendingAck>) {
         let batch = self.start_batch(batch, forward, now);
         self.enqueue(Batch { ack: ack.map(BatchAck::new), ..batch });
     }
 
-    fn start_batch(&self, batch: RecordBatch, forward: bool, now: Duration) -> Batch {
+    fn start_batch(&self, batch: RecordBatch, forward: bool, now: Uptime) -> Batch {
         let record_count = batch.records;
         let mut trace = self.traces.start_batch(now, &batch.causes);
         if let Some(trace) = &mut trace {
@@ -363,7 +363,7 @@ impl DeltaQueue {
     }
 
     fn send(self: &Arc<Self>, position: Position, mut batch: Batch) {
-        let waited = self.clock.uptime().saturating_sub(batch.created);
+        let waited = self.clock.uptime().duration_since(batch.created);
         let records = std::mem::take(&mut batch.bytes);
         let request = ReplicationRequest::Deltas {
             forward: batch.forward,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Completion, Link, LinkError};
 use tidings_cluster::rpc::{RejectReason, ReplicationReply, ReplicationRequest};
+use tidings_common::clock::Uptime;
 
 use super::{Batch, DeltaQueue, InFlightBatch};
 use crate::partition::record_codec::{self, RecordBatch};
@@ -26,7 +27,7 @@ impl DeltaQueue {
     pub(crate) fn push_with_stand_in(
         self: &Arc<Self>,
         batch: RecordBatch,
-        now: Duration,
+        now: Uptime,
         ack: PendingAck,
         stand_in: &StandIn,
     ) {
@@ -63,7 +64,7 @@ impl DeltaQueue {
         self: &Arc<Self>,
         stand_in: &Link,
         records: Vec<u8>,
-        created: Duration,
+        created: Uptime,
         ack: BatchAck,
         fallback: Option<Batch>,
     ) {
@@ -75,8 +76,8 @@ impl DeltaQueue {
 
     /// Returns how long clients still wait for a batch; `None` after half of their wait, because an attempt with
     /// such a short timeout would probably fail.
-    fn attempt_timeout(&self, created: Duration) -> Option<Duration> {
-        let left = (created + self.ack_timeout).saturating_sub(self.clock.uptime());
+    fn attempt_timeout(&self, created: Uptime) -> Option<Duration> {
+        let left = (created + self.ack_timeout).duration_since(self.clock.uptime());
         (left >= self.ack_timeout / 2).then_some(left)
     }
 }

@@ -120,14 +120,14 @@ async fn ack_reports_whether_batch_was_replicated() {
         let (link, _nodes) = linked(reply).await;
         let queue = queue(&link, 1 << 20);
         let (ack, acknowledged) = ack();
-        queue.push(batch(), false, Duration::ZERO, Some(ack));
+        queue.push(batch(), false, Uptime::ZERO, Some(ack));
         until("the ack completes", || !acknowledged.lock().is_empty()).await;
         assert_eq!(*acknowledged.lock(), [expected]);
     }
     let (down, _links) = unreachable().await;
     let queue = queue(&down, 1 << 20);
     let (ack, acknowledged) = ack();
-    queue.push(batch(), false, Duration::ZERO, Some(ack));
+    queue.push(batch(), false, Uptime::ZERO, Some(ack));
     assert_eq!(*acknowledged.lock(), [false], "the ack must fail immediately");
 }
 
@@ -138,7 +138,7 @@ async fn acks_time_out_behind_full_window() {
     struct ManualClock(AtomicU64);
     impl Clock for ManualClock {
         fn now(&self) -> Now {
-            Now { uptime: Duration::from_secs(self.0.load(Relaxed)), wall_millis: 0 }
+            Now { uptime: Uptime::from_secs(self.0.load(Relaxed)), wall_millis: 0 }
         }
     }
     let (link, _nodes) = linked_to(serving("eu-2", Arc::<Hung>::default()).await).await;
@@ -147,7 +147,7 @@ async fn acks_time_out_behind_full_window() {
     let queue = DeltaQueue::new(link.clone(), 1 << 20, Duration::from_secs(60), clock.clone(), Traces::off());
     let (acks, calls): (Vec<_>, Vec<_>) = (0..MAX_IN_FLIGHT + WAITING).map(|_| ack()).unzip();
     for ack in acks {
-        queue.push(batch(), false, Duration::from_secs(1), Some(ack));
+        queue.push(batch(), false, Uptime::from_secs(1), Some(ack));
     }
     let released = || calls.iter().map(|calls| calls.lock().len()).sum::<usize>();
     queue.pump();
@@ -180,7 +180,7 @@ struct Paused(Instant);
 
 impl Clock for Paused {
     fn now(&self) -> Now {
-        Now { uptime: self.0.elapsed(), wall_millis: 0 }
+        Now { uptime: Uptime::ZERO + self.0.elapsed(), wall_millis: 0 }
     }
 }
 
@@ -213,7 +213,7 @@ async fn malformed_batch_is_dropped_and_flags_gap() {
     let (link, _nodes) = linked(Err(RejectReason::Malformed)).await;
     let queue = queue(&link, 1 << 20);
     let (ack, acknowledged) = ack();
-    queue.push(batch(), false, Duration::ZERO, Some(ack));
+    queue.push(batch(), false, Uptime::ZERO, Some(ack));
     until("the batch is rejected", || queue.status().dropped > 0).await;
     assert_eq!(queue.status(), QueueStatus { dropped: 1, ..QueueStatus::default() });
     assert!(queue.is_empty(), "the batch must not be retried");
@@ -228,7 +228,7 @@ async fn gap_moves_to_next_incarnation() {
     let before = queue(&down, 100);
     let after = queue(&up, 1 << 20);
     for _ in 0..10 {
-        before.push(batch(), true, Duration::ZERO, None);
+        before.push(batch(), true, Uptime::ZERO, None);
     }
     assert!(before.status().dropped > 0);
     before.move_to(&after);
@@ -242,7 +242,7 @@ async fn late_rejection_flags_gap_on_successor() {
     let before = queue(&link, 1 << 20);
     let after = queue(&link, 1 << 20);
     // On a single-threaded runtime, the rejection cannot arrive before the test yields.
-    before.push(batch(), false, Duration::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO, None);
     before.move_to(&after);
     until("the batch is rejected", || before.status().dropped > 0).await;
     assert!(after.take_gap());
@@ -253,9 +253,9 @@ async fn replaced_queue_forwards_to_successor() {
     let (down, _links) = unreachable().await;
     let before = queue(&down, 1 << 20);
     let after = queue(&down, 1 << 20);
-    before.push(batch(), false, Duration::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO, None);
     before.move_to(&after);
-    before.push(batch(), false, Duration::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO, None);
     assert_eq!((before.status().bytes, after.status().bytes), (0, 2 * batch().bytes().len()));
 }
 
@@ -317,7 +317,7 @@ async fn undeliverable_hints_do_not_defer_repair() {
 }
 
 /// A clock that stands still at an uptime.
-struct At(Duration);
+struct At(Uptime);
 
 impl Clock for At {
     fn now(&self) -> Now {
@@ -408,7 +408,7 @@ impl Handoff {
         let confirmed = Arc::new(Mutex::new(None));
         let noted = confirmed.clone();
         let ack = PendingAck::new(Box::new(move |confirmed| *noted.lock() = Some(confirmed)));
-        queue.push_with_stand_in(batch(), Duration::ZERO, ack, &order(to_stand_in));
+        queue.push_with_stand_in(batch(), Uptime::ZERO, ack, &order(to_stand_in));
         sleep(MOMENT).await;
         Self { queue, replica, stand_in, confirmed, _ends: [replica_ends, stand_in_ends] }
     }
@@ -456,7 +456,7 @@ async fn stand_in_confirms_a_batch_whose_replica_has_become_unreachable() {
     let (down, _down_end) = unreachable().await;
     let (stand_in, _stand_in_ends) = linked(Ok(ReplicationReply::Done)).await;
     let (ack, acknowledged) = ack();
-    queue(&down, 1 << 20).push_with_stand_in(batch(), Duration::ZERO, ack, &StandIn::Second(stand_in));
+    queue(&down, 1 << 20).push_with_stand_in(batch(), Uptime::ZERO, ack, &StandIn::Second(stand_in));
     until("the ack completes", || !acknowledged.lock().is_empty()).await;
     assert_eq!(*acknowledged.lock(), [true]);
 }
@@ -492,7 +492,7 @@ async fn stand_in_delivers_valid_hints_that_fit_for_relaying() {
     assert_eq!(queue.hold_hint(records.clone()), Err(RejectReason::Overloaded));
     sleep(MOMENT).await;
     assert_eq!(replica.requests(), [ReplicationRequest::Deltas { forward: true, waited: 0, records: records.into() }]);
-    queue.push(batch(), false, Duration::ZERO, None);
+    queue.push(batch(), false, Uptime::ZERO, None);
     assert_eq!(queue.status().dropped, 0, "the stand-in's own delta fits too");
 }
 
