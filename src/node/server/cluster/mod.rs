@@ -398,7 +398,7 @@ impl Cluster {
 
     async fn hand_over(&self, round: HandoverRound, limit: Duration) -> u64 {
         let (done, unconfirmed) = oneshot::channel();
-        let _ = self.manager.cast(ManagerMessage::HandOver(round, limit, done));
+        let _ = self.manager.cast(ManagerMessage::HandOverAll(round, limit, done));
         // A manager that has crashed cannot count the records, but has had none confirmed.
         unconfirmed.await.unwrap_or(1)
     }

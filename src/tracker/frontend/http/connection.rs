@@ -339,7 +339,7 @@ impl Protocols {
             self.drive(Pin::new(&mut pipeline), Pipeline::graceful_shutdown, session, &shutdown).await
         };
         match end {
-            Some(pipeline::End::HandedOver(unread)) => stream.unread(unread),
+            Some(pipeline::End::Fallback(unread)) => stream.unread(unread),
             Some(pipeline::End::Closed) => return End::Closed,
             None => return End::TimedOut,
         }

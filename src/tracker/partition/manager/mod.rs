@@ -132,7 +132,7 @@ pub enum ManagerMessage {
     /// The process is stopping, so other holders must serve its partitions.
     Stop,
     /// After [`Self::Stop`], hands over records within this time. Yields the number that no node has confirmed.
-    HandOver(HandoverRound, Duration, oneshot::Sender<u64>),
+    HandOverAll(HandoverRound, Duration, oneshot::Sender<u64>),
 }
 
 pub struct PartitionManager;
@@ -240,7 +240,7 @@ impl Actor for PartitionManager {
                 state.arguments.gossip.set_stopping();
                 state.advertise();
             }
-            ManagerMessage::HandOver(round, timeout, done) => {
+            ManagerMessage::HandOverAll(round, timeout, done) => {
                 let arguments = state.arguments.clone();
                 // The caller may be gone.
                 tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, round, timeout).await) });

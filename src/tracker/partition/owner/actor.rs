@@ -65,12 +65,12 @@ pub struct OwnerContext {
 /// The actor of an owner on one thread. An owner moves to another thread by handing its state to a new actor.
 pub(super) struct Owner(pub OwnerThread);
 
-/// Where an [`Owner`] actor stands in a hand-over.
+/// Where an [`Owner`] actor stands in a migration to another thread.
 pub(super) enum OwnerPhase {
     /// Its predecessor is still handling earlier messages.
     Waiting(oneshot::Receiver<Box<OwnerState>>),
     Serving(Box<OwnerState>),
-    HandedOver,
+    Migrated,
 }
 
 /// The partitions of an owner, and everything else that moves with it.
@@ -155,8 +155,8 @@ impl Actor for Owner {
                     event_loop.mark_busy();
                 }
             }
-            OwnerMessage::HandOver(successor) => {
-                if let OwnerPhase::Serving(state) = std::mem::replace(phase, OwnerPhase::HandedOver) {
+            OwnerMessage::Migrate(successor) => {
+                if let OwnerPhase::Serving(state) = std::mem::replace(phase, OwnerPhase::Migrated) {
                     // The successor is gone only if the node is stopping.
                     let _ = successor.send(state);
                 }

@@ -66,7 +66,7 @@ impl OwnerStatus {
 /// Bounded sender to one owner. ractor mailboxes are unbounded, so the handle enforces an in-flight limit.
 #[derive(Clone)]
 pub struct OwnerHandle {
-    /// Locked while sending, so that no message reaches an actor after it has been told to hand over.
+    /// Locked while sending, so that no message reaches an actor after it has been told to migrate.
     actor: Arc<RwLock<ActorRef<OwnerMessage>>>,
     status: Arc<OwnerStatus>,
     limit: usize,
@@ -145,7 +145,7 @@ impl OwnerHandle {
     pub(super) fn redirect(&self, successor: ActorRef<OwnerMessage>, state: oneshot::Sender<Box<OwnerState>>) {
         let predecessor = std::mem::replace(&mut *self.actor.write(), successor);
         // If it has failed, so does the successor for want of the state, and the supervisor restarts the owner.
-        let _ = predecessor.cast(OwnerMessage::HandOver(state));
+        let _ = predecessor.cast(OwnerMessage::Migrate(state));
     }
 }
 

@@ -34,7 +34,7 @@ pub enum OwnerMessage {
     /// Runs a closure. Used by the scans and queries of anti-entropy, event replay, snapshots and the admin API.
     Visit(Visit),
     /// Gives the owner's state to the actor that replaces this one on another thread. No message follows it.
-    HandOver(oneshot::Sender<Box<OwnerState>>),
+    Migrate(oneshot::Sender<Box<OwnerState>>),
 }
 
 /// A closure that runs on an owner's thread with access to its partitions.

@@ -57,7 +57,7 @@ const LINGER: Duration = Duration::from_millis(500);
 pub(super) enum End {
     Closed,
     /// These bytes have been read, and begin with a request for hyper.
-    HandedOver(Vec<u8>),
+    Fallback(Vec<u8>),
 }
 
 /// What follows the requests in progress.
@@ -73,7 +73,8 @@ enum Next {
     End,
     /// Nothing, because a response has closed the connection. Later ones are dropped.
     Abort,
-    HandOver,
+    /// A request that only hyper can serve.
+    Fallback,
 }
 
 /// A future that serves a connection. `handle` returns the future of a request's response.
@@ -152,7 +153,7 @@ where
                     self.has_pipelined |= !self.in_flight.is_empty();
                     return Poll::Ready(Next::Waiting(request));
                 }
-                Parsed::Other => return Poll::Ready(Next::HandOver),
+                Parsed::Other => return Poll::Ready(Next::Fallback),
                 Parsed::Partial => {}
             }
             self.input.drain(..std::mem::take(&mut self.parsed));
@@ -247,7 +248,7 @@ where
     /// Ends the connection if nothing more will come. All responses have been written.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         match self.next {
-            Next::HandOver => return Poll::Ready(End::HandedOver(self.input.split_off(self.parsed))),
+            Next::Fallback => return Poll::Ready(End::Fallback(self.input.split_off(self.parsed))),
             Next::Close | Next::End | Next::Abort => {}
             Next::Unread if self.is_stopping && self.input.is_empty() => {
                 if self.has_pipelined {

@@ -238,7 +238,7 @@ async fn nothing_is_answered_after_a_close() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_requests_are_handed_over_after_the_earlier_responses() {
+async fn other_requests_fall_back_to_hyper_after_the_earlier_responses() {
     for other in [
         "GET / HTTP/1.1\r\n\r\n",
         "GET /scrape HTTP/1.1\r\n\r\n",
@@ -252,6 +252,6 @@ async fn other_requests_are_handed_over_after_the_earlier_responses() {
     ] {
         let rest = format!("{other}{}", announces(2..3));
         let exchanged = Tracker::new(|_| COMMIT).exchange(&format!("{}{rest}", announces(0..2))).await;
-        assert_eq!(exchanged, (End::HandedOver(rest.into()), up_to(2)), "{other}");
+        assert_eq!(exchanged, (End::Fallback(rest.into()), up_to(2)), "{other}");
     }
 }
