@@ -26,8 +26,8 @@ const RECOVERY_MILLIS: u64 = 1000;
 pub struct Share {
     capacity: usize,
     used: usize,
-    by_prefix: Holdings,
-    by_host: Holdings,
+    by_prefix: Amounts,
+    by_host: Amounts,
 }
 
 /// The host or its prefix has used up its share.
@@ -36,7 +36,7 @@ pub struct Full;
 
 impl Share {
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, used: 0, by_prefix: Holdings::default(), by_host: Holdings::default() }
+        Self { capacity, used: 0, by_prefix: Amounts::default(), by_host: Amounts::default() }
     }
 
     /// Whether [`Self::try_take`] would succeed.
@@ -92,9 +92,9 @@ impl Share {
 
 /// Amounts by consumer, without zeros. Unlike a hash table, a tree gives its memory back after a flood.
 #[derive(Debug, Default)]
-struct Holdings(BTreeMap<u64, usize>);
+struct Amounts(BTreeMap<u64, usize>);
 
-impl Holdings {
+impl Amounts {
     fn get(&self, consumer: u64) -> usize {
         self.0.get(&consumer).copied().unwrap_or(0)
     }

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
 use super::context::HttpOptions;
-use super::holdings::{Holdings, Resource};
 use super::metrics::HttpMetrics;
+use super::usage::{Resource, UsageTree};
 use crate::access::{Access, Charge, Pool};
 use crate::outcomes::Outcomes;
 
@@ -51,7 +51,7 @@ pub struct Connections {
     registry: Mutex<Registry>,
     brief: AtomicUsize,
     pipelined: Pool,
-    /// The origin of the times in [`Holdings`].
+    /// The origin of the times in [`UsageTree`].
     created: Instant,
     outcomes: Arc<Outcomes>,
     metrics: Arc<HttpMetrics>,
@@ -61,10 +61,10 @@ pub struct Connections {
 struct Registry {
     last_id: u64,
     entries: BTreeMap<u64, Entry>,
-    holdings: Holdings,
+    usage: UsageTree,
 }
 
-/// A connection as [`Holdings`] knows it.
+/// A connection as [`UsageTree`] knows it.
 struct Entry {
     connection: Arc<Connection>,
     /// `None` for a trusted proxy.
@@ -222,7 +222,7 @@ impl Connections {
     /// Evicts connections until the limits hold again, after a connection of `host` has changed.
     fn enforce_limits(&self, mut registry: MutexGuard<'_, Registry>, host: Host) {
         let mut evicted = Vec::new();
-        while let Some((id, reason)) = self.next_victim(&registry.holdings, host)
+        while let Some((id, reason)) = self.next_victim(&registry.usage, host)
             && let Some(mut entry) = registry.remove(id)
         {
             let used = self.last_use(&entry.connection);
@@ -250,27 +250,26 @@ impl Connections {
     }
 
     /// Returns the connection to close next, and why.
-    fn next_victim(&self, holdings: &Holdings, host: Host) -> Option<(u64, Reason)> {
+    fn next_victim(&self, usage: &UsageTree, host: Host) -> Option<(u64, Reason)> {
         let limits_memory = !faults::FREE_MEMORY.is_on();
-        if limits_memory && host != PROXIES && holdings.of_prefix(host.prefix, Resource::Memory) > self.max_prefix_bytes
-        {
-            return Some((holdings.largest_connection(host.prefix, Resource::Memory)?, Reason::Evicted));
+        if limits_memory && host != PROXIES && usage.of_prefix(host.prefix, Resource::Memory) > self.max_prefix_bytes {
+            return Some((usage.largest_connection(host.prefix, Resource::Memory)?, Reason::Evicted));
         }
-        let resource = if holdings.total(Resource::Descriptors) > self.max_connections {
+        let resource = if usage.total(Resource::Descriptors) > self.max_connections {
             Resource::Descriptors
-        } else if limits_memory && holdings.total(Resource::Memory) > self.max_bytes {
+        } else if limits_memory && usage.total(Resource::Memory) > self.max_bytes {
             Resource::Memory
         } else {
             return None;
         };
-        let prefix = holdings.largest_prefix(resource)?;
-        let held = if prefix == PROXIES.prefix { 0 } else { holdings.of_prefix(prefix, resource) };
+        let prefix = usage.largest_prefix(resource)?;
+        let held = if prefix == PROXIES.prefix { 0 } else { usage.of_prefix(prefix, resource) };
         let reason = match resource {
             Resource::Descriptors if held <= FAIR_CONNECTIONS => Reason::ConnectionLimit,
             Resource::Memory if held <= self.max_prefix_bytes / 2 => Reason::ConnectionMemory,
             Resource::Descriptors | Resource::Memory => Reason::Evicted,
         };
-        Some((holdings.largest_connection(prefix, resource)?, reason))
+        Some((usage.largest_connection(prefix, resource)?, reason))
     }
 
     fn last_use(&self, connection: &Connection) -> Uptime {
@@ -301,13 +300,13 @@ fn host_of(client: Option<Client>) -> Host {
 impl Registry {
     fn insert(&mut self, entry: Entry) {
         let id = entry.connection.id;
-        self.holdings.add(host_of(entry.client), id, entry.bytes, entry.used);
+        self.usage.add(host_of(entry.client), id, entry.bytes, entry.used);
         self.entries.insert(id, entry);
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
-        self.holdings.remove(host_of(entry.client), id, entry.bytes);
+        self.usage.remove(host_of(entry.client), id, entry.bytes);
         Some(entry)
     }
 }
@@ -449,7 +448,7 @@ pub(super) mod tests {
         let hostile = open(&pool, (0..500).map(|number| client(2, number % 17)));
         let newcomers = open(&pool, (3..13).map(|prefix| client(prefix, 1)));
         assert_eq!([honest, neighbour, hostile, newcomers].map(|it| survivors(&it)), [30, 2, 58, 10]);
-        assert_eq!(pool.registry.lock().holdings.total(Resource::Memory), 0);
+        assert_eq!(pool.registry.lock().usage.total(Resource::Memory), 0);
     }
 
     #[tokio::test]

@@ -11,7 +11,6 @@ mod context;
 mod form;
 mod forwarded;
 mod handshake;
-mod holdings;
 mod late_end;
 mod listener;
 mod metered;
@@ -27,6 +26,7 @@ mod stream;
 mod tls;
 mod turns;
 mod upgrade;
+mod usage;
 
 use std::io;
 use std::net::{IpAddr, TcpListener};

@@ -4,8 +4,8 @@
 //! partitions that are not this node's and watches for slow nodes.
 //!
 //! Invariants:
-//! * All state changes run in the actor, so routes, holdings and the comparison schedule are consistent after each
-//!   message. Only pulls and handovers run in separate tasks, which report back by message.
+//! * All state changes run in the actor, so the routes, the inventory and the comparison schedule are consistent after
+//!   each message. Only pulls and handovers run in separate tasks, which report back by message.
 //! * A tick that changes the held partitions or the suspicions both advertises the change and applies it to the
 //!   routes.
 //! * A stopping node serves no partitions, and keeps their records for its snapshot.
@@ -13,7 +13,7 @@
 mod comparisons;
 mod failover;
 mod handover;
-mod holdings;
+mod inventory;
 mod outliers;
 mod pull_job;
 mod status;
@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::comparisons::Comparisons;
 pub use self::handover::HandoverRound;
-use self::holdings::Holdings;
+use self::inventory::Inventory;
 use self::outliers::{Detector, Reading};
 use self::pull_job::PullJob;
 pub use self::status::SharedStatus;
@@ -155,7 +155,7 @@ pub struct ManagerState {
     /// The members as gossip reports them.
     members: Arc<Members>,
     topology: Topology,
-    holdings: Holdings,
+    inventory: Inventory,
     comparisons: Comparisons,
     detector: Detector,
     /// As last advertised.
@@ -196,7 +196,7 @@ impl Actor for PartitionManager {
         Ok(ManagerState {
             members: Arc::default(),
             topology: Topology::new(arguments.clone()),
-            holdings: Holdings::new(arguments.partitions),
+            inventory: Inventory::new(arguments.partitions),
             comparisons: Comparisons::default(),
             detector: Detector::new(arguments.me.clone(), now),
             suspicions: Suspicions::new(),
@@ -226,7 +226,7 @@ impl Actor for PartitionManager {
             }
             ManagerMessage::Tick => state.tick(&myself).await,
             ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
-            ManagerMessage::HandoverFinished(partition) => state.holdings.handover_ended(partition, state.now()),
+            ManagerMessage::HandoverFinished(partition) => state.inventory.handover_ended(partition, state.now()),
             ManagerMessage::Compare(node) => state.comparisons.changes_dropped(node, state.now()),
             ManagerMessage::Replaced(owner, restore) => state.owner_replaced(owner, restore),
             ManagerMessage::Unreachable(unreachable) => state.set_unreachable(unreachable),
@@ -297,12 +297,12 @@ impl ManagerState {
             }
         }
 
-        if self.holdings.take_has_changed() {
+        if self.inventory.take_has_changed() {
             self.advertise();
         }
 
         self.complete_leave();
-        let ahead_after_handoff = self.holdings.complete_handoff(&self.arguments.routes.load().table);
+        let ahead_after_handoff = self.inventory.complete_handoff(&self.arguments.routes.load().table);
         if ahead_after_handoff || self.comparisons.take_is_ahead(self.now()) {
             // For example announces that this node accepted while it knew of no other node.
             for remote in self.topology.remotes() {
@@ -317,7 +317,7 @@ impl ManagerState {
 
     /// Whether partitions are missing or await a comparison, or another node is late or unreachable.
     fn has_work(&self) -> bool {
-        !self.holdings.is_complete(&self.arguments.routes.load().table)
+        !self.inventory.is_complete(&self.arguments.routes.load().table)
             || self.comparisons.waiting() > 0
             || self.topology.remotes().any(|remote| {
                 remote.link.health() != Health::Prompt || remote.link.was_behind() || remote.queue.is_backlogged()
@@ -353,7 +353,7 @@ impl ManagerState {
 
     /// Returns the partitions that this node advertises and serves.
     fn served(&self) -> PartitionSet {
-        if self.unreachable || self.is_stopping { PartitionSet::default() } else { self.holdings.held().clone() }
+        if self.unreachable || self.is_stopping { PartitionSet::default() } else { self.inventory.held().clone() }
     }
 
     /// Advertises the partitions that this node serves, and applies them to the routes.
@@ -370,7 +370,7 @@ impl ManagerState {
     fn set_unreachable(&mut self, unreachable: bool) {
         self.unreachable = unreachable;
         self.advertise();
-        if !unreachable && !self.holdings.held().is_empty() {
+        if !unreachable && !self.inventory.held().is_empty() {
             // Other nodes may have taken over partitions without being able to pull them from here.
             let now = self.now();
             for remote in self.topology.remotes() {
@@ -407,12 +407,12 @@ impl ManagerState {
     fn start_pulls(&mut self, myself: &ActorRef<ManagerMessage>) {
         let now = self.now();
         let routes = self.arguments.routes.load_full();
-        self.holdings.yield_to_older_holders(&routes.table);
-        let held = self.holdings.held().len();
-        for (partition, link) in self.holdings.start_pulls(&routes, self.is_settled(now), now) {
+        self.inventory.yield_to_older_holders(&routes.table);
+        let held = self.inventory.held().len();
+        for (partition, link) in self.inventory.start_pulls(&routes, self.is_settled(now), now) {
             self.spawn_pull(myself, partition, PullKind::Handoff, link);
         }
-        if self.holdings.held().len() > held {
+        if self.inventory.held().len() > held {
             // Nodes that start together each begin to hold what their own disks had.
             for remote in self.topology.remotes() {
                 self.comparisons.node_reconnected(remote.link.target().id.clone(), now);
@@ -454,7 +454,7 @@ impl ManagerState {
             self.arguments.status.count_pull(pulled, kind == PullKind::Handoff);
         }
         match kind {
-            PullKind::Handoff => self.holdings.pull_ended(partition, pulled.as_ref().ok(), now),
+            PullKind::Handoff => self.inventory.pull_ended(partition, pulled.as_ref().ok(), now),
             _ => self.comparisons.finished(partition, pulled.as_ref(), now),
         }
     }
@@ -463,14 +463,14 @@ impl ManagerState {
     fn owner_replaced(&mut self, owner: OwnerIndex, restore: Option<CancellationToken>) {
         self.restores.extend(restore.map(|restore| (owner, restore)));
         let owners = self.arguments.owners.load().len();
-        self.holdings.lose(|partition| self.arguments.owners.owner_of(partition, owners) == owner);
+        self.inventory.lose(|partition| self.arguments.owners.owner_of(partition, owners) == owner);
         self.refresh_routes();
     }
 
     /// Releases the partitions that other nodes have taken over, and hands over the records of unassigned partitions.
     fn start_handovers(&mut self, myself: &ActorRef<ManagerMessage>) {
         let routes = self.arguments.routes.load_full();
-        let handovers = self.holdings.start_handovers(&routes, &self.arguments.owners.unconfirmed, self.now());
+        let handovers = self.inventory.start_handovers(&routes, &self.arguments.owners.unconfirmed, self.now());
         if !handovers.is_empty() {
             // From now on, this node must confirm no digest of these partitions.
             self.refresh_routes();
@@ -494,7 +494,7 @@ impl ManagerState {
         }
         let routes = self.arguments.routes.load_full();
         let records = self.arguments.owners.records();
-        for (partition, kind, link) in self.comparisons.start_due(&routes, self.holdings.held(), records, self.now()) {
+        for (partition, kind, link) in self.comparisons.start_due(&routes, self.inventory.held(), records, self.now()) {
             self.spawn_pull(myself, partition, kind, link);
         }
 
@@ -510,7 +510,7 @@ impl ManagerState {
     /// Completes a pending leave once this node is replaced.
     fn complete_leave(&mut self) {
         if self.is_leaving()
-            && self.holdings.is_replaced(&self.arguments.routes.load().table)
+            && self.inventory.is_replaced(&self.arguments.routes.load().table)
             && let Tenure::Leaving(done) = std::mem::replace(&mut self.tenure, Tenure::Replaced)
         {
             // The caller may have timed out.
@@ -522,7 +522,7 @@ impl ManagerState {
         let routes = self.arguments.routes.load();
         let summary = self.topology.summary();
         // Before the first list of members, nothing is assigned to this node.
-        let is_loaded = !self.members.0.is_empty() && self.holdings.is_complete(&routes.table);
+        let is_loaded = !self.members.0.is_empty() && self.inventory.is_complete(&routes.table);
         self.arguments.status.has_loaded.fetch_or(is_loaded, Relaxed);
         let is_steady = self.now() >= self.busy_at.max(self.members_changed) + STEADY_AFTER;
         self.arguments.status.is_steady.store(is_steady, Relaxed);
@@ -532,10 +532,10 @@ impl ManagerState {
             partitions: self.arguments.partitions.get(),
             members: status::member_statuses(&routes, self.topology.members(), &summary.owned),
             assigned: summary.assigned,
-            held: self.holdings.held().len(),
+            held: self.inventory.held().len(),
             under_replicated: summary.under_replicated,
-            transfers: self.holdings.transfers(self.now()),
-            dropping: self.holdings.dropping(&routes.table, &self.arguments.owners.unconfirmed),
+            transfers: self.inventory.transfers(self.now()),
+            dropping: self.inventory.dropping(&routes.table, &self.arguments.owners.unconfirmed),
             pending_comparisons: self.comparisons.waiting(),
             leaving: self.is_leaving(),
         }));

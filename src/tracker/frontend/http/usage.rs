@@ -19,9 +19,9 @@ pub(super) enum Resource {
 /// Amounts by [`Resource`].
 type Usage = [usize; 2];
 
-/// The holdings of prefixes, of their hosts, and of their connections.
+/// The usage of prefixes, of their hosts, and of their connections.
 #[derive(Default)]
-pub(super) struct Holdings {
+pub(super) struct UsageTree {
     total: Usage,
     levels: [Level; 3],
 }
@@ -43,7 +43,7 @@ struct Consumer {
     used: Uptime,
 }
 
-impl Holdings {
+impl UsageTree {
     /// Adds a connection that holds `bytes`, and was last used at the time `used`.
     pub(super) fn add(&mut self, host: Host, connection: u64, bytes: usize, used: Uptime) {
         let add = |[descriptors, memory]: Usage| [descriptors + 1, memory + bytes];

@@ -34,7 +34,8 @@ const MAX_PULLS: usize = 16;
 /// Delay before a failed pull is retried, and between the handovers of a partition.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-pub(crate) struct Holdings {
+/// The partitions that this node holds, pulls or hands over.
+pub(crate) struct Inventory {
     partitions: PartitionCount,
     held: PartitionSet,
     /// The set last advertised by gossip.
@@ -69,7 +70,7 @@ struct Handoff {
     is_ahead: bool,
 }
 
-impl Holdings {
+impl Inventory {
     pub(crate) fn new(partitions: PartitionCount) -> Self {
         Self {
             partitions,
@@ -252,7 +253,7 @@ impl Holdings {
     }
 
     /// Returns the handovers to start for unassigned partitions, each with its successors, and releases the partitions.
-    /// Each must be followed by [`Holdings::handover_ended`].
+    /// Each must be followed by [`Inventory::handover_ended`].
     pub(crate) fn start_handovers(
         &mut self,
         routes: &Routes,
@@ -304,9 +305,9 @@ mod tests {
         Member { alive: false, ..member(id) }
     }
 
-    /// Holdings with all partitions held.
-    fn everything() -> Holdings {
-        Holdings { held: PartitionSet::all(PARTITIONS), ..Holdings::new(PARTITIONS) }
+    /// An inventory with all partitions held.
+    fn everything() -> Inventory {
+        Inventory { held: PartitionSet::all(PARTITIONS), ..Inventory::new(PARTITIONS) }
     }
 
     #[test]
@@ -338,18 +339,18 @@ mod tests {
         let mut view = View::new(["eu-1", "eu-2", "eu-3"].map(member)).await;
         view.refresh(Uptime::ZERO);
         let unconfirmed = Unconfirmed::new(PARTITIONS);
-        let mut holdings = everything();
-        assert!(holdings.start_handovers(&view.routes(), &unconfirmed, Uptime::ZERO).is_empty());
+        let mut inventory = everything();
+        assert!(inventory.start_handovers(&view.routes(), &unconfirmed, Uptime::ZERO).is_empty());
 
         view.connect().await;
         let mut run_handovers = |second| {
             let now = Uptime::from_secs(second);
-            let started = holdings.start_handovers(&view.routes(), &unconfirmed, now);
+            let started = inventory.start_handovers(&view.routes(), &unconfirmed, now);
             let started: Vec<_> = started.into_iter().map(|(partition, _)| partition).collect();
             for partition in &started {
-                assert!(!holdings.held.contains(*partition));
+                assert!(!inventory.held.contains(*partition));
                 unconfirmed.take(*partition);
-                holdings.handover_ended(*partition, now);
+                inventory.handover_ended(*partition, now);
             }
             started
         };
@@ -362,26 +363,26 @@ mod tests {
     #[test]
     fn partitions_claimed_alone_yield_to_an_older_holder() {
         for (incarnation, yields) in [(1, true), (3, false)] {
-            let mut holdings = Holdings::new(PARTITIONS);
+            let mut inventory = Inventory::new(PARTITIONS);
             let me = Member { incarnation: 2, ..newcomer("eu-1") };
-            holdings.start_pulls(&Routes::new(table("eu-1", [me.clone()]), vec![None]), true, Uptime::ZERO);
-            assert_eq!(holdings.held, PartitionSet::all(PARTITIONS));
-            holdings.yield_to_older_holders(&table("eu-1", [me, Member { incarnation, ..member("eu-2") }]));
-            assert_eq!(holdings.held.is_empty(), yields);
+            inventory.start_pulls(&Routes::new(table("eu-1", [me.clone()]), vec![None]), true, Uptime::ZERO);
+            assert_eq!(inventory.held, PartitionSet::all(PARTITIONS));
+            inventory.yield_to_older_holders(&table("eu-1", [me, Member { incarnation, ..member("eu-2") }]));
+            assert_eq!(inventory.held.is_empty(), yields);
         }
     }
 
     #[test]
     fn pull_is_repeated_if_its_owner_failed() {
-        let mut holdings = Holdings::new(PARTITIONS);
+        let mut inventory = Inventory::new(PARTITIONS);
         let partitions = [Partition(0), Partition(1)];
         let running = || RunningPull { began: Uptime::ZERO, from: "eu-2".into(), lost: false };
-        holdings.pulls.extend(partitions.map(|partition| (partition, running())));
-        holdings.lose(|partition| partition == Partition(1));
+        inventory.pulls.extend(partitions.map(|partition| (partition, running())));
+        inventory.lose(|partition| partition == Partition(1));
         for partition in partitions {
-            holdings.pull_ended(partition, Some(&PullReport::default()), Uptime::ZERO);
+            inventory.pull_ended(partition, Some(&PullReport::default()), Uptime::ZERO);
         }
-        assert_eq!(holdings.held.iter().collect::<Vec<_>>(), [Partition(0)]);
+        assert_eq!(inventory.held.iter().collect::<Vec<_>>(), [Partition(0)]);
     }
 
     #[tokio::test]
@@ -391,11 +392,11 @@ mod tests {
             view.refresh(Uptime::ZERO);
             view.connect().await;
 
-            let mut holdings = Holdings::new(PARTITIONS);
+            let mut inventory = Inventory::new(PARTITIONS);
             // The first attempt failed.
             let retry = |partition| (partition, Retry { attempts: 1, at: Uptime::ZERO });
-            holdings.retries = PARTITIONS.iter().map(retry).collect();
-            let pulls = holdings.start_pulls(&view.routes(), true, Uptime::ZERO);
+            inventory.retries = PARTITIONS.iter().map(retry).collect();
+            let pulls = inventory.start_pulls(&view.routes(), true, Uptime::ZERO);
             assert!(!pulls.is_empty() && pulls.iter().all(|(_, link)| link.target().id.as_str() == from));
         }
     }
