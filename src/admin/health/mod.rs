@@ -29,6 +29,7 @@ pub(super) use self::merge::merge;
 pub use self::node::{BACKGROUND_STALL, check_disk, raise_damaged};
 use self::outliers::Outliers;
 use self::serving::Contact;
+pub use self::serving::ISOLATION_TIMEOUT;
 use super::context::Context;
 use super::load::{LOAD_WINDOW, MINUTE};
 use crate::setup::with_values;

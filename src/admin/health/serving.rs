@@ -12,9 +12,8 @@ use tidings_tracker::partition::Route;
 use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
 use crate::context::{ClusterView, Context};
 
-/// Time without a working link after which this node counts as isolated. If the other nodes have merely stopped,
-/// gossip detects that in half this time, and this node must stay ready for their clients.
-const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time without a working link after which this node counts as isolated.
+pub const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'_>) {
     let me = raised.me;

@@ -21,7 +21,7 @@ use crate::rpc::{self, Frame, FrameError};
 /// Minimum interval between deadline checks.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between pings on a request connection that nothing waits for.
-const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
+pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of pings that an idle delta or bulk connection sends within [`LinkLimits::inbound_idle_timeout`].
 const KEEPALIVES_PER_TIMEOUT: u32 = 6;
 /// Interval between pings to a nearby node that is late. Four a second would miss most of its short stalls.

@@ -36,6 +36,7 @@ pub mod testing;
 mod tests;
 
 pub use api::{Completion, Dispatch, LinkError, RemoteNode, Service, Services, VERSIONS};
+pub use client_side::IDLE_PING_INTERVAL;
 pub use limits::{Class, LinkLimits};
 pub use links::{LinkConfig, Links};
 pub use outbound::Link;

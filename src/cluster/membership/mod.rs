@@ -14,4 +14,4 @@ pub use conflict::{Conflict, Difference, Disagreement};
 pub use member::{
     Level, MAX_SUSPICIONS, Member, Members, NodeId, PartitionSet, PartitionSetError, Region, Suspicion, Suspicions,
 };
-pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, Seed};
+pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, Seed};

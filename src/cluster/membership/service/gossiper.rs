@@ -16,7 +16,7 @@ use crate::membership::member::NodeId;
 use crate::membership::view::{GossipId, ObservedNode};
 
 /// A node is dead after this many mean heartbeat intervals of silence. Healthy networks reach 6.5.
-const PHI_THRESHOLD: f64 = 8.0;
+pub const PHI_THRESHOLD: u32 = 8;
 /// Longer gaps are excluded from the mean heartbeat interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Every restart leaves a dead generation, which chitchat lists in each digest and keeps contacting. It is therefore
@@ -53,7 +53,7 @@ pub(super) async fn start(
         // The worker contacts the configured seeds.
         seed_nodes: known.iter().map(SocketAddr::to_string).collect(),
         failure_detector_config: FailureDetectorConfig {
-            phi_threshold: PHI_THRESHOLD,
+            phi_threshold: PHI_THRESHOLD.into(),
             max_interval: MAX_INTERVAL,
             // Assumed until the first heartbeat. The default of 5 s would delay failure detection by half a minute.
             initial_interval: config.gossip_interval,

@@ -24,6 +24,7 @@ mod gossiper;
 mod seeds;
 mod worker;
 
+pub use gossiper::PHI_THRESHOLD;
 pub use seeds::Seed;
 use worker::Worker;
 

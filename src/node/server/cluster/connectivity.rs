@@ -9,26 +9,39 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ractor::ActorRef;
+use tidings_admin::health::ISOLATION_TIMEOUT;
 use tidings_admin::{ClusterView, Connectivity, FaultLayer, NetworkFault};
 use tidings_api::{ManagerStatus, MemberState, MemberStatus};
-use tidings_cluster::link::Link;
-use tidings_cluster::membership::Seed;
+use tidings_cluster::link::{IDLE_PING_INTERVAL, Link};
+use tidings_cluster::membership::{PHI_THRESHOLD, Seed};
 use tidings_cluster::{NodeDescriptor, NodeId};
 use tidings_config::Replicate;
 use tidings_tracker::partition::ManagerMessage;
 use tokio::time::sleep;
 
+use super::membership::GOSSIP_INTERVAL;
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS_PER_DIAGNOSIS: u32 = 4;
 /// Time for which a fault must last. Longer than failure detection or a reconnect takes, even between regions.
 const FAULT_DELAY: Duration = Duration::from_secs(10);
-/// Silence on all inbound links after which this node is unreachable. Shorter than the isolation timeout of readiness,
-/// so that the other one of two nodes stays ready.
+/// Silence on all inbound links after which this node is unreachable.
 const INBOUND_TIMEOUT: Duration = Duration::from_secs(7);
 /// Replication lag, in seconds, from which a lack of progress is a fault.
 const STALL_LAG: f64 = 10.0;
 /// Maximum number of faults reported at a time.
 const MAX_FAULTS: usize = 16;
+
+// The order of the failure detectors' timeouts, which docs/design/membership.md lists. `Duration` has no constant `<`.
+const _: () = {
+    let gossip_timeout = GOSSIP_INTERVAL.saturating_mul(PHI_THRESHOLD).as_millis();
+    let inbound_timeout = INBOUND_TIMEOUT.as_millis();
+    let isolation_timeout = ISOLATION_TIMEOUT.as_millis();
+    assert!(IDLE_PING_INTERVAL.as_millis() < inbound_timeout, "an idle link must not look like a blocked port");
+    assert!(inbound_timeout < isolation_timeout, "of two nodes, the one whose port is open must stay ready");
+    assert!(gossip_timeout < isolation_timeout, "a node must stay ready if all others have merely crashed");
+    assert!(gossip_timeout < FAULT_DELAY.as_millis(), "a crash must not be reported as a network fault");
+};
 
 /// A network fault. Variants are ordered by importance.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::error::ClusterError;
 use super::identity::Identity;
 
-const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The source of the member list.
 pub enum MemberSource {
