@@ -180,7 +180,8 @@ impl HttpClient {
                 Box::new(stream)
             }
         };
-        self.connection = Some(http1::handshake(TokioIo::new(stream)).await?);
+        // BitTorrent clients capitalise header names, and a filter in front of a tracker may rely on that.
+        self.connection = Some(http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?);
         Ok(())
     }
 
@@ -223,8 +224,12 @@ impl HttpClient {
                 }
             }
             let trailing = driver.into_parts().read_buf.len();
-            let reply = reply.await?;
-            if trailing == 0 { Ok(reply) } else { Err(HttpError::Trailing(trailing)) }
+            match reply.await {
+                Ok(_) if trailing > 0 => Err(HttpError::Trailing(trailing)),
+                // The bytes have followed the previous response in a later segment.
+                Err(HttpError::Closed) if trailing > 0 && self.reused => Err(HttpError::Trailing(trailing)),
+                reply => reply,
+            }
         })
     }
 }
@@ -297,7 +302,7 @@ mod tests {
                     while !request.ends_with(b"\r\n\r\n") {
                         request.push(stream.read_u8().await.unwrap());
                     }
-                    assert!(request.starts_with(b"GET /announce?a=%00 HTTP/1.1\r\nhost: t.example\r\n"));
+                    assert!(request.starts_with(b"GET /announce?a=%00 HTTP/1.1\r\nHost: t.example\r\n"));
                     stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
@@ -315,6 +320,24 @@ mod tests {
                 assert_eq!((reply.body(), reply.header("x-node")), (&b"de"[..], Some("eu-1")));
             }
         }
+    }
+
+    #[tokio::test]
+    async fn rejects_bytes_that_arrive_between_requests() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = HttpClient::new(listener.local_addr().unwrap(), "t.example", None);
+        let (reply, mut stream) = tokio::join!(client.get(b"/announce"), async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(OK.as_bytes()).await.unwrap();
+            stream
+        });
+        reply.unwrap();
+        stream.write_all(b"stray\r\n\r\n").await.unwrap();
+        // Lets the runtime notice that the socket is readable.
+        tokio::task::yield_now().await;
+        let error = client.get(b"/announce").await.unwrap_err();
+        assert!(matches!(error, HttpError::Trailing(9)), "{error}");
     }
 
     #[tokio::test]

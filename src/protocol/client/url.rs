@@ -50,7 +50,7 @@ pub enum UrlError {
     /// A UDP URL has no port; there is no default.
     #[error("the port is missing: expected udp://HOST:PORT")]
     NoPort,
-    /// The path contains `#` or a character that is not visible ASCII.
+    /// The path contains `#`, a quote, an angle bracket or a character that is not visible ASCII.
     #[error("the path has a space, a fragment or a byte that must be percent-encoded")]
     Path,
 }
@@ -78,7 +78,7 @@ impl FromStr for TrackerUrl {
         if port == 0 {
             return Err(invalid());
         }
-        if path.contains(|c: char| !c.is_ascii_graphic() || c == '#') {
+        if path.contains(|c: char| !c.is_ascii_graphic() || "#<>\"`".contains(c)) {
             return Err(UrlError::Path);
         }
         let path = match path {
