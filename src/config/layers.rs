@@ -79,12 +79,12 @@ fn by_line<'i>(table: DeTable<'i>) -> Vec<(Spanned<toml::de::DeString<'i>>, Span
     entries
 }
 
-/// Parses `TIDINGS_SECTION__KEY` variables. Names without `__` are left to [`ignored_variables`].
+/// Parses `TIDINGS_SECTION__KEY` variables. Names that resemble no setting are left to [`ignored_variables`].
 pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Vec<Assignment>, Error> {
     let mut assignments = Vec::new();
     for (name, value) in variables {
         let name = name.to_string_lossy();
-        if !name.starts_with("TIDINGS_") || !name.contains("__") {
+        if !name.starts_with("TIDINGS_") || !(name.contains("__") || lacks_an_underscore(&name)) {
             continue;
         }
         let origin = Origin::Variable(name.to_string());
@@ -97,6 +97,11 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
         assignments.push(Assignment { section, key, value: parse_value(section, key, text), origin });
     }
     Ok(assignments)
+}
+
+/// Returns whether `name` is that of a setting with `_` for `__`. Ignoring it could leave a closed tracker open.
+fn lacks_an_underscore(name: &str) -> bool {
+    accepted_keys().any(|(section, key)| suggest::variable_name(section, key).replace("__", "_") == name)
 }
 
 /// Returns one warning that names the unknown `TIDINGS_*` variables without `__`, if there are any. They are not

@@ -77,11 +77,11 @@ fn override_errors_name_their_source() {
         );
     }
     assert_eq!(
-        run(&["serve"], &[("TIDINGS_ADMIN__LISTN", "off")]),
+        run(&["serve"], &[("TIDINGS_ADMIN_LISTEN", "off")]),
         (
             2,
             String::new(),
-            "error: TIDINGS_ADMIN__LISTN: unknown setting: did you mean TIDINGS_ADMIN__LISTEN?\n".into()
+            "error: TIDINGS_ADMIN_LISTEN: unknown setting: did you mean TIDINGS_ADMIN__LISTEN?\n".into()
         )
     );
 }

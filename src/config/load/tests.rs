@@ -216,8 +216,8 @@ fn unknown_names_are_reported_with_a_suggestion() {
         "--set limits.max_pers=1: unknown key limits.max_pers: did you mean limits.max_peers?"
     );
     assert_eq!(
-        variable_error("TIDINGS_ANNOUNCE__INTERVL", "900"),
-        "TIDINGS_ANNOUNCE__INTERVL: unknown setting: did you mean TIDINGS_ANNOUNCE__INTERVAL?"
+        variable_error("TIDINGS_ANNOUNCE_INTERVAL", "900"),
+        "TIDINGS_ANNOUNCE_INTERVAL: unknown setting: did you mean TIDINGS_ANNOUNCE__INTERVAL?"
     );
     assert_eq!(
         variable_error("TIDINGS_NOED__REGION", "eu"),

@@ -15,8 +15,8 @@ A node reads its settings from these sources, in order of precedence:
 4. The defaults below
 
 Durations (`"250ms"`, `"30s"`, `"1h 30m"`) and sizes (`"1232B"`, `"64MiB"`) require a unit. Strings need no quotes in
-flags and variables. `"off"` unsets an optional key. Unknown keys and `TIDINGS_*` variables are errors, but variables
-without `__` only warn. `tidings config check FILE` validates a file.
+flags and variables. `"off"` unsets an optional key. Unknown keys and misspelt variables are errors, and other
+`TIDINGS_*` variables cause a warning. `tidings config check FILE` validates a file.
 
 Logging is configured by `TIDINGS_LOG` (a level, or directives such as `info,tidings_tracker::frontend=debug`) and
 `TIDINGS_LOG_FORMAT` (`plain` or `json`).
