@@ -138,7 +138,10 @@ impl Layer {
     /// Combines this layer with the one above it.
     fn merged(&self, above: &Self, is_lowest: bool) -> Self {
         let merge = |below: &InfoHashes, without: &InfoHashes, above: &InfoHashes| {
-            below.iter().filter(|hash| !without.contains(hash)).merge(above.iter()).collect()
+            // Growing by doubling could take twice the memory, while the old layers still exist.
+            let mut hashes = Vec::with_capacity(below.len() + above.len());
+            hashes.extend(below.iter().filter(|hash| !without.contains(hash)).merge(above.iter()));
+            InfoHashes::from_iter(hashes)
         };
         let added = merge(&self.added, &above.removed, &above.added);
         let removed =
