@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use rustls::client::danger::ServerCertVerifier;
@@ -131,10 +131,10 @@ impl NodeVerifier {
         Authorities { trusted: anchors.iter().map(key).collect(), signer: anchors.iter().find(has_signed).map(key) }
     }
 
-    /// Returns the expiry of this node's certificate, as time since the Unix epoch. Uses a binary search from `now`,
-    /// because rustls does not expose certificate fields.
-    pub fn own_expiry(&self, now: Now) -> Duration {
-        let Some(name) = server_name(&self.id) else { return Duration::ZERO };
+    /// Returns the expiry of this node's certificate. Uses a binary search from `now`, because rustls does not expose
+    /// certificate fields.
+    pub fn own_expiry(&self, now: Now) -> SystemTime {
+        let Some(name) = server_name(&self.id) else { return SystemTime::UNIX_EPOCH };
         let valid = |later: u64| {
             let at = time(now, Duration::from_secs(later));
             self.chain.verify_server_cert(&self.own, &[], &name, &[], at).is_ok()
@@ -145,7 +145,7 @@ impl NodeVerifier {
             let middle = good.midpoint(bad);
             if valid(middle) { good = middle } else { bad = middle }
         }
-        Duration::from_millis(now.wall_millis) + Duration::from_secs(good)
+        now.wall_time() + Duration::from_secs(good)
     }
 
     /// Adds a DER-encoded CRL if the CA signed it. Returns whether it was added or already known.

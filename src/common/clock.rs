@@ -36,6 +36,12 @@ impl Uptime {
         self.0.as_secs()
     }
 
+    /// Returns the whole milliseconds since the start of the clock.
+    #[inline]
+    pub const fn as_millis(self) -> u64 {
+        self.0.as_secs().saturating_mul(1000).saturating_add(self.0.subsec_millis() as u64)
+    }
+
     /// Returns the time since the start of the clock.
     #[inline]
     pub const fn since_start(self) -> Duration {

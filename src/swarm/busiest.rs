@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 pub struct Busiest<K> {
     current: Vec<Counter<K>>,
     previous: Vec<Counter<K>>,
-    /// Uptimes at the start of the current and the previous period.
+    /// Uptimes at the start of the current and the previous period. This crate does not depend on the clock's types.
     began: [Duration; 2],
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{SpanId, TraceId};
 use tidings_common::clock::{Clock, Uptime, since_epoch};
@@ -42,9 +42,9 @@ impl Inner {
         self.clock.uptime()
     }
 
-    /// Returns the Unix time at uptime zero.
-    pub(super) fn anchor(&self) -> Duration {
-        Duration::from_micros(self.anchor.load(Relaxed))
+    /// Returns the wall-clock time at uptime zero.
+    pub(super) fn anchor(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_micros(self.anchor.load(Relaxed))
     }
 
     pub(super) fn anchor_at(&self, uptime: Uptime) {

@@ -27,8 +27,8 @@ pub(super) enum Record {
     Span(Box<EndedSpan>),
     /// Consecutive children of one parent span.
     Steps {
-        /// Unix time at uptime zero.
-        anchor: Duration,
+        /// Wall-clock time at uptime zero.
+        anchor: SystemTime,
         parent: TraceContext,
         steps: Vec<Step>,
     },
@@ -42,8 +42,8 @@ pub(super) struct EndedSpan {
     pub parent: Option<(SpanId, bool)>,
     pub name: &'static str,
     pub kind: SpanKind,
-    /// Unix time at uptime zero. Shared by all local spans of a trace so that they nest.
-    pub anchor: Duration,
+    /// Wall-clock time at uptime zero. Shared by all local spans of a trace so that they nest.
+    pub anchor: SystemTime,
     /// Start and end are uptimes.
     pub start: Uptime,
     pub end: Uptime,
@@ -101,10 +101,10 @@ fn span(
     context: TraceContext,
     parent: Option<(SpanId, bool)>,
     name: &'static str,
-    anchor: Duration,
+    anchor: SystemTime,
     (start, end): (Uptime, Uptime),
 ) -> SpanData {
-    let at = |uptime: Uptime| SystemTime::UNIX_EPOCH + anchor + uptime.since_start();
+    let at = |uptime: Uptime| anchor + uptime.since_start();
     SpanData {
         span_context: context.to_sdk(false),
         parent_span_id: parent.map_or(SpanId::INVALID, |(span, _)| span),

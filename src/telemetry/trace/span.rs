@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use opentelemetry::trace::{SpanId, SpanKind};
 use opentelemetry::{KeyValue, Value};
@@ -27,7 +27,7 @@ pub struct OpenSpan {
     name: &'static str,
     kind: SpanKind,
     /// Unix time at uptime zero.
-    anchor: Duration,
+    anchor: SystemTime,
     start: Uptime,
     attributes: Vec<KeyValue>,
     links: Vec<TraceContext>,
@@ -145,7 +145,7 @@ impl fmt::Debug for OpenSpan {
 pub struct Steps {
     inner: Arc<Inner>,
     parent: TraceContext,
-    anchor: Duration,
+    anchor: SystemTime,
     mark: Uptime,
     ended: Vec<Step>,
 }

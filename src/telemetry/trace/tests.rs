@@ -336,7 +336,7 @@ fn node_without_clients_follows_a_corrected_clock() {
     let cause = TraceContext { trace: inner.new_trace(), span: inner.new_span() };
     let later = Uptime::from_secs(120);
     traces.start_batch(later, &[cause]).unwrap().finish_at(later);
-    assert_eq!(exported(&queue)[0].start_time, std::time::UNIX_EPOCH + correct + later.since_start());
+    assert_eq!(exported(&queue)[0].start_time, correct + later.since_start());
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Clients {
         const MAX_IN_FLIGHT: usize = 200;
         sleep(burst.at.duration_since(self.world.now())).await;
         // Unique among the clients of all regions and bursts.
-        let first = (self.region as u32) << 20 | 0xc0_0000 | (burst.at.since_start().as_millis() as u32 & 0xf) << 16;
+        let first = (self.region as u32) << 20 | 0xc0_0000 | (burst.at.as_millis() as u32 & 0xf) << 16;
         let announces = (0..burst.peers).map(|number| {
             let peer = Peer { swarm: self.world.plan.swarms, number: first + number, seeder: true };
             let clients = self.clone();

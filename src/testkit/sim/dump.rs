@@ -56,7 +56,7 @@ impl Dump {
 pub async fn take(owners: &Owners, routes: &SharedRoutes, cluster: &Cluster, plan: &Plan) -> Option<Dump> {
     let partitions = plan.partitions;
     // Based on true time, so that nodes with skewed clocks digest the same records.
-    let from = EPOCH + plan.end.since_start().as_millis() as u64 - u64::from(TTL) * 500;
+    let from = EPOCH + plan.end.as_millis() - u64::from(TTL) * 500;
     let routes = routes.load_full();
     let mut copies = BTreeMap::new();
     for partition in 0..partitions {

@@ -310,7 +310,7 @@ impl SimClock {
 impl Clock for SimClock {
     fn now(&self) -> Now {
         let now = (self.time)();
-        let wall = EPOCH + now.since_start().as_millis() as u64;
+        let wall = EPOCH + now.as_millis();
         Now {
             uptime: Uptime::ZERO + now.duration_since(self.started),
             wall_millis: wall.saturating_add_signed(self.offset.load(Relaxed)),

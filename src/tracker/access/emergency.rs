@@ -109,7 +109,7 @@ impl Emergency {
 }
 
 fn millis(uptime: Uptime) -> i64 {
-    uptime.since_start().as_millis() as i64
+    uptime.as_millis() as i64
 }
 
 #[cfg(test)]

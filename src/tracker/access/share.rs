@@ -130,21 +130,17 @@ impl Pressure {
     pub(super) fn raise(&self, fill: f32, uptime: Uptime) {
         if fill > ONSET {
             let halvings = MAX_HALVINGS * (fill.min(LIMIT) - ONSET) / (LIMIT - ONSET);
-            self.recovered.fetch_max(millis(uptime) + (halvings * RECOVERY_MILLIS as f32) as u64, Relaxed);
+            self.recovered.fetch_max(uptime.as_millis() + (halvings * RECOVERY_MILLIS as f32) as u64, Relaxed);
         }
     }
 
     /// Returns how often to halve a burst.
     #[inline]
     pub(super) fn halvings(&self, uptime: Uptime) -> u32 {
-        let left = self.recovered.load(Relaxed).saturating_sub(millis(uptime));
+        let left = self.recovered.load(Relaxed).saturating_sub(uptime.as_millis());
         // A thread's reading of the clock may be older than another's report.
         left.div_ceil(RECOVERY_MILLIS).min(MAX_HALVINGS as u64) as u32
     }
-}
-
-fn millis(uptime: Uptime) -> u64 {
-    uptime.as_secs() * 1000 + u64::from(uptime.since_start().subsec_millis())
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl Watches {
         }
         let expires = now + duration.min(MAX_WATCH);
         active.push(Watch { id, subject: subject.normalized(), expires, limiter: Limiter::new(TRACES_PER_SECOND) });
-        self.until.fetch_max(expires.since_start().as_millis() as u64, Relaxed);
+        self.until.fetch_max(expires.as_millis(), Relaxed);
         Ok(())
     }
 

@@ -276,7 +276,7 @@ fn certificates_expire_and_are_renewed() {
     let a = load(&path("a"), "a").unwrap();
     let now = SystemClock::start().now();
     let days_left = |keys: &KeyDir| {
-        let left = keys.verifier.own_expiry(now) - std::time::Duration::from_millis(now.wall_millis);
+        let left = keys.verifier.own_expiry(now).duration_since(now.wall_time()).unwrap();
         (left.as_secs() + 60) / (24 * 3600)
     };
     assert_eq!(days_left(&a), 365);

@@ -228,7 +228,7 @@ impl Seal {
     pub(super) fn record_rejection(&self, error: OpenError, from: SocketAddr) {
         let reason = &self.reasons[error.index()];
         let count = reason.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let now = u64::try_from(self.clock.uptime().since_start().as_millis()).unwrap_or(u64::MAX);
+        let now = self.clock.uptime().as_millis();
         let until = reason.quiet_until.load(Ordering::Relaxed);
         if now < until || error == OpenError::Own {
             return;
@@ -292,7 +292,7 @@ impl Seal {
     /// Returns an empty datagram from which a node with a skewed clock can measure its offset, or `None` if rate
     /// limited.
     pub(super) fn clock_notice(&self) -> Option<Vec<u8>> {
-        let now = u64::try_from(self.clock.uptime().since_start().as_millis()).unwrap_or(u64::MAX);
+        let now = self.clock.uptime().as_millis();
         let until = self.no_notice_until.load(Ordering::Relaxed);
         let next = now.saturating_add(NOTICE_INTERVAL.as_millis() as u64);
         let allowed = now >= until

@@ -166,9 +166,14 @@ impl Worker {
         }
     }
 
+    /// Returns the time on a clock that starts with this worker.
+    fn uptime(&self) -> Uptime {
+        Uptime::ZERO + self.started.elapsed()
+    }
+
     /// Publishes the local state and updates the member list. Returns false if the local state was modified remotely.
     async fn refresh(&mut self, gossip: &mut Gossiper) -> bool {
-        let now = Uptime::ZERO + self.started.elapsed();
+        let now = self.uptime();
         if let Some(late) = self.guard.wake(now) {
             tracing::warn!(
                 event = "pause_detected",
@@ -243,7 +248,7 @@ impl Worker {
     /// Restarts gossip, retrying until it succeeds. Meanwhile announces continue between the last known members.
     async fn restart(&mut self) -> Gossiper {
         loop {
-            let now = Uptime::ZERO + self.started.elapsed();
+            let now = self.uptime();
             self.restarts.retain(|at| now.duration_since(*at) < RESTART_WINDOW);
             let pause = if self.restarts.len() < MAX_RESTARTS {
                 RESTART_DELAY
@@ -267,7 +272,7 @@ impl Worker {
         self.generation = (self.generation + 1).max(self.clock.now().wall_millis);
         let own = self.shared.own.lock().to_keys();
         let gossip = start(&self.config, self.generation, &self.live_addrs, own, &*self.transport).await?;
-        let now = Uptime::ZERO + self.started.elapsed();
+        let now = self.uptime();
         // The time that the restart took is not a pause.
         self.guard.restart(now);
         self.guard.hold(now, RESTART_HOLD);

@@ -18,7 +18,7 @@ use tidings_cluster::gossip::keyring::KeyRing;
 use tidings_cluster::key_dir::{Authorities, CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
 use tidings_cluster::{KeyDir, KeyDirError, Membership, NodeId, NodeVerifier, node_verifier};
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, since_epoch};
 use tidings_common::faults::IGNORE_CHANGED_FILES;
 use tidings_config::Settings;
 use tidings_pki as pki;
@@ -82,7 +82,7 @@ impl Keys {
         let keys = Self {
             gossip: Arc::new(ArcSwap::from_pointee(files.gossip.clone())),
             verifier: Arc::new(ArcSwap::new(files.verifier.clone())),
-            expires: Arc::new(AtomicU64::new(files.verifier.own_expiry(clock.now()).as_secs())),
+            expires: Arc::new(AtomicU64::new(since_epoch(files.verifier.own_expiry(clock.now())).as_secs())),
             changed: Arc::default(),
             is_revoked: Arc::new(AtomicBool::new(mark.is_set() || files.verifier.is_own_revoked())),
             authorities: Arc::new(ArcSwap::from_pointee(files.authorities.clone())),
@@ -120,7 +120,7 @@ impl Keys {
             files.verifier.add_list(&list, now);
         }
         self.verifier.store(files.verifier.clone());
-        self.expires.store(files.verifier.own_expiry(now).as_secs(), Relaxed);
+        self.expires.store(since_epoch(files.verifier.own_expiry(now)).as_secs(), Relaxed);
         self.gossip.store(Arc::new(files.gossip.clone()));
         self.authorities.store(Arc::new(files.authorities.clone()));
         *self.failure.lock() = None;

@@ -102,7 +102,7 @@ impl Repeats {
     /// Notes a request that is in the sample. Returns whether it is a repetition.
     fn note(&mut self, hash: u64, min_delay: Duration, now: Uptime) -> bool {
         let slot = self.slot(hash);
-        let seen = now.since_start().as_millis() as u32;
+        let seen = now.as_millis() as u32;
         let delay = Duration::from_millis(seen.wrapping_sub(slot.seen).into());
         if slot.hash != hash || delay > MAX_DELAY {
             *slot = Slot { hash, seen, repeats: 0 };
