@@ -1,4 +1,4 @@
-//! The hand-over from the announce path, and the counters of the stream.
+//! The queue from the announce path, and the counters of the stream.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

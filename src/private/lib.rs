@@ -1,4 +1,4 @@
-//! Private mode: authentication and authorization of clients, and the hand-over of their announces to accounting.
+//! Private mode: authentication and authorization of clients, and the passing of their announces to accounting.
 //!
 //! It runs on the node that receives a request, together with [admission](tidings_tracker::access). Nothing here logs or keeps a
 //! credential.

@@ -8,7 +8,7 @@ use tidings_telemetry::outcome::Reason;
 
 use super::share::{Full, Share};
 
-/// A [`Share`] whose holdings are released on drop.
+/// A [`Share`] whose amounts are released on drop.
 #[derive(Clone)]
 pub struct Pool(Arc<Mutex<Share>>);
 

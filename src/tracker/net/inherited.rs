@@ -1,5 +1,5 @@
-//! Socket handover across restarts through systemd's [file descriptor store]. Requests queue in the sockets while the
-//! process is down.
+//! Socket inheritance across restarts through systemd's [file descriptor store]. Requests queue in the sockets while
+//! the process is down.
 //!
 //! [file descriptor store]: https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html
 

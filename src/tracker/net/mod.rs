@@ -1,4 +1,4 @@
-//! Protocol-independent socket I/O: binding, handover across restarts, and batched datagrams.
+//! Protocol-independent socket I/O: binding, inheritance across restarts, and batched datagrams.
 
 pub mod bind;
 pub mod families;
