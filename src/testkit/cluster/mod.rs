@@ -108,7 +108,11 @@ impl Cluster {
         let keys = self.dir.path().join("keys");
         let text = text.replace("cluster-configs/keys", keys.to_str().unwrap());
         let path = self.dir.path().join(format!("{node}.toml"));
-        fs::write(&path, text.replace("127.0.", &self.network.prefix())).unwrap();
+        let text = text.replace("127.0.", &self.network.prefix());
+        // A node that is starting could otherwise read the file while it is empty.
+        if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+            fs::write(&path, text).unwrap();
+        }
         path
     }
 
