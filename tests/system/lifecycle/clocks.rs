@@ -71,8 +71,7 @@ fn different_factors_are_an_error() {
     let network = Network::loopback();
     let [eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
     let settings = us.read("etc/tidings.toml");
-    assert!(settings.contains("upload_factor = 100"));
-    std::fs::write(us.path("etc/tidings.toml"), settings.replace("upload_factor = 100", "upload_factor = 200"))
+    std::fs::write(us.path("etc/tidings.toml"), settings.replace("[private]", "[private]\nupload_factor = 200"))
         .unwrap();
     us.restart();
     eu.wait_for_condition("private.upload_factor is");

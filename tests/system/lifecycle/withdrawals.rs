@@ -162,8 +162,8 @@ fn different_token_lifetimes_are_an_error() {
     let network = Network::loopback();
     let [eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
     let settings = us.read("etc/tidings.toml");
-    let line = settings.lines().find(|line| line.starts_with("max_token_lifetime = ")).unwrap();
-    fs::write(us.path("etc/tidings.toml"), settings.replace(line, "max_token_lifetime = \"1h\"")).unwrap();
+    let settings = settings.replace("[private]", "[private]\nmax_token_lifetime = \"1h\"");
+    fs::write(us.path("etc/tidings.toml"), settings).unwrap();
     us.restart();
     eu.wait_for_condition("private.max_token_lifetime is");
     assert_eq!(eu.run("status").0, 1);
