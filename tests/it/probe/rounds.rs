@@ -190,8 +190,8 @@ fn sends_traceparent_and_prints_id() {
             assert!(seen.starts_with(&format!("\u{2}\u{4d}/announce?traceparent={parent}")), "{seen:?}");
             assert_eq!(seen.len(), 2 + 0x4d);
         } else {
-            assert!(seen.contains(&format!("\r\ntraceparent: {parent}")), "{seen}");
-            assert!(seen.contains("\r\nx-tidings-probe: 1\r\n"), "{seen}");
+            assert!(seen.contains(&format!("\r\nTraceparent: {parent}")), "{seen}");
+            assert!(seen.contains("\r\nX-Tidings-Probe: 1\r\n"), "{seen}");
         }
         assert!(seen.trim_end().contains("-01"), "sampled: {seen}");
     }
