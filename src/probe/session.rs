@@ -59,7 +59,7 @@ enum Transport {
         /// Connection id and the uptime at which it was obtained.
         connection: Option<(ConnectionId, Uptime)>,
     },
-    Http(HttpClient),
+    Http(Box<HttpClient>),
 }
 
 impl<'a> Session<'a> {
@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
             if let Some(trace) = trace {
                 client.add_header("traceparent", &trace.parent);
             }
-            Transport::Http(client)
+            Transport::Http(Box::new(client))
         };
         let family = Family::of(addr.ip().to_canonical());
         Ok(Self { clock, limits, url, transport, family, nodes: Vec::new(), live: Vec::new() })
