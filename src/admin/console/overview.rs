@@ -1,7 +1,5 @@
 //! The overview page: health conditions, totals, the regions, charts, SLOs, and the state and load of each node.
 
-use std::net::SocketAddr;
-
 use maud::{Markup, html};
 use tidings_api::{HistoryReport, MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus};
 use tidings_config::Slo;
@@ -12,14 +10,10 @@ use super::{charts, conditions, region_map};
 use crate::Context;
 use crate::api::nodes::ClusterTotals;
 
-/// `host` is the name or address by which the browser reaches this node.
-pub(super) fn content(context: &Context, host: &str, report: &NodesReport, history: &HistoryReport) -> Markup {
+pub(super) fn content(context: &Context, report: &NodesReport, history: &HistoryReport) -> Markup {
     let totals = ClusterTotals::new(report, context.settings.cluster.replicas_per_region.into());
     html! {
-        div.title {
-            h1 { "Overview" }
-            ul.urls aria-label="Announce URLs" { @for url in announce_urls(context, host) { li { code { (url) } } } }
-        }
+        h1 { "Overview" }
         (conditions::list(report))
         (tiles(report, &totals))
         (unserved(report))
@@ -55,18 +49,6 @@ const COLUMNS: [&str; 11] = [
     "Uptime",
     "Report latency",
 ];
-
-/// Returns one URL for each protocol. A wildcard listener is reachable at the same host as the console.
-fn announce_urls(context: &Context, host: &str) -> Vec<String> {
-    let path = if context.settings.private.enabled { "/announce/PASSKEY" } else { "/announce" };
-    let http = if context.http.tls.is_some() { "https" } else { "http" };
-    let url = |(scheme, addr): (&str, &SocketAddr)| match addr.ip().is_unspecified() {
-        true => format!("{scheme}://{host}:{}{path}", addr.port()),
-        false => format!("{scheme}://{addr}{path}"),
-    };
-    let udp = context.addrs.udp.first().map(|addr| ("udp", addr));
-    udp.into_iter().chain(context.addrs.http.first().map(|addr| (http, addr))).map(url).collect()
-}
 
 fn unserved(report: &NodesReport) -> Markup {
     let unserved = report.unserved();

@@ -7,8 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, RawQuery, State};
-use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
-use axum::http::uri::Authority;
+use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -59,11 +58,11 @@ pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
     // These pages are not live, because an update would reset their forms.
     for view in View::VARIANTS.iter().copied().filter(|view| !matches!(view, View::Swarms | View::Lookup | View::Users))
     {
-        let shown = move |State(console): State<Arc<Console>>, headers: HeaderMap, RawQuery(query)| async move {
-            console.page(view, &PageRequest::new(&headers, query)).await
+        let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
+            console.page(view, &query.unwrap_or_default()).await
         };
-        let streamed = move |State(console): State<Arc<Console>>, headers: HeaderMap, RawQuery(query)| async move {
-            live(console, view, PageRequest::new(&headers, query))
+        let streamed = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
+            live(console, view, query.unwrap_or_default())
         };
         router = router.route(&format!("/console/{}", view.name()), get(shown));
         router = router.route(&format!("/console/live/{}", view.name()), get(streamed));
@@ -71,27 +70,12 @@ pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
     router.with_state(console)
 }
 
-/// The parts of a request that a live page depends on.
-struct PageRequest {
-    /// The name or address by which the browser reaches this node.
-    host: String,
-    /// Filters the events and traces views.
-    query: String,
-}
-
-impl PageRequest {
-    fn new(headers: &HeaderMap, query: Option<String>) -> Self {
-        let authority = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-        Self { host: authority.map_or("localhost".into(), |it| it.host().to_owned()), query: query.unwrap_or_default() }
-    }
-}
-
 impl Console {
-    async fn page(&self, view: View, request: &PageRequest) -> Response {
-        let query = &request.query;
+    /// Renders a live page. `query` filters the events and traces views.
+    async fn page(&self, view: View, query: &str) -> Response {
         let separator = if query.is_empty() { "" } else { "?" };
         let live = format!("/console/live/{}{separator}{query}", view.name());
-        self.html(view, Some(&live), &self.content(view, request).await)
+        self.html(view, Some(&live), &self.content(view, query).await)
     }
 
     fn html(&self, view: View, live: Option<&str>, content: &Markup) -> Response {
@@ -99,13 +83,13 @@ impl Console {
         with_security_headers("text/html; charset=utf-8", page.into_string())
     }
 
-    async fn content(&self, view: View, PageRequest { host, query }: &PageRequest) -> Markup {
+    async fn content(&self, view: View, query: &str) -> Markup {
         let state = &self.state;
         let context = &state.context;
         match view {
             View::Overview => {
                 let (nodes, history) = tokio::join!(state.nodes(), state.history());
-                overview::content(context, host, &nodes, &history)
+                overview::content(context, &nodes, &history)
             }
             View::Partitions => {
                 let nodes = state.nodes().await;
@@ -129,8 +113,8 @@ async fn trace(State(console): State<Arc<Console>>, Segment(id): Segment) -> Res
     console.html(View::Traces, None, &traces::detail(&found))
 }
 
-async fn swarms(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
-    console.html(View::Swarms, None, &console.content(View::Swarms, &PageRequest::new(&headers, None)).await)
+async fn swarms(State(console): State<Arc<Console>>) -> Response {
+    console.html(View::Swarms, None, &console.content(View::Swarms, "").await)
 }
 
 async fn lookup(
@@ -164,21 +148,21 @@ fn private_mode_off() -> Markup {
 }
 
 /// Streams a view's content as server-sent events.
-fn live(console: Arc<Console>, view: View, request: PageRequest) -> Response {
+fn live(console: Arc<Console>, view: View, query: String) -> Response {
     let Ok(slot) = console.streams.clone().try_acquire_owned() else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "too many open console pages on this node\n");
     };
-    Sse::new(contents(console, view, request, slot)).into_response()
+    Sse::new(contents(console, view, query, slot)).into_response()
 }
 
 fn contents(
     console: Arc<Console>,
     view: View,
-    request: PageRequest,
+    query: String,
     slot: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> {
     let end = Instant::now() + STREAM_DURATION;
-    stream::unfold((console, request, slot, true), move |(console, request, slot, first)| async move {
+    stream::unfold((console, query, slot, true), move |(console, query, slot, first)| async move {
         if !first {
             tokio::select! {
                 () = sleep(REFRESH_INTERVAL) => {}
@@ -189,9 +173,9 @@ fn contents(
             return None;
         }
         // In an event stream, `\r` ends a line as well.
-        let html = console.content(view, &request).await.into_string().replace('\r', " ");
+        let html = console.content(view, &query).await.into_string().replace('\r', " ");
         let event = Event::default().event("content").retry(Duration::from_millis(200)).data(html);
-        Some((Ok(event), (console, request, slot, false)))
+        Some((Ok(event), (console, query, slot, false)))
     })
 }
 

@@ -44,15 +44,10 @@ fn console_shows_cluster_and_failures() {
             assert_eq!(http::get(admin, asset).status / 100, 2, "{view} links to {asset}");
         }
     }
-    let url = format!("udp://{}/announce", cluster.announce("us-1"));
-    for (view, part) in [
-        ("", "Announces/s"),
-        ("", &url),
-        ("", "RTT "),
-        ("", "Torrents"),
-        ("partitions", "<svg"),
-        ("network", "By region"),
-    ] {
+    assert!(!http::get(admin, "/console/").text().contains("udp://"), "a node does not know its public URL");
+    for (view, part) in
+        [("", "Announces/s"), ("", "RTT "), ("", "Torrents"), ("partitions", "<svg"), ("network", "By region")]
+    {
         let text = http::get(admin, &format!("/console/{view}")).text();
         assert!(NODES.iter().all(|node| text.contains(node)) && text.contains(part), "{view}: {text}");
     }

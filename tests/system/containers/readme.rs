@@ -83,13 +83,8 @@ fn run(cluster: &Cluster, script: &str) -> String {
     engine::output(&mut shell)
 }
 
-/// Checks that the console shows the default ports, and that those of this project stand in for them.
+/// Checks the ports that eu-1 publishes.
 fn check_console(cluster: &Cluster) {
-    let page = http::get(cluster.console(), "/console/").text();
-    for scheme in ["udp", "http"] {
-        // The host is that of the request's `Host` header.
-        assert!(page.contains(&format!("{scheme}://tracker:6969/announce")), "{page}");
-    }
     Client::new(cluster.published()).announce(&leecher(1));
     assert_eq!(http::scrape(cluster.published(), &[leecher(1).info_hash]), [[0, 0, 1]]);
     assert_eq!(http::get(cluster.console(), "/runbook").status, 200);
