@@ -94,12 +94,16 @@ impl HostFacts {
     }
 }
 
-/// Returns the usable receive buffer size that this user's UDP sockets get, in bytes.
+/// Returns the usable receive buffer size that an unprivileged node gets, in bytes.
 fn granted() -> Option<u64> {
     let socket = bind::udp((std::net::Ipv4Addr::LOCALHOST, 0).into(), false)
-        .or_else(|_| bind::udp((std::net::Ipv6Addr::LOCALHOST, 0).into(), false));
+        .or_else(|_| bind::udp((std::net::Ipv6Addr::LOCALHOST, 0).into(), false))
+        .ok()?;
+    let socket = socket2::SockRef::from(&socket);
+    // Root has just bypassed net.core.rmem_max, which the service cannot.
+    socket.set_recv_buffer_size(UDP_RECEIVE_BUFFER as usize).ok()?;
     // The kernel reports twice the usable size, to account for its bookkeeping.
-    Some(socket2::SockRef::from(&socket.ok()?).recv_buffer_size().ok()? as u64 / 2)
+    Some(socket.recv_buffer_size().ok()? as u64 / 2)
 }
 
 pub(super) fn number(path: &str) -> Option<u64> {

@@ -20,9 +20,10 @@ fn run(mut command: Command) -> (Option<i32>, Value) {
     (output.status.code(), report)
 }
 
-/// Returns the advice, except for that about the clock: most test machines have no NTP.
+/// Returns the advice, except for that about the clock and the receive buffer, which depend on the test machine.
 fn advice(report: &Value) -> impl Iterator<Item = &Value> {
-    report["advice"].as_array().unwrap().iter().filter(|advice| advice["check"] != "clock")
+    let is_injected = |advice: &&Value| advice["check"] != "clock" && advice["check"] != "receive-buffer";
+    report["advice"].as_array().unwrap().iter().filter(is_injected)
 }
 
 /// Returns the names of the checks with advice.
@@ -115,17 +116,16 @@ fn single(dir: &Path) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs root, setpriv"]
+#[ignore = "needs root"]
 fn receive_buffer_finding_matches_rmem_max() {
     let rmem_max: u64 = fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap().trim().parse().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let config = single(dir.path());
-    // CAP_NET_ADMIN would bypass rmem_max.
-    let mut command = Command::new("setpriv");
-    command.args(["--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]).arg(binary());
+    let mut command = Command::new(binary());
     command.arg("doctor").arg("--config").arg(config);
     let (_, report) = run(command);
-    assert_eq!(found(&report).contains(&"receive-buffer"), rmem_max < 8 << 20, "{report:#}");
+    let is_found = report["advice"].as_array().unwrap().iter().any(|advice| advice["check"] == "receive-buffer");
+    assert_eq!(is_found, rmem_max < 8 << 20, "{report:#}");
 }
 
 #[test]
