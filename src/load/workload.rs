@@ -73,7 +73,11 @@ impl Workload for MixedLoad<'_> {
     }
 
     fn failed(&mut self, _source: u32, job: Job) {
-        if let Job::Announce { peer, .. } = job {
+        if let Job::Announce { peer, event, .. } = job {
+            // The tracker may have applied it, so the peer can no longer be expected.
+            if event == Event::Stopped {
+                self.population.set_state(peer, PeerState::Absent);
+            }
             self.population.set_busy(peer, false);
         }
     }
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_acknowledged_announces_change_state() {
+    fn only_stops_count_without_acknowledgement() {
         let population = Population::new(&spec(10, 7, ZIPF, true));
         let mut load = MixedLoad::new(&population, Mix { scrapes: 0.0, ..spec(1, 7, ZIPF, true).mix }, 0);
         let mut events = HashSet::new();
@@ -186,12 +190,22 @@ mod tests {
             let job = Job::Announce { peer: 0, event, next };
             if step % 2 == 0 {
                 load.failed(0, job);
-                assert_eq!(population.state(0), before);
+                assert_eq!(population.state(0), if event == Event::Stopped { PeerState::Absent } else { before });
             } else {
                 load.succeeded(0, job, &TrackerResponse::Error("".into()));
                 assert_eq!(population.state(0), next);
             }
         }
         assert_eq!(events.len(), 4);
+    }
+
+    #[test]
+    fn peer_with_unanswered_stop_is_not_expected() {
+        let spec = spec(1, 7, ZIPF, true);
+        let population = Population::new(&spec);
+        population.assume_filled();
+        let stop = Job::Announce { peer: 0, event: Event::Stopped, next: PeerState::Absent };
+        MixedLoad::new(&population, spec.mix, 0).failed(0, stop);
+        assert_eq!(population.expected(), [6]);
     }
 }
