@@ -17,7 +17,7 @@ use tidings_cluster::key_dir::{CA, CERT, KEY};
 use tidings_common::identity::Requirement;
 use tidings_pki::{ISSUER_NAME, Pin, pin};
 use tidings_tracker::net::families::{default_route_ip, source_ip};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -77,8 +77,10 @@ async fn exchange(
     request: impl FnOnce(IpAddr) -> Request,
 ) -> Result<(Enrollment, IpAddr), ClientError> {
     config.alpn_protocols = vec![message::protocol_name(VERSION)];
+    let mut addrs = Vec::new();
     let exchange = async {
-        let stream = TcpStream::connect(address).await?;
+        addrs.extend(lookup_host(address).await?);
+        let stream = TcpStream::connect(&addrs[..]).await?;
         let local = stream.local_addr()?.ip();
         let name = ServerName::try_from(ISSUER_NAME).map_err(io::Error::other)?;
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
@@ -93,7 +95,7 @@ async fn exchange(
         }
         Ok(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => ClientError::Version(address),
         Ok(error) => ClientError::Handshake { address, error },
-        Err(error) => match missing_family(&address) {
+        Err(error) => match missing_family(&addrs) {
             Some(family) => ClientError::Family { address, family },
             None => ClientError::Unreachable { address, error },
         },
@@ -101,11 +103,11 @@ async fn exchange(
     Ok((reply.map_err(ClientError::Refused)?, local))
 }
 
-/// Returns the family of `address` if this host can reach only the other one.
-fn missing_family(address: &str) -> Option<&'static str> {
-    let issuer: SocketAddr = address.parse().ok()?;
-    let is_missing = source_ip(issuer.ip()).is_none() && default_route_ip()?.is_ipv4() != issuer.is_ipv4();
-    is_missing.then_some(if issuer.is_ipv4() { "IPv4" } else { "IPv6" })
+/// Returns the family of the issuer's addresses if this host can reach only the other one.
+fn missing_family(addrs: &[SocketAddr]) -> Option<&'static str> {
+    let has_ipv4 = default_route_ip()?.is_ipv4();
+    let is_missing = |addr: &SocketAddr| addr.is_ipv4() != has_ipv4 && source_ip(addr.ip()).is_none();
+    (!addrs.is_empty() && addrs.iter().all(is_missing)).then_some(if has_ipv4 { "IPv6" } else { "IPv4" })
 }
 
 fn tls_config(pins: Vec<Pin>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {

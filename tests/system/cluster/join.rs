@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::http;
-use tidings_testkit::network::Network;
+use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use crate::hosts::{Host, form, wait_for_cluster};
@@ -177,6 +177,22 @@ fn root_writes_keys_as_the_data_directory_owner() {
     }
     let settings = fs::metadata(host.path("etc/tidings.toml")).unwrap();
     assert_eq!((settings.uid(), settings.mode() & 0o777), (0, 0o644));
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn host_without_ipv4_is_told_so() {
+    let network = Network::Namespaces(Namespaces::new(&["eu", "us"]));
+    let [eu, us] = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
+    eu.succeed(&eu.setup("init"));
+    let token = eu.succeed("cluster token create --quiet --address issuer.example.org:7073");
+    let host = network.namespaces().region("us");
+    host.set_hosts(&[(eu.ip.as_str(), "issuer.example.org")]);
+    host.ip(&["-4", "route", "flush", "table", "main"]);
+    host.ip(&["address", "add", "2001:db8:1::2/64", "dev", "up0", "nodad"]);
+    host.ip(&["-6", "route", "replace", "default", "dev", "up0"]);
+    let (code, text) = us.run(&us.setup(&format!("join --token {}", token.trim())));
+    assert!(code == 2 && text.contains("has no IPv4 route"), "{text}");
 }
 
 /// Behind NAT, the address that a host finds by itself is one that the others cannot reach.
