@@ -104,9 +104,14 @@ impl NodeArgs {
         Ok((id, path::absolute(data_dir).context("invalid data directory")?))
     }
 
-    /// Makes a host that has been in a cluster keep its address, unless `--advertise` is given.
+    /// Makes a host that has been in a cluster keep its address, unless `--advertise` is given. A member that gets a
+    /// new ID may be a clone, whose settings have the address of the original.
     pub(super) fn keep_address(mut self, file: &Path) -> Result<Self, Failure> {
-        self.advertise = self.advertise.or(existing(file)?.cluster.advertise_host);
+        let Settings { node, cluster, .. } = existing(file)?;
+        let is_other_node = cluster.keys_dir.is_some() && self.id.as_ref().is_some_and(|id| *id != node.id);
+        if self.advertise.is_none() && !is_other_node {
+            self.advertise = cluster.advertise_host;
+        }
         Ok(self)
     }
 
@@ -257,5 +262,25 @@ impl Setup {
         let Settings { node, cluster, .. } = &self.settings;
         let host = cluster.advertise_host.as_deref().unwrap_or_default();
         format!("Configured node {} in region {} at {host}. Settings: {}\n", node.id, node.region, self.file.display())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_node_keeps_its_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("tidings.toml");
+        let settings = "[node]\nid = 'a'\n[cluster]\nkeys_dir = '/keys'\nadvertise_host = '192.0.2.1'\n\
+                        gossip_listen = '0.0.0.0:7071'\nrpc_listen = '0.0.0.0:7072'\n";
+        fs::write(&file, settings).unwrap();
+        let keeps = |id: Option<&str>| {
+            let id = id.map(String::from);
+            let args = NodeArgs { region: None, id, advertise: None, data_dir: None, set: Vec::new() };
+            args.keep_address(&file).is_ok_and(|args| args.advertise.is_some())
+        };
+        assert_eq!([None, Some("a"), Some("b")].map(keeps), [true, true, false]);
     }
 }
