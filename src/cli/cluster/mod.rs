@@ -348,9 +348,12 @@ fn reconfigure_issuer(node: NodeArgs, file: &Path, listen: SocketAddr) -> Result
     let wildcard = node::listen("cluster.join_listen", &node.advertise_host(None)?, listen.port());
     let assignments = if listen.ip().is_unspecified() { vec![wildcard] } else { Vec::new() };
     let summary = reconfigure(node, file, assignments)?;
-    let advice =
-        "On nodes that have already joined, repeat `tidings cluster join` with the new token, and restart them.";
-    Ok(format!("{summary}{advice}\n{}", invitation(&node::existing(file)?)?))
+    let settings = node::existing(file)?;
+    let (dir, _) = token::issuer(&settings)?;
+    pki::with_dir(dir, || pki::revoke_all_tokens(dir))?;
+    let advice = "Earlier tokens are revoked. On nodes that have already joined, repeat `tidings cluster join` with the \
+        new token, and restart them.";
+    Ok(format!("{summary}{advice}\n{}", invitation(&settings)?))
 }
 
 /// Changes the address or other settings of a host that is in a cluster, and keeps its keys.

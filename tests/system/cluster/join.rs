@@ -208,6 +208,10 @@ fn repeating_the_command_corrects_an_address() {
     let authority = eu.read("data/authority/ca.key");
     let token = eu.init("");
     assert_eq!(eu.read("data/authority/ca.key"), authority);
+    let tokens: serde_json::Value = serde_json::from_str(&eu.succeed("cluster token list --json")).unwrap();
+    let mut states = [0, 1].map(|index| tokens[index]["state"].as_str().unwrap());
+    states.sort_unstable();
+    assert_eq!(states, ["revoked", "valid"]);
 
     let join = format!("join --token {token}");
     let (code, text) = us.run(&with_address(&us, &join, "2001:db8::7"));
