@@ -147,6 +147,8 @@ impl ClusterView {
 pub struct Connectivity {
     /// Set, with an explanation, while this node reaches other holders but no node reaches it.
     pub unreachable: Option<String>,
+    /// Whether the node is `unreachable` only as it is after any start, until the others have learnt of it.
+    pub awaits_first_link: bool,
     /// Lasting faults, most important first.
     pub faults: Vec<NetworkFault>,
 }

@@ -40,7 +40,11 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         );
         raised.transient(Kind::Isolated, me, cause, RECONNECT_GRACE).unready = true;
     }
-    if let Some(reason) = &view.connectivity.load().unreachable {
+    let connectivity = view.connectivity.load();
+    if connectivity.awaits_first_link {
+        let cause = format!("{me} has started, and waits for another node to connect to it");
+        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+    } else if let Some(reason) = &connectivity.unreachable {
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
     }
     // Nodes that are down count too, because their absence is no mistake in the settings.

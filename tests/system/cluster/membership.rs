@@ -273,6 +273,9 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
     wait_for_readiness(&cluster, "us-1", false);
     announce(&cluster, "eu-1", 1);
     wait_until("us-1 returns all peers", || announce(&cluster, "us-1", 2) == 20);
+    // Every join looks like this for a moment, so it is no fault until it has lasted.
+    let report = cluster.get("us-1", "/readyz").unwrap();
+    assert!(!report.contains("network_fault") || cluster.log("us-1").contains("no other node connects"), "{report}");
     assert_diagnosed(&cluster, "us-1", "no other node connects to this node at TCP 10.77.2.1:7072");
     wait_for_readiness(&cluster, "us-1", false);
     assert_diagnosed(&cluster, "eu-1", "gossip lists us-1 as alive, but it does not respond at TCP 10.77.2.1:7072");

@@ -126,8 +126,11 @@ pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manage
             previous = status;
         }
         if changed || check == 0 {
+            let is_lasting = faults.reported.iter().any(|fault| fault.node == me.id);
+            let awaits_first_link = unreachable && inbound.bytes_in == 0 && !is_lasting;
             let unreachable = unreachable.then(|| Fault::Unreachable(me.link).to_string());
-            view.connectivity.store(Arc::new(Connectivity { unreachable, faults: faults.reported.clone() }));
+            let faults = faults.reported.clone();
+            view.connectivity.store(Arc::new(Connectivity { unreachable, awaits_first_link, faults }));
         }
     }
 }
