@@ -71,8 +71,8 @@ enum Fault {
     #[error("{node} responds to RPCs, but does not connect to this node at TCP {addr}: check firewalls on both sides")]
     NoInbound { node: NodeId, addr: SocketAddr },
     #[error(
-        "{0} responds to RPCs, but its gossip is not arriving: open the UDP port of cluster.gossip_listen, on this \
-         node first"
+        "{0} responds to RPCs, but its gossip is not arriving: unless it is short of CPU, open the UDP port of \
+         cluster.gossip_listen, on this node first"
     )]
     NoGossip(NodeId),
     #[error(
@@ -120,7 +120,12 @@ pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manage
             let mut found = diagnose(&me, &view, &status, unreachable);
             // Once the seeds have worked, being alone means that the others have left or are down.
             has_found_others |= status.members.len() > 1;
-            found.retain(|_, fault| !(has_found_others && matches!(fault, Fault::NoSeed(_))));
+            found.retain(|_, fault| match fault {
+                Fault::NoSeed(_) => !has_found_others,
+                // A starved node drops the gossip that it reads too late.
+                Fault::NoGossip(_) => !view.clocks.starved(),
+                _ => true,
+            });
             // Any other fault of a node is the cause of its stall, and replaces it.
             faults.update(stalled.chain(found).collect());
             previous = status;
