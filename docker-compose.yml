@@ -3,8 +3,14 @@
 #   docker compose up --wait    builds the image and starts the cluster
 #   deploy/docker/up --wait     the same, where no image can be pulled
 #
-# The tracker is at udp://localhost:6969/announce and http://localhost:6969/announce, and the console at
-# http://localhost:7070/console/. To add a node, copy a service and add its name to the command of `keys`.
+# Each region's first node is published on localhost, so that any node or region can be killed:
+#
+#         announces, over UDP and HTTP    console
+#   eu-1  6969                            7070
+#   us-1  6970                            7170
+#   ap-1  6971                            7270
+#
+# To add a node, copy a service without ports and add its name to the command of `keys`.
 #
 # This cluster is for trials: its binary is not optimised, and all nodes can read each other's keys.
 # deploy/compose runs one node per host, for production.
@@ -49,9 +55,9 @@ services:
       TIDINGS_CLUSTER__ADVERTISE_HOST: eu-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/eu-1
     ports:
-      - ${TRACKER_PORT:-6969}:6969/udp
-      - ${TRACKER_PORT:-6969}:6969/tcp
-      - 127.0.0.1:${CONSOLE_PORT:-7070}:7070
+      - ${EU_TRACKER_PORT:-6969}:6969/udp
+      - ${EU_TRACKER_PORT:-6969}:6969/tcp
+      - 127.0.0.1:${EU_CONSOLE_PORT:-7070}:7070
 
   eu-2:
     <<: *node
@@ -70,6 +76,10 @@ services:
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/us-1
       TIDINGS_CLUSTER__ADVERTISE_HOST: us-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/us-1
+    ports:
+      - ${US_TRACKER_PORT:-6970}:6969/udp
+      - ${US_TRACKER_PORT:-6970}:6969/tcp
+      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7070
 
   us-2:
     <<: *node
@@ -88,6 +98,10 @@ services:
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/ap-1
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-1
+    ports:
+      - ${AP_TRACKER_PORT:-6971}:6969/udp
+      - ${AP_TRACKER_PORT:-6971}:6969/tcp
+      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7070
 
   ap-2:
     <<: *node
@@ -98,10 +112,12 @@ services:
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-2
 
+  # Each source keeps asking its own node, so a restarted node gets its clients back. All share one address, so a large
+  # swarm would exceed the limit of peers per host.
   clients:
     <<: *container
     command: >-
-      load --quiet --mode open --rate 15 --duration 24h --swarms 50 --peers 1500 --sources 3 --failover
+      load --quiet --mode open --rate 15 --duration 24h --swarms 50 --peers 1500 --sources 3 --distribution uniform
       --target udp://eu-1:6969 --target udp://us-1:6969 --target udp://ap-1:6969
     depends_on: [eu-1, us-1, ap-1]
     restart: unless-stopped

@@ -36,9 +36,9 @@ services:
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
     networks: {default: {aliases: [eu-1]}}
     ports:
-      - ${TRACKER_PORT:-6969}:6969/udp
-      - ${TRACKER_PORT:-6969}:6969/tcp
-      - 127.0.0.1:${CONSOLE_PORT:-7070}:7070
+      - ${EU_TRACKER_PORT:-6969}:6969/udp
+      - ${EU_TRACKER_PORT:-6969}:6969/tcp
+      - 127.0.0.1:${EU_CONSOLE_PORT:-7070}:7070
     # Builds the image for all keepalived services.
     build: {context: ., target: keepalived, args: [RUST_IMAGE, DEBIAN_IMAGE]}
 
@@ -48,11 +48,15 @@ services:
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
     networks: {default: {aliases: [eu-2]}}
 
-  us-1: {<<: *node, network_mode: "service:us-1-keepalived"}
+  us-1: {<<: *node, network_mode: "service:us-1-keepalived", ports: !reset []}
   us-1-keepalived:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
     networks: {default: {aliases: [us-1]}}
+    ports:
+      - ${US_TRACKER_PORT:-6970}:6969/udp
+      - ${US_TRACKER_PORT:-6970}:6969/tcp
+      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7070
 
   us-2: {<<: *node, network_mode: "service:us-2-keepalived"}
   us-2-keepalived:
@@ -60,11 +64,15 @@ services:
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
     networks: {default: {aliases: [us-2]}}
 
-  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived"}
+  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived", ports: !reset []}
   ap-1-keepalived:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
     networks: {default: {aliases: [ap-1]}}
+    ports:
+      - ${AP_TRACKER_PORT:-6971}:6969/udp
+      - ${AP_TRACKER_PORT:-6971}:6969/tcp
+      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7070
 
   ap-2: {<<: *node, network_mode: "service:ap-2-keepalived"}
   ap-2-keepalived:

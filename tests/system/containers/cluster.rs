@@ -104,28 +104,33 @@ impl Cluster {
     }
 
     /// Returns the variables that separate this project from others.
-    pub fn variables(&self) -> [(&'static str, String); 5] {
-        [
-            ("COMPOSE_PROJECT_NAME", self.name.clone()),
-            ("CLUSTER_IMAGE", self.image.clone()),
-            ("CLUSTER_NET", self.net()),
-            ("TRACKER_PORT", self.published().port().to_string()),
-            ("CONSOLE_PORT", self.console().port().to_string()),
-        ]
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let mut variables = vec![
+            ("COMPOSE_PROJECT_NAME".into(), self.name.clone()),
+            ("CLUSTER_IMAGE".into(), self.image.clone()),
+            ("CLUSTER_NET".into(), self.net()),
+        ];
+        for region in REGIONS {
+            let prefix = region.to_uppercase();
+            variables.push((format!("{prefix}_TRACKER_PORT"), self.published(region).port().to_string()));
+            variables.push((format!("{prefix}_CONSOLE_PORT"), self.console(region).port().to_string()));
+        }
+        variables
     }
 
     fn net(&self) -> String {
         format!("10.{}", 100 + self.number)
     }
 
-    /// Returns the host address at which the frontends of eu-1 are published.
-    pub fn published(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, 16_900 + self.number).into()
+    /// Returns the host address at which the frontends of a region's first node are published.
+    pub fn published(&self, region: &str) -> SocketAddr {
+        let index = REGIONS.iter().position(|name| *name == region).unwrap() as u16;
+        (Ipv4Addr::LOCALHOST, 16_700 + 100 * index + self.number).into()
     }
 
-    /// Returns the host address at which the console of eu-1 is published.
-    pub fn console(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, 17_000 + self.number).into()
+    /// Returns the host address at which the console of a region's first node is published.
+    pub fn console(&self, region: &str) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.published(region).port() + 300).into()
     }
 
     /// Returns the ID of a service's container.

@@ -25,7 +25,7 @@ fn names_a_busy_port_before_compiling_and_builds_both_images() {
     // The host's Compose, which is version 1 on Debian 12, and then version 2.
     for docker_config in [None, Some(TOOLS_CONFIG)] {
         let cluster = Cluster::new(Compose::any().unwrap(), format!("{}-offline", engine::project()));
-        let port = cluster.published().port();
+        let port = cluster.published("eu").port();
         let other_program = UdpSocket::bind(("0.0.0.0", port)).unwrap();
         let refused = String::from_utf8(up(&cluster, "/bin/false", docker_config).stderr).unwrap();
         assert!(refused.starts_with(&format!("error: port {port} is in use; ")), "{refused}");

@@ -1,5 +1,6 @@
 //! The Compose commands of the README, run literally against the unmodified `docker-compose.yml`.
 
+use std::fs;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -9,11 +10,12 @@ use tidings_testkit::cluster::readiness;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::load_report::{COOLDOWN, MAX_LOAD_SECS, Report, check_safety};
-use tidings_testkit::readme;
+use tidings_testkit::metrics::Metrics;
+use tidings_testkit::readme::{self, Step};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
-use super::cluster::{Cluster, NODES};
+use super::cluster::{Cluster, NODES, REGIONS};
 use super::engine::{self, Compose, TOOLS_CONFIG, docker, try_docker};
 
 /// Long enough to build the images.
@@ -59,18 +61,78 @@ fn follow_readme(cluster: &Cluster) {
     check_console(cluster);
     check_traces(cluster);
 
-    // The ports of the README are the defaults, which other tests use. The seeder must not outlive the script.
-    let script: String = download.iter().map(|step| format!("{}\n", step.command)).collect();
-    let script = script.replace(":6969/", &format!(":{}/", cluster.published().port()));
-    let files = TempDir::new().unwrap();
-    let script = script.replace("/tmp/", &format!("{}/", files.path().display()));
-    run(cluster, &format!("trap 'kill $(jobs -p)' EXIT\n{script}"));
-    assert_eq!(cluster.inspect("eu-2", "{{.State.Running}}"), "false");
+    download_while_killing(cluster, download, "eu-1");
     wait_until("an announce is listed", || run(cluster, &trace.command).contains(" announce "));
 
     run(cluster, &down.command);
     figures.zero("resources left", engine::resources(&cluster.name).concat().len() as u64);
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "needs docker, compose-v2, transmission-create, aria2c"]
+fn download_survives_any_node_and_any_region() {
+    let cluster = &Cluster::new(Compose::v2().unwrap(), engine::image());
+    let [up, download @ .., _, _] = &readme::steps("Docker Compose")[..] else { panic!("unexpected commands") };
+    run(cluster, &up.command);
+    cluster.wait_ready();
+    let regions = REGIONS.map(|region| format!("{region}-1 {region}-2"));
+    for victims in NODES.into_iter().chain(regions.iter().map(String::as_str)) {
+        download_while_killing(cluster, download, victims);
+        for region in REGIONS.into_iter().filter(|region| !victims.contains(&format!("{region}-1"))) {
+            assert_eq!(http::get(cluster.console(region), "/console/").status, 200, "{region} without {victims}");
+            let trace = format!("docker compose exec {region}-1 tidings trace");
+            wait_until("an announce is listed", || run(cluster, &trace).contains(" announce "));
+        }
+        run(cluster, &format!("docker compose start {victims}"));
+        cluster.wait_ready();
+        for region in REGIONS {
+            wait_for_clients(cluster, region);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs docker, compose-v2"]
+fn failover_test_of_the_guide_finds_no_fault_without_a_kill() {
+    let cluster = &Cluster::new(Compose::v2().unwrap(), engine::image());
+    let (_, section) = include_str!("../../../docs/guide/containers.md").split_once("### Testing failover").unwrap();
+    cluster.compose(&["up", "--wait"]);
+    cluster.wait_ready();
+    let report = run(cluster, &readme::steps_in(section)[0].command);
+    assert!(report.contains(" 0 unexpected, 0 missing, 0 resurrected"), "{report}");
+}
+
+/// Runs the README's download, but kills the services `victims`, which are separated by spaces.
+fn download_while_killing(cluster: &Cluster, steps: &[Step], victims: &str) {
+    let files = TempDir::new().unwrap();
+    let dir = files.path().display();
+    // Each download has its own swarm, so that no earlier seeder can help.
+    fs::write(files.path().join("README.md"), victims).unwrap();
+    // The ports of the README are the defaults, which other tests use.
+    let ports = REGIONS.map(|region| cluster.published(region).port().to_string()).join(",");
+    let mut script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
+    for (printed, own) in [("/tmp/", &format!("{dir}/")), ("6969,6970,6971", &ports), ("eu-1", &victims.to_owned())] {
+        assert!(script.contains(printed), "{printed} is not in {script}");
+        script = script.replace(printed, own);
+    }
+    // The seeder must not outlive the script, and a failure before `&&` would not end it.
+    let start = format!("export COMPOSE_FILE=$PWD/docker-compose.yml\ncd {dir}\ntrap 'kill $(jobs -p)' EXIT");
+    run(cluster, &format!("{start}\n{script}"));
+    assert_eq!(fs::read_to_string(files.path().join("download/README.md")).unwrap(), victims);
+    for node in victims.split(' ') {
+        assert_eq!(cluster.inspect(node, "{{.State.Running}}"), "false");
+    }
+}
+
+/// Waits until the simulated clients announce in a region. Docker may swap the addresses of nodes that start together.
+fn wait_for_clients(cluster: &Cluster, region: &str) {
+    let labels = ["transport=\"udp\"", "action=\"announce\""];
+    let at =
+        |node: &str| Metrics::parse(&cluster.get(node, "/metrics").unwrap()).sum("tidings_requests_total", &labels);
+    let announces = || NODES.into_iter().filter(|node| node.starts_with(region)).map(at).sum::<f64>();
+    let goal = announces() + 3.0;
+    wait_until(&format!("the simulated clients use {region}"), || announces() >= goal);
 }
 
 fn run(cluster: &Cluster, script: &str) -> String {
@@ -85,15 +147,15 @@ fn run(cluster: &Cluster, script: &str) -> String {
 
 /// Checks the ports that eu-1 publishes.
 fn check_console(cluster: &Cluster) {
-    Client::new(cluster.published()).announce(&leecher(1));
-    assert_eq!(http::scrape(cluster.published(), &[leecher(1).info_hash]), [[0, 0, 1]]);
-    assert_eq!(http::get(cluster.console(), "/runbook").status, 200);
+    Client::new(cluster.published("eu")).announce(&leecher(1));
+    assert_eq!(http::scrape(cluster.published("eu"), &[leecher(1).info_hash]), [[0, 0, 1]]);
+    assert_eq!(http::get(cluster.console("eu"), "/runbook").status, 200);
 }
 
 /// Restarts all containers at once, just after the last announce.
 fn check_restart(cluster: &Cluster, figures: &mut Figures) {
     let info_hashes: Vec<[u8; 20]> = (1..=50).map(|number| [number; 20]).collect();
-    let client = Client::new(cluster.published());
+    let client = Client::new(cluster.published("eu"));
     for &info_hash in &info_hashes {
         client.announce(&Announce { info_hash, ..leecher(1) });
     }
@@ -121,7 +183,7 @@ fn check_traces(cluster: &Cluster) {
             None => Err(format!("none in {report}")),
         }
     });
-    let page = http::get(cluster.console(), &format!("/console/traces/{id}")).text();
+    let page = http::get(cluster.console("eu"), &format!("/console/traces/{id}")).text();
     assert!(page.contains("partition.announce"), "{page}");
     let waterfall = exec(&["trace", "announce", &"5eed".repeat(10), "--wait", "30s"]);
     assert!(waterfall.contains("partition.announce"), "{waterfall}");
