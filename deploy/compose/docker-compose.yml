@@ -19,6 +19,8 @@ services:
     ulimits:
       nofile: {soft: 20000, hard: 20000}
     read_only: true
+    # `cluster restore -` keeps the backup there while it reads it.
+    tmpfs: [/tmp]
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     logging:
