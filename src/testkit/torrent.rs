@@ -43,6 +43,13 @@ impl Torrent {
         metainfo.push(b'e');
         std::fs::write(path, metainfo).unwrap();
     }
+
+    /// Writes the metainfo with each URL in a tier of its own (BEP 12).
+    pub fn write_tiers(&self, urls: &[String], path: &Path) {
+        let tiers: String = urls.iter().map(|url| format!("l{}:{url}e", url.len())).collect();
+        let head = format!("d8:announce{}:{}13:announce-listl{tiers}e4:info", urls[0].len(), urls[0]);
+        std::fs::write(path, [head.as_bytes(), &self.info, b"e"].concat()).unwrap();
+    }
 }
 
 fn sha1(bytes: &[u8]) -> [u8; 20] {

@@ -258,21 +258,22 @@ fn ports(reply: &http::Reply) -> Vec<u16> {
 }
 
 /// Starts opentracker for `torrents`. Debian's build serves only listed torrents, and reads the list as nobody.
-fn start_opentracker(network: &Network, directory: &Path, torrents: &[[u8; 20]]) -> (Process, Tracker) {
-    let root = directory.join("root");
-    fs::create_dir(&root).unwrap();
+pub fn start_opentracker(network: &Network, node: &str, directory: &Path, torrents: &[[u8; 20]]) -> Process {
+    let root = directory.join(format!("{node}-root"));
+    fs::create_dir_all(&root).unwrap();
     let lines = torrents.iter().map(|hash| escaped(hash).replace('%', "") + "\n");
     fs::write(root.join("whitelist"), lines.collect::<String>()).unwrap();
-    let addr = SocketAddr::new(network.ip("eu-1").into(), 6969);
-    let mut command = network.command("eu", Path::new("opentracker"));
+    let addr = SocketAddr::new(network.ip(node).into(), 6969);
+    let (region, _) = node.split_once('-').unwrap();
+    let mut command = network.command(region, Path::new("opentracker"));
     command.args(["-i", &addr.ip().to_string(), "-p", "6969", "-P", "6969", "-u", "nobody", "-w", "whitelist", "-d"]);
     command.arg(root);
     let process = Process::start("opentracker", command);
     // It loads the list after it has begun to listen.
     let stop = format!("GET {}", http::announce_target(&torrents[0], 1, "&event=stopped"));
     let is_serving = || TcpStream::connect(addr).is_ok() && http::send(addr, &stop, "").unwrap().contains(b"interval");
-    wait_until("opentracker serves", is_serving);
-    (process, Tracker { udp: Client::new(addr), http: addr })
+    network.enter(region, || wait_until("opentracker serves", is_serving));
+    process
 }
 
 #[test]
@@ -281,7 +282,9 @@ fn differs_only_as_documented() {
     let network = Network::loopback();
     let directory = TempDir::new().unwrap();
     let torrents: Vec<_> = (0..2 * CASES).map(torrent).collect();
-    let (_process, opentracker) = start_opentracker(&network, directory.path(), &torrents);
+    let _process = start_opentracker(&network, "eu-1", directory.path(), &torrents);
+    let addr = SocketAddr::new(network.ip("eu-1").into(), 6969);
+    let opentracker = Tracker { udp: Client::new(addr), http: addr };
     let node = TrackerProcess::start(&[]);
     let tidings = Tracker { udp: Client::new(node.udp[0]), http: node.http[0] };
 

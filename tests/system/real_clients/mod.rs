@@ -6,6 +6,7 @@
 mod client;
 mod counts;
 mod floating;
+mod host_failure;
 mod magnet;
 mod namespace;
 mod own_files;
