@@ -20,7 +20,7 @@ pub const HEADLINES: [(&str, Workload, Metric); 6] = [
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
     ("HTTP announce, µs", Workload::Http, Metric::CpuPerAnnounce),
-    ("Memory, MB", Workload::Memory, Metric::MemoryGrowth),
+    ("Memory growth, MB", Workload::Memory, Metric::MemoryGrowth),
     ("UDP, bytes", Workload::Traffic, Metric::UdpBytes),
     ("HTTP, bytes", Workload::Traffic, Metric::HttpBytes),
 ];
