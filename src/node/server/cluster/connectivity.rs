@@ -120,12 +120,7 @@ pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manage
             let mut found = diagnose(&me, &view, &status, unreachable);
             // Once the seeds have worked, being alone means that the others have left or are down.
             has_found_others |= status.members.len() > 1;
-            found.retain(|_, fault| match fault {
-                Fault::NoSeed(_) => !has_found_others,
-                // A starved node drops the gossip that it reads too late.
-                Fault::NoGossip(_) => !view.clocks.starved(),
-                _ => true,
-            });
+            found.retain(|_, fault| !(has_found_others && matches!(fault, Fault::NoSeed(_))));
             // Any other fault of a node is the cause of its stall, and replaces it.
             faults.update(stalled.chain(found).collect());
             previous = status;
@@ -231,6 +226,8 @@ fn diagnose(
                 Some(reason) => Fault::Rejected { node, addr, reason },
                 None => Fault::NoOutbound { node, addr },
             },
+            // A starved node drops the gossip that it reads too late.
+            (false, true) if view.clocks.starved() => continue,
             (false, true) => Fault::NoGossip(node),
             (true, true) if !unreachable && !inbound.contains(&node) => Fault::NoInbound { node, addr: me.link },
             (true, true) => continue,
