@@ -1,12 +1,13 @@
 //! Checks of kernel resources: receive buffers, file descriptors, conntrack and clock synchronisation.
 
 use std::fs;
+use std::net::UdpSocket;
 
 use rustix::process::{Resource, getrlimit};
 use tidings_config::Settings;
 use tidings_node::server::limits::fit_connections;
 use tidings_tracker::net::bind::UDP_RECEIVE_BUFFER;
-use tidings_tracker::net::{bind, is_clock_synchronised};
+use tidings_tracker::net::is_clock_synchronised;
 
 use super::conntrack::Conntrack;
 use super::report::Report;
@@ -96,11 +97,9 @@ impl HostFacts {
 
 /// Returns the usable receive buffer size that an unprivileged node gets, in bytes.
 fn granted() -> Option<u64> {
-    let socket = bind::udp((std::net::Ipv4Addr::LOCALHOST, 0).into(), false)
-        .or_else(|_| bind::udp((std::net::Ipv6Addr::LOCALHOST, 0).into(), false))
-        .ok()?;
+    // The node's own way of binding would let root bypass net.core.rmem_max, which the service cannot.
+    let socket = UdpSocket::bind("127.0.0.1:0").or_else(|_| UdpSocket::bind("[::1]:0")).ok()?;
     let socket = socket2::SockRef::from(&socket);
-    // Root has just bypassed net.core.rmem_max, which the service cannot.
     socket.set_recv_buffer_size(UDP_RECEIVE_BUFFER as usize).ok()?;
     // The kernel reports twice the usable size, to account for its bookkeeping.
     Some(socket.recv_buffer_size().ok()? as u64 / 2)
