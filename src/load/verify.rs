@@ -57,7 +57,7 @@ pub struct Recall {
     pub unexpected: u64,
     /// Peers that were not returned although the list had room for them.
     pub missing: u64,
-    /// Returned peers that had stopped, or whose `started` or `stopped` got no reply. The tracker may have the latter,
+    /// Returned peers that had stopped, or whose `started` or `stopped` has failed. The tracker may have the latter,
     /// so this shows a fault only if no announce has failed.
     pub resurrected: u64,
 }

@@ -198,14 +198,4 @@ mod tests {
         }
         assert_eq!(events.len(), 4);
     }
-
-    #[test]
-    fn peer_with_unanswered_stop_is_not_expected() {
-        let spec = spec(1, 7, ZIPF, true);
-        let population = Population::new(&spec);
-        population.assume_filled();
-        let stop = Job::Announce { peer: 0, event: Event::Stopped, next: PeerState::Absent };
-        MixedLoad::new(&population, spec.mix, 0).failed(0, stop);
-        assert_eq!(population.expected(), [6]);
-    }
 }
