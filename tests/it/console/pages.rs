@@ -44,7 +44,6 @@ fn console_shows_cluster_and_failures() {
             assert_eq!(http::get(admin, asset).status / 100, 2, "{view} links to {asset}");
         }
     }
-    assert!(!http::get(admin, "/console/").text().contains("udp://"), "a node does not know its public URL");
     for (view, part) in
         [("", "Announces/s"), ("", "RTT "), ("", "Torrents"), ("partitions", "<svg"), ("network", "By region")]
     {

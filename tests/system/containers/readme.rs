@@ -58,7 +58,7 @@ fn follow_readme(cluster: &Cluster) {
     run(cluster, &up.command);
     figures.note(&up.command, format!("{:.0?}", start.elapsed()));
     cluster.wait_ready();
-    check_console(cluster);
+    check_published_ports(cluster);
     check_traces(cluster);
 
     download_while_killing(cluster, download, "eu-1");
@@ -100,6 +100,7 @@ fn failover_test_of_the_guide_finds_no_fault_without_a_kill() {
     cluster.compose(&["up", "--wait"]);
     cluster.wait_ready();
     let report = run(cluster, &readme::steps_in(section)[0].command);
+    assert!(report.contains("(100.0 %), 0 extra"), "{report}");
     assert!(report.contains(" 0 unexpected, 0 missing, 0 resurrected"), "{report}");
 }
 
@@ -146,7 +147,7 @@ fn run(cluster: &Cluster, script: &str) -> String {
 }
 
 /// Checks the ports that eu-1 publishes.
-fn check_console(cluster: &Cluster) {
+fn check_published_ports(cluster: &Cluster) {
     Client::new(cluster.published("eu")).announce(&leecher(1));
     assert_eq!(http::scrape(cluster.published("eu"), &[leecher(1).info_hash]), [[0, 0, 1]]);
     assert_eq!(http::get(cluster.console("eu"), "/runbook").status, 200);

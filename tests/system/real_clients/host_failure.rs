@@ -25,6 +25,8 @@ const CLIENTS: [Client; 3] = [Libtorrent, Transmission, Aria2];
 const HOSTS: [&str; 3] = ["eu-1", "us-1", "ap-1"];
 const TIERS: [(&str, &str); 5] =
     [("udp", "eu-1"), ("http", "us-1"), ("udp", "us-1"), ("udp", "ap-1"), ("http", "eu-1")];
+/// Time from the start of the seeders until the fault, in which they try all the tiers that they use.
+const FAULT_DELAY: Duration = Duration::from_secs(20);
 /// Time from the fault until the leechers start.
 const LEECHER_DELAY: Duration = Duration::from_secs(20);
 /// Time within which a download counts as finished.
@@ -103,8 +105,8 @@ fn unfinished_downloads(tracker: Tracker, fault: Fault) -> Vec<(Client, Client)>
         let counts = HOSTS.map(|host| cluster.network.enter("ap", || http::scrape(cluster.announce(host), &hashes)));
         (0..hashes.len()).all(|index| counts.iter().any(|counts| counts[index][0] > 0))
     });
-    // Seeders do not normally start in the last moment before a fault. This lets them try all the tiers that they use.
-    thread::sleep(LEECHER_DELAY);
+    // Seeders do not normally start in the last moment before a fault.
+    thread::sleep(FAULT_DELAY);
 
     match (fault, tracker) {
         (Fault::Unharmed, _) => {}
