@@ -3,7 +3,7 @@
 #   docker compose up --wait    builds the image and starts the cluster
 #   deploy/docker/up --wait     the same, where no image can be pulled
 #
-# Each region's first node is published on localhost, so that any node or region can be killed:
+# Each region's first node is published, so that any node or region can be killed. The consoles are only on localhost.
 #
 #         announces, over UDP and HTTP    console
 #   eu-1  6969                            7070
@@ -112,8 +112,8 @@ services:
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-2
 
-  # Each source keeps asking its own node, so a restarted node gets its clients back. All share one address, so a large
-  # swarm would exceed the limit of peers per host.
+  # Without --failover, a restarted node gets its clients back. They all share one address, so only the uniform
+  # distribution keeps each swarm below the limit of peers per host.
   clients:
     <<: *container
     command: >-
