@@ -127,7 +127,7 @@ enum Command {
         /// File with the token, which keeps it out of the process list
         #[arg(long, value_name = "FILE", conflicts_with = "token")]
         token_file: Option<PathBuf>,
-        /// Replace the keys of a host that is in a cluster, keeping its data
+        /// Replace the keys of a host that is in a cluster, keeping its data. A new --id also resets its address
         #[arg(long)]
         force: bool,
         /// Join although this host has the data of another cluster, and merge its users, totals and lists into the
