@@ -257,7 +257,9 @@ impl Rotate {
             Step::Drop => "That completes the rotation.".to_owned(),
         };
         format!(
-            "Step {} of 3, {}: {effect}.\nUpdated {}. Copy {files} to every node and send it SIGHUP.\n{next}\n",
+            "Step {} of 3, {}: {effect}.\n\
+             Updated {}. Nodes that joined with a token fetch {files} within two minutes; give any others a copy.\n\
+             After that, send every node SIGHUP.\n{next}\n",
             step as u8 + 1,
             step.name(),
             counted(nodes, "node", "nodes"),
