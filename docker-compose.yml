@@ -54,6 +54,7 @@ services:
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/eu-1
       TIDINGS_CLUSTER__ADVERTISE_HOST: eu-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/eu-1
+    networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.11"}}
     ports:
       - ${EU_TRACKER_PORT:-6969}:6969/udp
       - ${EU_TRACKER_PORT:-6969}:6969/tcp
@@ -76,6 +77,7 @@ services:
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/us-1
       TIDINGS_CLUSTER__ADVERTISE_HOST: us-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/us-1
+    networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.21"}}
     ports:
       - ${US_TRACKER_PORT:-6970}:6969/udp
       - ${US_TRACKER_PORT:-6970}:6969/tcp
@@ -98,6 +100,7 @@ services:
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/ap-1
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-1
+    networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.31"}}
     ports:
       - ${AP_TRACKER_PORT:-6971}:6969/udp
       - ${AP_TRACKER_PORT:-6971}:6969/tcp
@@ -112,17 +115,31 @@ services:
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-2
 
-  # Without --failover, a restarted node gets its clients back. They all share one address, so only the uniform
-  # distribution keeps each swarm below the limit of peers per host.
+  # These announce to the published nodes by address, because Docker gives a dead node's name no address and may change
+  # it at the next start. Without --failover, a restarted node gets its clients back. They all share one address, so only
+  # the uniform distribution keeps each swarm below the limit of peers per host.
   clients:
     <<: *container
     command: >-
       load --quiet --mode open --rate 15 --duration 24h --swarms 50 --peers 1500 --sources 3 --distribution uniform
-      --target udp://eu-1:6969 --target udp://us-1:6969 --target udp://ap-1:6969
+      --target udp://${CLUSTER_NET:-10.83}.0.11:6969
+      --target udp://${CLUSTER_NET:-10.83}.0.21:6969
+      --target udp://${CLUSTER_NET:-10.83}.0.31:6969
     depends_on: [eu-1, us-1, ap-1]
     restart: unless-stopped
     stop_signal: SIGINT
-    healthcheck: {test: [CMD, tidings, probe, --health, --quiet, --target, "udp://eu-1:6969"]}
+    # `up --wait` needs a check, and the image's is for nodes.
+    healthcheck: {test: [CMD, tidings, --version]}
+
+# CLUSTER_NET replaces the first two octets.
+networks:
+  default:
+    ipam:
+      config:
+        # Containers without a fixed address get one from the upper half.
+        - subnet: ${CLUSTER_NET:-10.83}.0.0/24
+          ip_range: ${CLUSTER_NET:-10.83}.0.128/25
+          gateway: ${CLUSTER_NET:-10.83}.0.1
 
 volumes:
   keys:

@@ -1,5 +1,5 @@
 # Gives each region of docker-compose.yml an address that moves between its nodes: 10.83.0.10 (eu), 10.83.0.20 (us)
-# and 10.83.0.30 (ap). It needs Compose 2.24 or later. CLUSTER_NET replaces the first two octets.
+# and 10.83.0.30 (ap). It needs Compose 2.24 or later.
 #
 #   docker compose -f docker-compose.yml -f deploy/docker/floating-address.yml up -d
 #
@@ -30,11 +30,12 @@ services:
   eu-1:
     <<: *node
     network_mode: service:eu-1-keepalived
+    networks: !reset {}
     ports: !reset []
   eu-1-keepalived:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
-    networks: {default: {aliases: [eu-1]}}
+    networks: {default: {aliases: [eu-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.11"}}
     ports:
       - ${EU_TRACKER_PORT:-6969}:6969/udp
       - ${EU_TRACKER_PORT:-6969}:6969/tcp
@@ -48,11 +49,11 @@ services:
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
     networks: {default: {aliases: [eu-2]}}
 
-  us-1: {<<: *node, network_mode: "service:us-1-keepalived", ports: !reset []}
+  us-1: {<<: *node, network_mode: "service:us-1-keepalived", networks: !reset {}, ports: !reset []}
   us-1-keepalived:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
-    networks: {default: {aliases: [us-1]}}
+    networks: {default: {aliases: [us-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.21"}}
     ports:
       - ${US_TRACKER_PORT:-6970}:6969/udp
       - ${US_TRACKER_PORT:-6970}:6969/tcp
@@ -64,11 +65,11 @@ services:
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
     networks: {default: {aliases: [us-2]}}
 
-  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived", ports: !reset []}
+  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived", networks: !reset {}, ports: !reset []}
   ap-1-keepalived:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
-    networks: {default: {aliases: [ap-1]}}
+    networks: {default: {aliases: [ap-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.31"}}
     ports:
       - ${AP_TRACKER_PORT:-6971}:6969/udp
       - ${AP_TRACKER_PORT:-6971}:6969/tcp
@@ -79,12 +80,3 @@ services:
     <<: *keepalived
     environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
     networks: {default: {aliases: [ap-2]}}
-
-networks:
-  default:
-    ipam:
-      config:
-        # Containers get their addresses from the upper half.
-        - subnet: ${CLUSTER_NET:-10.83}.0.0/24
-          ip_range: ${CLUSTER_NET:-10.83}.0.128/25
-          gateway: ${CLUSTER_NET:-10.83}.0.1

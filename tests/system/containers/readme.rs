@@ -87,7 +87,7 @@ fn download_survives_any_node_and_any_region() {
         run(cluster, &format!("docker compose start {victims}"));
         cluster.wait_ready();
         for region in REGIONS {
-            wait_for_clients(cluster, region);
+            wait_for_clients(cluster, &format!("{region}-1"));
         }
     }
 }
@@ -126,14 +126,12 @@ fn download_while_killing(cluster: &Cluster, steps: &[Step], victims: &str) {
     }
 }
 
-/// Waits until the simulated clients announce in a region. Docker may swap the addresses of nodes that start together.
-fn wait_for_clients(cluster: &Cluster, region: &str) {
+/// Waits until the simulated clients announce to a node.
+fn wait_for_clients(cluster: &Cluster, node: &str) {
     let labels = ["transport=\"udp\"", "action=\"announce\""];
-    let at =
-        |node: &str| Metrics::parse(&cluster.get(node, "/metrics").unwrap()).sum("tidings_requests_total", &labels);
-    let announces = || NODES.into_iter().filter(|node| node.starts_with(region)).map(at).sum::<f64>();
+    let announces = || Metrics::parse(&cluster.get(node, "/metrics").unwrap()).sum("tidings_requests_total", &labels);
     let goal = announces() + 3.0;
-    wait_until(&format!("the simulated clients use {region}"), || announces() >= goal);
+    wait_until(&format!("the simulated clients use {node}"), || announces() >= goal);
 }
 
 fn run(cluster: &Cluster, script: &str) -> String {
