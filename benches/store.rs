@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use tidings_common::clock::Now;
 use tidings_protocol::{Announce, Event, InfoHash, PeerAddr};
-use tidings_swarm::{AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Second, Store, V4};
+use tidings_swarm::{
+    AddressFamily, Hlc, HlcTime, KeyedHash, PartitionCount, Quota, Reply, Requester, Role, Second, Stage, Store, V4, V6,
+};
 use tidings_tracker::partition::Partitions;
 use tidings_tracker::partition::anti_entropy::scan::{SCAN_STEP, ScanCursor, ScanScope};
 use tidings_tracker::partition::anti_entropy::source::ChunkWriter;
@@ -62,25 +64,25 @@ impl Tracker {
     fn with_swarm(peers: u32) -> Self {
         let mut tracker = Self::new();
         for number in 0..peers {
-            tracker.announce(&announce(0, number), 0, &mut Vec::new());
+            tracker.announce(&announce(0, number), 0, &mut Reply::default());
         }
         tracker
     }
 
-    fn announce(&mut self, announce: &Announce, random: u64, out: &mut Vec<u8>) {
+    fn announce(&mut self, announce: &Announce, random: u64, out: &mut Reply) {
         let now = Second::new(self.now);
         let time = self.clock.tick(self.now * 1000);
-        let hash = self.hash.info_hash(&announce.info_hash);
+        let swarm = self.hash.swarm_key(announce.info_hash);
         let Some(key) = V4::key(announce.peer) else { return };
-        let outcome = self.store.announce(hash, announce, key, now, time);
-        self.store.select(&outcome, announce.num_want.into(), now, random, out);
+        let outcome = self.store.announce(swarm.hash, announce, key, now, time);
+        self.store.reply::<V6>(None, &swarm, &requester(announce, random), now, out);
         black_box(outcome.counts);
     }
 
     fn prefetch_peers(&self, announce: &Announce) {
         let hash = self.hash.info_hash(&announce.info_hash);
         if let Some(key) = V4::key(announce.peer) {
-            self.store.prefetch_peers(hash, &announce.info_hash, key, 0);
+            self.store.prefetch_peers(hash, &announce.info_hash, key);
         }
     }
 
@@ -93,7 +95,20 @@ fn announce(swarm: u32, peer: u32) -> Announce {
     let mut info_hash = InfoHash([7; 20]);
     info_hash.0[..4].copy_from_slice(&swarm.to_be_bytes());
     let peer = PeerAddr::new(Ipv4Addr::from(0x0A00_0000 + peer).into(), 6881);
-    Announce { info_hash, peer, event: Event::None, seeder: false, num_want: 50 }
+    Announce {
+        info_hash,
+        peer,
+        event: Event::None,
+        seeder: false,
+        num_want: 50,
+        has_downloaded: false,
+        takes_both_families: false,
+    }
+}
+
+fn requester(announce: &Announce, random: u64) -> Requester {
+    let want = announce.num_want.into();
+    Requester { peer: announce.peer, client: None, role: Role::Leecher, stage: Stage::Connected, want, random }
 }
 
 /// Fills a tracker and returns it with the announces of its peers, shuffled.
@@ -101,7 +116,7 @@ fn million_swarms(swarm_of: impl Fn(&mut Random) -> u32) -> (Tracker, Vec<Announ
     let mut tracker = Tracker::new();
     let mut random = Random(1);
     let mut announces: Vec<_> = (0..PEERS).map(|peer| announce(swarm_of(&mut random), peer)).collect();
-    let mut out = Vec::new();
+    let mut out = Reply::default();
     for announce in &announces {
         tracker.announce(announce, 0, &mut out);
         out.clear();
@@ -116,7 +131,7 @@ fn known_peers(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("announce of a known peer, 1M swarms, 2M peers");
     for (name, swarm_of) in [("uniform", Random::below as fn(&mut Random, u32) -> u32), ("zipf", Random::zipf)] {
         let (mut tracker, announces) = million_swarms(|random| swarm_of(random, SWARMS));
-        let mut out = Vec::with_capacity(50 * 6);
+        let mut out = Reply::default();
         let mut random = Random(2);
         let mut batches = announces.chunks_exact(BATCH).cycle();
         group.throughput(Throughput::Elements(BATCH as u64));
@@ -147,17 +162,15 @@ fn known_peers(criterion: &mut Criterion) {
 
 fn select(criterion: &mut Criterion) {
     let mut tracker = Tracker::with_swarm(10_000);
-    let requester = announce(0, 7);
-    let key = V4::key(requester.peer).unwrap();
-    let hash = tracker.hash.info_hash(&requester.info_hash);
-    let outcome = tracker.store.announce(hash, &requester, key, Second::new(0), tracker.clock.tick(0));
-    let mut out = Vec::with_capacity(50 * 6);
+    let announce = announce(0, 7);
+    let swarm = tracker.hash.swarm_key(announce.info_hash);
+    let mut out = Reply::default();
     let mut random = Random(3);
     criterion.bench_function("select 50 of 10,000 peers", |bencher| {
         bencher.iter(|| {
             out.clear();
-            tracker.store.select(&outcome, 50, Second::new(1), random.next(), &mut out);
-            black_box(out.len())
+            tracker.store.reply::<V6>(None, &swarm, &requester(&announce, random.next()), Second::new(1), &mut out);
+            black_box(out.peers.len())
         });
     });
 }
@@ -195,7 +208,7 @@ fn stalls(criterion: &mut Criterion) {
 fn longest_stall(measure_sweep: bool) -> Duration {
     let mut tracker = Tracker::new();
     let mut longest = Duration::ZERO;
-    let mut out = Vec::new();
+    let mut out = Reply::default();
     for number in 0..1_000_000 {
         let announce = Announce { num_want: 0, ..announce(0, number) };
         let start = Instant::now();

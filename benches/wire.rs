@@ -22,6 +22,7 @@ fn udp(c: &mut Criterion) {
         num_want: -1,
         port: 6881,
         options: udp::Options::new(b"\x02\x09/announce"),
+        downloaded: 0,
     };
     let mut request = Vec::new();
     udp::encode_announce(&mut request, &announce, &[0; 20]);
@@ -56,7 +57,7 @@ fn http(c: &mut Criterion) {
             min_interval: 900,
             external_ip: Some([192, 0, 2, 1].into()),
             peers: &peers,
-            ipv4_peers: &[],
+            other_peers: &[],
             compact,
             tracker_id: None,
             warning: None,

@@ -1,6 +1,7 @@
 //! The bytes that a tracker sends for an announce, with the swarms and requests of a public tracker.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
@@ -17,7 +18,7 @@ use crate::tools::{Program, Tools};
 use crate::workload::{Metric, Sample};
 
 const HOSTS: u32 = 4_000;
-const PEERS_PER_HOST: u16 = 90;
+const PORTS: Range<u16> = 6881..6971;
 /// The largest has 3,600 peers, and most have one or none.
 const TORRENTS: u32 = 180_000;
 /// Measured announces per transport.
@@ -30,8 +31,7 @@ pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
         Server::start(tools, subject, Setup { transport: Transport::Udp, sources: Sources::Few, bare_peers: 0 })?;
     let tracker = SocketAddr::from(server.address());
     for host in 0..HOSTS {
-        Client::from_address(tracker, address(host))
-            .announce_all(32, (1..=PEERS_PER_HOST).map(|port| peer(host, port)));
+        Client::from_address(tracker, address(host)).announce_all(32, PORTS.map(|port| peer(host, port)));
     }
 
     let mut random = StdRng::seed_from_u64(1);
@@ -45,7 +45,10 @@ pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
                 20..26 => (STOPPED, 0),
                 _ => (0, 200),
             };
-            let announce = Announce { event, num_want, ..peer(host, random.random_range(1..=PEERS_PER_HOST)) };
+            // A tenth of the leechers are stalled. Seeders report nothing either, which gets them no fewer peers.
+            let peer = peer(host, random.random_range(PORTS));
+            let has_downloaded = event != STARTED && peer.left > 0 && random.random_ratio(9, 10);
+            let announce = Announce { event, num_want, downloaded: has_downloaded.into(), ..peer };
             let is_served = match transport {
                 Transport::Udp => Client::from_address(tracker, address(host)).is_served(&announce),
                 Transport::Http => http::get_from(address(host).into(), tracker, &announce.target()).is_served(),

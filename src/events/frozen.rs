@@ -23,7 +23,15 @@ fn announces() -> Vec<ExportedAnnounce> {
     let applied = |address: &str, event, seeder| {
         let address: SocketAddr = address.parse().unwrap();
         let peer = PeerAddr::new(address.ip(), address.port());
-        let announce = Announce { info_hash: InfoHash([0xab; 20]), peer, event, seeder, num_want: 0 };
+        let announce = Announce {
+            info_hash: InfoHash([0xab; 20]),
+            peer,
+            event,
+            seeder,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         let time = HlcTime::from_millis(WALL);
         let stamp = Some(Stamp::new(time, Role::of(&announce), false));
         let counts = Counts { seeders: 1, leechers: 2, ..Counts::default() };

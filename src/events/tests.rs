@@ -22,7 +22,15 @@ fn applied(address: &str) -> ExportedAnnounce {
     let peer = PeerAddr::new(address.ip(), address.port());
     let event = tidings_protocol::Event::Started;
     ExportedAnnounce {
-        announce: Announce { info_hash: InfoHash([0xab; 20]), peer, event, seeder: false, num_want: 0 },
+        announce: Announce {
+            info_hash: InfoHash([0xab; 20]),
+            peer,
+            event,
+            seeder: false,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        },
         time: HlcTime::from_millis(5),
         wall_millis: 1_800_000_000_000,
         stamp: Some(Stamp::new(HlcTime::from_millis(1_800_000_000_000), tidings_swarm::Role::Leecher, false)),

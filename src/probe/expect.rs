@@ -82,9 +82,6 @@ pub(crate) fn warnings(reply: &Reply, own_port: u16) -> Vec<String> {
     if reply.peers.iter().any(|peer| peer.port() == own_port) {
         warnings.push("the announcing peer is returned to itself".into());
     }
-    if reply.peers.iter().enumerate().any(|(at, peer)| reply.peers[..at].contains(peer)) {
-        warnings.push("a peer is returned twice".into());
-    }
     // A leecher that finds no seeder is asked to return early.
     if !USUAL_INTERVALS.contains(&reply.interval) && reply.seeders != Some(0) {
         warnings.push(format!("interval of {} s is outside the usual 300 to 10800 s", reply.interval));

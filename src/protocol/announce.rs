@@ -42,8 +42,12 @@ pub struct Announce {
     pub event: Event,
     /// `left` is zero. A huge or unknown `left` means leecher.
     pub seeder: bool,
+    /// `downloaded` is not zero, so the client has found a peer that works.
+    pub has_downloaded: bool,
     /// Number of peers to return, after applying the default and the maximum.
     pub num_want: u16,
+    /// The reply can carry peers of both address families, as over HTTP (BEP 7).
+    pub takes_both_families: bool,
 }
 
 /// Peer and download counts of a swarm, or of the clients of a torrent.
@@ -112,19 +116,21 @@ pub struct PeerList {
 pub struct AnnounceReply {
     /// The swarm after the announce was applied.
     pub counts: Counts,
-    /// Other peers, at most `num_want`.
+    /// Other peers in the family of the announce.
     pub peers: PeerList,
+    /// Peers of the other family, in compact form. Both lists together have at most `num_want`.
+    pub other_peers: Vec<u8>,
+    /// The client starts a download and gets no live seeder, so it should announce again soon.
+    pub awaits_seeder: bool,
     /// The role of the node that produced the reply.
     pub source: Source,
-    /// No holder was reachable, so the reply comes from cached replies or local records and may be out of date.
-    pub stale: bool,
 }
 
 impl AnnounceReply {
     /// Returns a reply without peers and counts.
     pub fn empty(family: Family) -> Self {
         let peers = PeerList { family, compact: Vec::new() };
-        Self { counts: Counts::default(), peers, source: Source::Owner, stale: false }
+        Self { counts: Counts::default(), peers, other_peers: Vec::new(), awaits_seeder: false, source: Source::Owner }
     }
 }
 

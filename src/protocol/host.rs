@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
+use crate::private_addr::is_overlay;
 use crate::{ExternalAddrs, Family, is_private, is_private_peer};
 
 /// How many hosts' shares one prefix may take. Many honest hosts can share a prefix, but one attacker can own all of it.
@@ -24,7 +25,9 @@ pub enum Audience {
     Loopback,
     /// In a [local network](LocalNetworks). Gets the same, except for loopback addresses.
     Local,
-    /// Anywhere else. Gets peers with private addresses only under the [external](ExternalAddrs) one.
+    /// In an IPv6 overlay network. Gets peers with private addresses only under the [external](ExternalAddrs) one.
+    Overlay,
+    /// Anywhere else. Gets the same, except for overlay addresses.
     Internet,
 }
 
@@ -35,13 +38,11 @@ impl Audience {
         match self {
             Self::Loopback => true,
             Self::Local => !matches!(peer, [127, _, _, _, _, _]) && !peer.starts_with(&Ipv6Addr::LOCALHOST.octets()),
-            Self::Internet => !is_private_peer(peer),
+            Self::Overlay => !is_private_peer(peer),
+            Self::Internet => {
+                !is_private_peer(peer) && !peer.first_chunk::<16>().is_some_and(|ip| is_overlay((*ip).into()))
+            }
         }
-    }
-
-    /// Returns those of the compact `peers` that such a client can connect to.
-    pub fn reachable(self, peers: &[u8], family: Family) -> Vec<u8> {
-        peers.chunks_exact(family.stride()).filter(|peer| self.reaches(peer)).flatten().copied().collect()
     }
 }
 
@@ -87,7 +88,10 @@ impl LocalNetworks {
         if ip.to_canonical().is_loopback() {
             return Audience::Loopback;
         }
-        if self.contains(ip) { Audience::Local } else { Audience::Internet }
+        if self.contains(ip) {
+            return Audience::Local;
+        }
+        if is_overlay(ip) { Audience::Overlay } else { Audience::Internet }
     }
 
     /// Whether `ip` is in a local network.

@@ -21,6 +21,14 @@ impl Family {
         }
     }
 
+    /// Returns IPv6 for IPv4, and the reverse.
+    pub const fn other(self) -> Self {
+        match self {
+            Self::V4 => Self::V6,
+            Self::V6 => Self::V4,
+        }
+    }
+
     /// Size of one compact peer, in bytes (BEP 23, BEP 7).
     pub const fn stride(self) -> usize {
         match self {
@@ -61,6 +69,11 @@ impl PeerAddr {
     /// The port on which the peer accepts connections.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Whether others can connect to the peer. Behind a proxy, BiglyBT announces port 0 and libtorrent port 1 (trap 13).
+    pub fn accepts_connections(&self) -> bool {
+        self.port > 1
     }
 
     /// The family of the canonical address.

@@ -24,6 +24,13 @@ pub fn is_private_peer(compact: &[u8]) -> bool {
     }
 }
 
+/// Whether `ip` is an IPv6 address that is neither private nor routed on the internet (2000::/3), such as Yggdrasil's.
+#[inline]
+pub(crate) fn is_overlay(ip: IpAddr) -> bool {
+    let IpAddr::V6(ip) = ip.to_canonical() else { return false };
+    ip.segments()[0] >> 13 != 1 && !ip.is_unspecified() && !is_private(ip.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,9 @@ use tidings_protocol::InfoHash;
 
 use super::SwarmKey;
 
+/// 2^64 divided by the golden ratio. Its multiples are spread evenly.
+pub(crate) const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
+
 /// SipHash-1-3 under a secret key. Nodes that share the key agree on every partition.
 #[derive(Clone, Copy)]
 pub struct KeyedHash(SipHasher13);

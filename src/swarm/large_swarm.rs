@@ -2,29 +2,24 @@
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
-use std::slice;
 use std::sync::Arc;
 
 use tidings_protocol::{Counts, LocalNetworks};
 
-use super::fair_reply::SHARES;
 use super::hash::KeyedHash;
 use super::index::Index;
-use super::peers::PeerSelection;
 use super::quota_key::SwarmHosts;
 use super::record::{AddressFamily, Record, Second};
+use super::reply::SHARES;
 use super::stamp::Role;
 
-/// Records in one dense array, grouped by class: leechers, uploaders (seeders and partial seeds), tombstones. Random
-/// selection reads a window of one class, and the class lengths are the swarm's counts. A peer that changes class is
-/// swapped across one or two class boundaries.
+/// Records in one dense array, with a section for each [`Role`]. The lengths of the sections are the swarm's counts. A
+/// peer that changes its role is swapped across the boundaries in between.
 #[derive(Debug)]
 pub(crate) struct LargeSwarm<F: AddressFamily> {
     records: Vec<Record<F>>,
-    /// Number of records in each class, in this order.
-    lengths: [u32; 3],
-    /// Partial seeds among the uploaders.
-    partial_seeds: u32,
+    /// Number of records in each section.
+    lengths: [u32; 4],
     /// Key to position.
     index: Index,
     /// Created on first use, once there are more than [`HOST_SKETCH_THRESHOLD`] records.
@@ -35,40 +30,20 @@ pub(crate) struct LargeSwarm<F: AddressFamily> {
 
 /// Up to this size, a host's records are counted by a linear scan.
 const HOST_SKETCH_THRESHOLD: usize = 256;
-/// Maximum ineligible records (expired, or the requester) that a selection skips per class.
-pub(crate) const MAX_SKIPPED: usize = 1024;
-/// Records per class that are checked for expiry after a selection hits [`MAX_SKIPPED`].
-const EAGER_EXPIRY_BUDGET: usize = 8;
-
-/// Positions of the classes in a swarm.
-const LEECHERS: usize = 0;
-const UPLOADERS: usize = 1;
-const TOMBSTONES: usize = 2;
-
-/// Returns the position of a role's class in a swarm.
-pub(crate) fn class(role: Role) -> usize {
-    match role {
-        Role::Leecher => LEECHERS,
-        Role::PartialSeed | Role::Seeder => UPLOADERS,
-        Role::Stopped => TOMBSTONES,
-    }
-}
+/// The position of the last section.
+const TOMBSTONES: usize = Role::Stopped as usize;
 
 impl<F: AddressFamily> LargeSwarm<F> {
-    /// Sorts and indexes the records of a small swarm.
-    pub(crate) fn new(mut records: Vec<Record<F>>, hash: &KeyedHash) -> Self {
-        records.sort_by_key(|record| class(record.role()));
-        let mut lengths = [0; 3];
-        let mut partial_seeds = 0;
+    /// Indexes the records of a small swarm, which are sorted by role.
+    pub(crate) fn new(records: Vec<Record<F>>, hash: &KeyedHash) -> Self {
+        let mut lengths = [0; 4];
         let mut index = Index::default();
         let hash_of = |at: usize| hash.hash(records[at].key.as_ref());
         for (at, record) in records.iter().enumerate() {
-            lengths[class(record.role())] += 1;
-            partial_seeds += u32::from(record.role() == Role::PartialSeed);
+            lengths[record.role() as usize] += 1;
             index.insert(hash_of(at), at, hash_of);
         }
-        let mut large =
-            Self { records, lengths, partial_seeds, index, hosts: None, few_addresses: Some(Box::default()) };
+        let mut large = Self { records, lengths, index, hosts: None, few_addresses: Some(Box::default()) };
         for at in 0..large.records.len() {
             large.note_address(large.records[at].key);
         }
@@ -105,24 +80,17 @@ impl<F: AddressFamily> LargeSwarm<F> {
         records
     }
 
-    /// Loads the peer's record and the start of both selection windows into the cache.
-    pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash, random: u64) {
-        let (leechers, uploaders) = self.live();
-        black_box((
-            leechers.get(start(leechers.len(), for_leechers(random))).map(|record| record.seen),
-            uploaders.get(start(uploaders.len(), for_uploaders(random))).map(|record| record.seen),
-        ));
+    /// Loads the peer's record into the cache.
+    pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash) {
         black_box(self.find(key, hash).map(|at| self.records[at].stamp));
     }
 
     /// Inserts or replaces a record.
     pub(crate) fn put(&mut self, record: Record<F>, hash: &KeyedHash) {
-        let to = class(record.role());
-        self.partial_seeds += u32::from(record.role() == Role::PartialSeed);
+        let to = record.role() as usize;
         if let Some(at) = self.find(record.key, hash) {
             let old = std::mem::replace(&mut self.records[at], record).role();
-            self.partial_seeds -= u32::from(old == Role::PartialSeed);
-            self.reclass(at, class(old), to, hash);
+            self.change_section(at, old as usize, to, hash);
             return;
         }
         let at = self.records.len();
@@ -135,7 +103,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
         self.lengths[TOMBSTONES] += 1;
         let records = &self.records;
         self.index.insert(hash.hash(record.key.as_ref()), at, |at| hash.hash(records[at].key.as_ref()));
-        self.reclass(at, TOMBSTONES, to, hash);
+        self.change_section(at, TOMBSTONES, to, hash);
     }
 
     /// Checks up to `budget` records below position `from` for expiry. Returns the position to resume from.
@@ -153,7 +121,12 @@ impl<F: AddressFamily> LargeSwarm<F> {
         // record may have expired since, so the position is checked again.
         for _ in 0..budget {
             let Some(at) = next.checked_sub(1) else { break };
-            if !self.expire_at(at, now, ttl, hash, &mut on_remove) || at >= self.records.len() {
+            let is_expired = self.records[at].expired(now, ttl);
+            if is_expired {
+                on_remove(&self.records[at]);
+                self.remove(at, hash);
+            }
+            if !is_expired || at >= self.records.len() {
                 next = at;
             }
         }
@@ -161,42 +134,6 @@ impl<F: AddressFamily> LargeSwarm<F> {
             self.shrink();
         }
         next
-    }
-
-    /// Removes the record at a position if it has expired, and returns whether it did.
-    fn expire_at(
-        &mut self,
-        at: usize,
-        now: Second,
-        ttl: u16,
-        hash: &KeyedHash,
-        on_remove: &mut impl FnMut(&Record<F>),
-    ) -> bool {
-        let expired = self.records.get(at).filter(|record| record.expired(now, ttl));
-        let Some(record) = expired else { return false };
-        on_remove(record);
-        self.remove(at, hash);
-        true
-    }
-
-    /// Removes expired records at the start of the selection windows for `random`, calling `on_remove` for each.
-    pub(crate) fn expire_where_selected(
-        &mut self,
-        random: u64,
-        now: Second,
-        ttl: u16,
-        hash: &KeyedHash,
-        mut on_remove: impl FnMut(&Record<F>),
-    ) {
-        let (leechers, uploaders) = self.live();
-        let first_leecher = start(leechers.len(), for_leechers(random));
-        let first_uploader = leechers.len() + start(uploaders.len(), for_uploaders(random));
-        // Highest position first, because a removal only moves records from above.
-        for first in [first_uploader, first_leecher] {
-            for at in (first..first + EAGER_EXPIRY_BUDGET).rev() {
-                self.expire_at(at, now, ttl, hash, &mut on_remove);
-            }
-        }
     }
 
     /// Removes up to `count` records from the end, where removal is cheapest.
@@ -209,46 +146,13 @@ impl<F: AddressFamily> LargeSwarm<F> {
     }
 
     pub(crate) fn counts(&self) -> Counts {
-        let [leechers, uploaders, _] = self.lengths;
-        Counts {
-            seeders: uploaders - self.partial_seeds,
-            leechers: leechers + self.partial_seeds,
-            partial_seeds: self.partial_seeds,
-            completed: 0,
-        }
+        let [leechers, partial_seeds, seeders, _] = self.lengths;
+        Counts { seeders, leechers: leechers + partial_seeds, partial_seeds, completed: 0 }
     }
 
-    /// Appends selected peers to `out`, in the mix that the candidates ask for.
-    ///
-    /// Examines at most `want` + [`MAX_SKIPPED`] records per class from a random offset, so it can miss live peers when
-    /// nearly all have expired. Returns whether that may have happened.
-    pub(crate) fn select(&self, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
-        let &PeerSelection { candidates, want, random, .. } = selection;
-        let (leechers, uploaders) = candidates.filter(self.live());
-        let mut left = want;
-        let mut take = |window: &mut Window<'_, F>, limit: usize| {
-            left -= window.take(limit.min(left), |record| {
-                let alive = selection.admits(record);
-                if alive {
-                    out.extend_from_slice(F::compact(&record.key));
-                }
-                alive
-            });
-        };
-        let max = want.saturating_add(MAX_SKIPPED);
-        let mut from_leechers = Window::new(leechers, for_leechers(random), max);
-        let mut from_uploaders = Window::new(uploaders, for_uploaders(random), max);
-        take(&mut from_uploaders, candidates.uploader_places(want));
-        take(&mut from_leechers, want);
-        take(&mut from_uploaders, want);
-        let has_unexamined = leechers.len() > max || uploaders.len() > max;
-        left > 0 && has_unexamined
-    }
-
-    /// Leechers and uploaders.
-    pub(crate) fn live(&self) -> (&[Record<F>], &[Record<F>]) {
-        let [leechers, uploaders, _] = self.lengths.map(|length| length as usize);
-        self.records[..leechers + uploaders].split_at(leechers)
+    /// Returns the number of records in the sections before `section`.
+    pub(crate) fn start_of(&self, section: usize) -> usize {
+        self.lengths[..section].iter().sum::<u32>() as usize
     }
 
     /// Bytes on the heap, without this struct itself.
@@ -262,23 +166,24 @@ impl<F: AddressFamily> LargeSwarm<F> {
         self.index.find(hash.hash(key.as_ref()), |at| self.records[at].key == key)
     }
 
-    /// Moves the record at `at` to another class, one boundary at a time.
-    fn reclass(&mut self, mut at: usize, from: usize, to: usize, hash: &KeyedHash) {
-        for class in (to..from).rev() {
-            // Move from `class + 1` down into `class`.
-            let boundary: u32 = self.lengths[..=class].iter().sum();
-            self.swap(at, boundary as usize, hash);
-            at = boundary as usize;
-            self.lengths[class] += 1;
-            self.lengths[class + 1] -= 1;
+    /// Moves the record at `at` to another section, one boundary at a time. Returns its new position.
+    fn change_section(&mut self, mut at: usize, from: usize, to: usize, hash: &KeyedHash) -> usize {
+        for section in (to..from).rev() {
+            // Move from `section + 1` down into `section`.
+            let boundary = self.start_of(section + 1);
+            self.swap(at, boundary, hash);
+            at = boundary;
+            self.lengths[section] += 1;
+            self.lengths[section + 1] -= 1;
         }
-        for class in from..to {
-            let boundary: u32 = self.lengths[..=class].iter().sum();
-            self.swap(at, boundary as usize - 1, hash);
-            at = boundary as usize - 1;
-            self.lengths[class] -= 1;
-            self.lengths[class + 1] += 1;
+        for section in from..to {
+            let boundary = self.start_of(section + 1);
+            self.swap(at, boundary - 1, hash);
+            at = boundary - 1;
+            self.lengths[section] -= 1;
+            self.lengths[section + 1] += 1;
         }
+        at
     }
 
     fn swap(&mut self, a: usize, b: usize, hash: &KeyedHash) {
@@ -299,10 +204,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
         if let Some(hosts) = &mut self.hosts {
             hosts.remove::<F>(&self.records[at].key);
         }
-        self.partial_seeds -= u32::from(role == Role::PartialSeed);
-        self.reclass(at, class(role), TOMBSTONES, hash);
-        let first_tombstone = (self.lengths[LEECHERS] + self.lengths[UPLOADERS]) as usize;
-        let at = if class(role) == TOMBSTONES { at } else { first_tombstone };
+        let at = self.change_section(at, role as usize, TOMBSTONES, hash);
         self.swap(at, self.records.len() - 1, hash);
         let records = &self.records;
         let last = records.len() - 1;
@@ -337,45 +239,6 @@ impl<F: AddressFamily> LargeSwarm<F> {
         if self.records.capacity() > len + len / 8 + 2 {
             self.records.shrink_to(len + len / 16);
         }
-    }
-}
-
-/// Returns the half of a selection's random number that places its window of leechers.
-pub(crate) const fn for_leechers(random: u64) -> u32 {
-    random as u32
-}
-
-/// Returns the half that places its window of uploaders.
-pub(crate) const fn for_uploaders(random: u64) -> u32 {
-    (random >> 32) as u32
-}
-
-/// Maps `random` to the start offset of a selection window.
-pub(crate) fn start(records: usize, random: u32) -> usize {
-    ((u64::from(random) * records as u64) >> 32) as usize
-}
-
-/// Up to `max` records of a slice, from a random start on, wrapping around at its end.
-struct Window<'a, F: AddressFamily>([slice::Iter<'a, Record<F>>; 2]);
-
-impl<'a, F: AddressFamily> Window<'a, F> {
-    fn new(records: &'a [Record<F>], random: u32, max: usize) -> Self {
-        let (before, from) = records.split_at(start(records.len(), random));
-        let from = &from[..from.len().min(max)];
-        let wrapped = &before[..before.len().min(max - from.len())];
-        Self([from.iter(), wrapped.iter()])
-    }
-
-    /// Calls `take` on successive records until it has accepted `limit`. Returns the number accepted.
-    fn take(&mut self, limit: usize, mut take: impl FnMut(&Record<F>) -> bool) -> usize {
-        let mut taken = 0;
-        for part in &mut self.0 {
-            while taken < limit {
-                let Some(record) = part.next() else { break };
-                taken += usize::from(take(record));
-            }
-        }
-        taken
     }
 }
 

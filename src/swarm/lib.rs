@@ -4,7 +4,6 @@
 
 mod busiest;
 mod digest;
-mod fair_reply;
 mod hash;
 mod index;
 mod large_swarm;
@@ -13,7 +12,7 @@ mod peers;
 mod quota;
 mod quota_key;
 mod record;
-mod reply_size;
+mod reply;
 mod slab;
 mod stamp;
 mod store;
@@ -27,10 +26,11 @@ pub use index::scan_order;
 pub use partition::{Partition, PartitionCount, SwarmKey};
 pub use quota::{Quota, Totals};
 pub use record::{AddressFamily, Layout, Record, Second, UserV4, UserV6, V4, V6};
+pub use reply::{Intervals, Requester, Stage};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
 pub use store::{
     AppliedAnnounce, Concentration, Explanation, FoundPeer, Limit, Listing, Merged, PREFIX_FACTOR, PeerCount,
-    PeerFilter, PeersOf, Requester, SearchCursor, Store, Withheld,
+    PeerFilter, PeersOf, Reply, SearchCursor, Store, Withheld,
 };
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.

@@ -65,7 +65,7 @@ impl Layout {
 }
 
 /// A compile-time address family. Each store holds one family, which keeps its records minimal.
-pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
+pub trait AddressFamily: Copy + Debug + Default + Send + Sync + 'static {
     /// Identifies a peer in its swarm. It starts with the peer's compact form (BEP 23, BEP 7).
     type Key: Copy + Default + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
     /// The family of the addresses.
@@ -102,11 +102,11 @@ pub trait AddressFamily: Copy + Debug + Send + Sync + 'static {
 }
 
 /// IPv4, with 6-byte keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct V4;
 
 /// IPv6, with 18-byte keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct V6;
 
 impl AddressFamily for V4 {
@@ -265,7 +265,7 @@ fn offset(key: &[u8]) -> u16 {
 macro_rules! user_family {
     ($(#[$doc:meta])* $name:ident: $public:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct $name;
 
         impl $name {

@@ -16,8 +16,8 @@ const STATE_BITS: u32 = 6;
 /// Low bits of a clock reading, which order events within a millisecond.
 const COUNTER_BITS: u32 = 14;
 
-/// A peer's role in its swarm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A peer's role in its swarm. A swarm keeps its records in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Incomplete and downloading.
     Leecher,

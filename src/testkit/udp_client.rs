@@ -31,15 +31,24 @@ pub struct Client {
 pub struct Announce {
     pub info_hash: [u8; 20],
     pub peer_id: [u8; 20],
+    pub downloaded: u64,
     pub left: i64,
     pub event: u32,
     pub num_want: i32,
     pub port: u16,
 }
 
-/// A `started` announce of a leecher on `port`.
+/// A `started` announce of a leecher on `port`. A tracker does not store the ports 0 and 1.
 pub fn leecher(port: u16) -> Announce {
-    Announce { info_hash: HASH, peer_id: *b"-TR4060-0123456789ab", left: 1, event: STARTED, num_want: -1, port }
+    Announce {
+        info_hash: HASH,
+        peer_id: *b"-TR4060-0123456789ab",
+        downloaded: 0,
+        left: 1,
+        event: STARTED,
+        num_want: -1,
+        port,
+    }
 }
 
 /// The reply to an announce.
@@ -55,18 +64,21 @@ pub struct Reply {
 impl Announce {
     /// Returns the request target of the same announce over HTTP.
     pub fn target(&self) -> String {
-        let Self { port, left, num_want, .. } = self;
+        let Self { port, downloaded, left, num_want, .. } = self;
         let [hash, peer_id] = [&self.info_hash, &self.peer_id].map(escaped);
         let event = ["", "&event=completed", "&event=started", "&event=stopped"][self.event as usize];
+        let downloaded = if *downloaded == 0 { String::new() } else { format!("&downloaded={downloaded}") };
         let num_want = if *num_want < 0 { String::new() } else { format!("&numwant={num_want}") };
-        format!("/announce?info_hash={hash}&peer_id={peer_id}&port={port}&left={left}&compact=1{event}{num_want}")
+        format!(
+            "/announce?info_hash={hash}&peer_id={peer_id}&port={port}&left={left}&compact=1{downloaded}{event}{num_want}"
+        )
     }
 
     pub fn bytes(&self, id: u64, transaction: u32) -> Vec<u8> {
         let mut bytes = head(id, ANNOUNCE, transaction);
         bytes.extend(self.info_hash);
         bytes.extend(self.peer_id);
-        bytes.extend(0u64.to_be_bytes());
+        bytes.extend(self.downloaded.to_be_bytes());
         bytes.extend(self.left.to_be_bytes());
         bytes.extend(0u64.to_be_bytes());
         bytes.extend(self.event.to_be_bytes());

@@ -247,6 +247,8 @@ impl Session {
             event: Event::None,
             seeder: false,
             num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
         };
         self.gate(now).refuse(&self.sender(), Action::Announce, Some(summary), Refusal::BadParameter(error.message));
         self.outbox.push(protocol::announce_failure(info_hash, error.message, self.interval(now)));
@@ -263,7 +265,15 @@ impl Session {
         }
         let num_want = announce.offers.len() as u16;
         let peer = PeerAddr::new(ip, 0);
-        let summary = tidings_protocol::Announce { info_hash: info_hash.into(), peer, event, seeder, num_want };
+        let summary = tidings_protocol::Announce {
+            info_hash: info_hash.into(),
+            peer,
+            event,
+            seeder,
+            num_want,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
         let admitted = self.gate(now).admit(&self.sender(), Operation::Announce(&summary, raw));
         // A peer that has been banned since its last announce must not go on receiving offers.

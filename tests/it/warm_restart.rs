@@ -41,8 +41,15 @@ fn announce(node: &Node, peers: u16) {
         for number in 1..=peers {
             for ip in [Ipv4Addr::new(10, 0, 0, 1).into(), Ipv6Addr::from(0x2001_0db8 << 96 | 1).into()] {
                 let peer = PeerAddr::new(ip, number);
-                let announce =
-                    |event, seeder| Announce { info_hash: info_hash(swarm), peer, event, seeder, num_want: 0 };
+                let announce = |event, seeder| Announce {
+                    info_hash: info_hash(swarm),
+                    peer,
+                    event,
+                    seeder,
+                    num_want: 0,
+                    has_downloaded: false,
+                    takes_both_families: false,
+                };
                 node.announce(announce(Event::Started, false));
                 if number == peers {
                     node.announce(announce(Event::Completed, true));
@@ -357,7 +364,7 @@ fn sigkill_keeps_peers_of_last_snapshot() {
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
     for swarm in 0..SWARMS {
-        client.announce_all(20, (1..=100).map(|port| peer(swarm, port)));
+        client.announce_all(20, (1001..=1100).map(|port| peer(swarm, port)));
     }
     assert_eq!(count(&client), 5_000);
 
@@ -397,7 +404,7 @@ fn writes_follow_changes_across_a_restart() {
     let first = tracker(dir.path());
     let client = Client::new(first.udp[0]);
     for swarm in 0..SWARMS {
-        client.announce_all(20, (1..=20).map(|port| peer(swarm, port)));
+        client.announce_all(20, (1001..=1020).map(|port| peer(swarm, port)));
     }
     let files = synced(&first);
     let before = size(&files);
@@ -420,7 +427,7 @@ fn sigkill_keeps_peers_that_were_not_synced() {
     let dir = TempDir::new().unwrap();
     let settings = ["node.snapshot_interval=1h".into(), format!("node.data_dir={}", dir.path().display())];
     let first = TrackerProcess::start(&settings);
-    Client::new(first.udp[0]).announce(&peer(7, 1));
+    Client::new(first.udp[0]).announce(&peer(7, 1001));
     wait_until("the peer is written", || {
         let read = |name| fs::read(dir.path().join("snapshot").join(name)).unwrap();
         let mut published = files(dir.path()).into_iter().filter(|name| name.ends_with(".snap"));

@@ -41,7 +41,15 @@ impl Node {
         let info_hash = InfoHash([number; 20]);
         let second = Second::new(now.uptime.as_secs());
         let peer = PeerAddr::new([10, 0, 0, number].into(), 80);
-        let announce = Announce { info_hash, peer, event, seeder: false, num_want: 0 };
+        let announce = Announce {
+            info_hash,
+            peer,
+            event,
+            seeder: false,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         let hash = partitions.v4.hash(&info_hash);
         let time = self.clock.lock().tick(now.wall_millis);
         let outcome = partitions.v4.announce(hash, &announce, V4::key(peer).unwrap(), second, time);

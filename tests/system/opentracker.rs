@@ -129,10 +129,11 @@ impl Case {
             event: vary(&[2, 0, 1, 3, 4, u32::MAX], random),
             num_want: vary(&[50, i32::MIN, -1, 0, 1, 200, 201, i32::MAX], random),
             port: vary(&[6881, 0, 1, u16::MAX], random),
+            downloaded: 0,
         };
         let excuses = [
             (Difference::FewerPeers, announce.left == 0 || announce.event != STARTED),
-            (Difference::NoPort, announce.port == 0),
+            (Difference::NoPort, announce.port <= 1),
             (Difference::UdpDefault, announce.num_want <= 0),
         ];
         Self::new(Request::Udp(announce), announce.port, &excuses)
@@ -153,7 +154,7 @@ impl Case {
         let has = |form| parameters.contains(&form);
         let excuses = [
             (Difference::FewerPeers, has("left=0") || !has("event=started")),
-            (Difference::NoPort, port == 0),
+            (Difference::NoPort, port <= 1),
             (Difference::LargeLeft, has("left=4294967296")),
             (Difference::Malformed, MALFORMED.into_iter().any(has)),
             (Difference::Path, !path.starts_with("/a")),

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
-//! announce = flags (u8) · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 the receiver may lag · event in the four highest bits
+//! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 the receiver may lag · event in the next three bits · 128 needs follow
+//! needs    = 1 has downloaded · 2 takes both families                                      since version 3
 //! user     = ID (u32) · client (u32)                                                       only in private mode
-//! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · length (u16) · peers
+//! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
+//! list     = length (u16) · peers
 //! write    = 0 and eight zeros · 1 and a stamp (u64) · 2 and a time (u64)
+//!            plus 64 if the client awaits a seeder · 128 if the other family follows       since version 3
 //! ```
 //!
 //! The index of a reply is the position of its announce in the request. Its peers are in compact form.
@@ -19,8 +22,15 @@ const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 const USER: u8 = 4;
 const MAY_LAG: u8 = 8;
+const NEEDS: u8 = 128;
+const HAS_DOWNLOADED: u8 = 1;
+const BOTH_FAMILIES: u8 = 2;
+const AWAITS_SEEDER: u8 = 64;
+const OTHER_FAMILY: u8 = 128;
+/// The first protocol version that has the needs of a client, and the reply to them.
+const NEEDS_VERSION: u16 = 3;
 
-/// Size of an IPv4 announce without a user.
+/// Size of an IPv4 announce without needs or a user.
 pub const MIN_ANNOUNCE_BYTES: usize = 37;
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
 pub(crate) const MAX_ANNOUNCES: usize = 1024;
@@ -64,8 +74,8 @@ impl Write {
 #[error("malformed announce batch")]
 pub struct Malformed;
 
-/// Appends an announce.
-pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
+/// Appends an announce for a link with the protocol `version`.
+pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded, version: u16) {
     let Forwarded { announce, time, user, may_lag } = forwarded;
     let event = match announce.event {
         Event::None => 0,
@@ -75,9 +85,12 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
         Event::Paused => 4,
     };
     let key_v4 = V4::key(announce.peer);
-    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
-    out.push(peer_flags | flag(*may_lag, MAY_LAG) | event << 4);
+    let has_needs = version >= NEEDS_VERSION;
+    out.push(peer_flags | flag(*may_lag, MAY_LAG) | event << 4 | flag(has_needs, NEEDS));
+    if has_needs {
+        out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
+    }
     out.extend_from_slice(&time.to_bits().to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
@@ -92,6 +105,10 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     }
 }
 
+fn flag(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
 /// Decodes a request built with [`push_announce`].
 ///
 /// # Errors
@@ -100,11 +117,12 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
     let mut announces = Vec::with_capacity((bytes.len() / MIN_ANNOUNCE_BYTES).min(MAX_ANNOUNCES));
     while !bytes.is_empty() {
         let [flags] = *take(&mut bytes)?;
+        let [needs] = if flags & NEEDS == 0 { [0] } else { *take(&mut bytes)? };
         let time = HlcTime::from_bits(u64::from_be_bytes(*take(&mut bytes)?));
         let num_want = u16::from_be_bytes(*take(&mut bytes)?);
         let info_hash = InfoHash(*take(&mut bytes)?);
         let peer = if flags & V6_FLAG == 0 { V4::peer(*take(&mut bytes)?) } else { V6::peer(*take(&mut bytes)?) };
-        let event = match flags >> 4 {
+        let event = match (flags & !NEEDS) >> 4 {
             0 => Event::None,
             1 => Event::Completed,
             2 => Event::Started,
@@ -117,26 +135,43 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
             return Err(Malformed);
         }
         let user = if flags & USER == 0 { None } else { Some(UserClient::from_bytes(*take(&mut bytes)?)) };
-        let announce = Announce { info_hash, peer, event, seeder: flags & SEEDER != 0, num_want };
+        let announce = Announce {
+            info_hash,
+            peer,
+            event,
+            seeder: flags & SEEDER != 0,
+            has_downloaded: needs & HAS_DOWNLOADED != 0,
+            num_want,
+            takes_both_families: needs & BOTH_FAMILIES != 0,
+        };
         announces.push(Forwarded { announce, time, user, may_lag: flags & MAY_LAG != 0 });
     }
     Ok(announces)
 }
 
-/// Appends a reply. A list of over 3,600 peers is truncated.
-pub fn push_reply(out: &mut Vec<u8>, reply: &RoutedReply<'_>) {
-    let RoutedReply { index, write, counts, peers } = reply;
+/// Appends a reply for a link with the protocol `version`. A list of over 3,600 peers is truncated.
+pub fn push_reply(out: &mut Vec<u8>, reply: &RoutedReply<'_>, version: u16) {
+    let RoutedReply { index, write, counts, peers, other_peers, awaits_seeder } = reply;
     out.extend_from_slice(&index.to_be_bytes());
     let (tag, bits) = match write {
         Write::Skipped => (0, 0),
         Write::Stored(stamp) => (1, stamp.to_bits()),
         Write::Superseded(time) => (2, time.to_bits()),
     };
-    out.push(tag);
+    // An older node does not ask for the other family.
+    let awaits_seeder = *awaits_seeder && version >= NEEDS_VERSION;
+    out.push(tag | flag(awaits_seeder, AWAITS_SEEDER) | flag(!other_peers.is_empty(), OTHER_FAMILY));
     out.extend_from_slice(&bits.to_be_bytes());
     for count in [counts.seeders, counts.leechers, counts.partial_seeds, counts.completed] {
         out.extend_from_slice(&count.to_be_bytes());
     }
+    push_list(out, peers);
+    if !other_peers.is_empty() {
+        push_list(out, other_peers);
+    }
+}
+
+fn push_list(out: &mut Vec<u8>, peers: &[u8]) {
     // A multiple of the size of a peer in either family.
     let len = peers.len().min(usize::from(u16::MAX) / 18 * 18);
     out.extend_from_slice(&(len as u16).to_be_bytes());
@@ -152,6 +187,10 @@ pub struct RoutedReply<'a> {
     pub counts: Counts,
     /// Compact peers (BEP 23, BEP 7) in the address family of the announce.
     pub peers: &'a [u8],
+    /// The same in the other family.
+    pub other_peers: &'a [u8],
+    /// The client should announce again soon, because it gets no live seeder.
+    pub awaits_seeder: bool,
 }
 
 /// Decodes replies written by [`push_reply`], stopping after the first error.
@@ -171,7 +210,7 @@ fn reply<'a>(bytes: &mut &'a [u8]) -> Result<RoutedReply<'a>, Malformed> {
     let index = u16::from_be_bytes(*take(bytes)?);
     let [tag] = *take(bytes)?;
     let bits = u64::from_be_bytes(*take(bytes)?);
-    let write = match tag {
+    let write = match tag & !(AWAITS_SEEDER | OTHER_FAMILY) {
         0 => Write::Skipped,
         1 => Write::Stored(Stamp::from_bits(bits)),
         2 => Write::Superseded(HlcTime::from_bits(bits)),
@@ -179,10 +218,14 @@ fn reply<'a>(bytes: &mut &'a [u8]) -> Result<RoutedReply<'a>, Malformed> {
     };
     let mut count = || Ok(u32::from_be_bytes(*take(bytes)?));
     let counts = Counts { seeders: count()?, leechers: count()?, partial_seeds: count()?, completed: count()? };
+    let peers = list(bytes)?;
+    let other_peers = if tag & OTHER_FAMILY == 0 { &[] } else { list(bytes)? };
+    Ok(RoutedReply { index, write, counts, peers, other_peers, awaits_seeder: tag & AWAITS_SEEDER != 0 })
+}
+
+fn list<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let len = usize::from(u16::from_be_bytes(*take(bytes)?));
-    let (peers, rest) = bytes.split_at_checked(len).ok_or(Malformed)?;
-    *bytes = rest;
-    Ok(RoutedReply { index, write, counts, peers })
+    bytes.split_off(..len).ok_or(Malformed)
 }
 
 fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Result<&'a [u8; N], Malformed> {
@@ -197,6 +240,7 @@ mod tests {
     use tidings_protocol::PeerAddr;
 
     use super::*;
+    use crate::link::VERSIONS;
     use crate::link::testing::rpc_format;
 
     fn some_announce() -> impl Strategy<Value = Announce> {
@@ -205,13 +249,15 @@ mod tests {
             any::<[u8; 4]>().prop_map(std::net::IpAddr::from),
             any::<[u8; 16]>().prop_map(std::net::IpAddr::from)
         ];
-        (any::<[u8; 20]>(), ip, any::<u16>(), prop::sample::select(events.to_vec()), any::<bool>(), any::<u16>())
-            .prop_map(|(hash, ip, port, event, seeder, num_want)| Announce {
+        (any::<[u8; 20]>(), ip, any::<u16>(), prop::sample::select(events.to_vec()), any::<[bool; 3]>(), any::<u16>())
+            .prop_map(|(hash, ip, port, event, [seeder, has_downloaded, takes_both_families], num_want)| Announce {
                 info_hash: InfoHash(hash),
                 peer: PeerAddr::new(ip, port),
                 event,
                 seeder,
+                has_downloaded,
                 num_want,
+                takes_both_families,
             })
     }
 
@@ -228,7 +274,7 @@ mod tests {
             let list: Vec<_> = list.into_iter().map(forwarded).collect();
             let mut bytes = Vec::new();
             for forwarded in &list {
-                push_announce(&mut bytes, forwarded);
+                push_announce(&mut bytes, forwarded, VERSIONS[1]);
             }
             prop_assert_eq!(announces(&bytes), Ok(list));
         }
@@ -245,8 +291,8 @@ mod tests {
             let mut expected = Vec::new();
             for (index, bits, counts, peers) in &list {
                 let writes = [Write::Skipped, Write::Stored(Stamp::from_bits(*bits)), Write::Superseded(HlcTime::from_bits(*bits))];
-                let reply = RoutedReply { index: *index, write: writes[usize::from(index % 3)], counts: (*counts).into(), peers };
-                push_reply(&mut bytes, &reply);
+                let reply = RoutedReply { index: *index, write: writes[usize::from(index % 3)], counts: (*counts).into(), peers, other_peers: &peers[peers.len() / 2..], awaits_seeder: bits % 2 == 0 };
+                push_reply(&mut bytes, &reply, VERSIONS[1]);
                 expected.push(reply);
             }
             prop_assert_eq!(replies(&bytes).collect::<Result<Vec<_>, _>>(), Ok(expected));
@@ -260,7 +306,9 @@ mod tests {
             peer: PeerAddr::new([1, 2, 3, 4].into(), 0x1a2b),
             event: Event::None,
             seeder: false,
+            has_downloaded: false,
             num_want: 50,
+            takes_both_families: false,
         };
         let plain = Forwarded { announce, time: HlcTime::from_bits(0x0102_0304_0506_0708), user: None, may_lag: false };
         let v6_peer = PeerAddr::new("2001:db8::1".parse().unwrap(), 0x1a2b);
@@ -274,15 +322,23 @@ mod tests {
         for event in [Event::Completed, Event::Started, Event::Stopped, Event::Paused] {
             list.push(Forwarded { announce: Announce { event, ..announce }, ..plain });
         }
-        let mut bytes = Vec::new();
-        for forwarded in &list {
-            push_announce(&mut bytes, forwarded);
-        }
-        rpc_format().assert_unchanged("announces.bin", &bytes);
+        let without_needs = list.len();
+        list.push(Forwarded { announce: Announce { has_downloaded: true, ..announce }, ..plain });
+        list.push(Forwarded { announce: Announce { takes_both_families: true, ..announce }, ..plain });
+        let encode = |list: &[Forwarded], version| {
+            let mut bytes = Vec::new();
+            for forwarded in list {
+                push_announce(&mut bytes, forwarded, version);
+            }
+            bytes
+        };
+        rpc_format().assert_unchanged("announces.bin", encode(&list, VERSIONS[1]));
         for sample in rpc_format().samples("announces.bin") {
+            let list = if sample.version < 3 { &list[..without_needs] } else { &list };
             assert_eq!(announces(&sample.bytes).unwrap(), list);
+            assert_eq!(encode(list, sample.version as u16), sample.bytes);
         }
-        assert_eq!(announces(&bytes[..MIN_ANNOUNCE_BYTES]), Ok(vec![plain]));
+        assert_eq!(encode(&[plain], 2).len(), MIN_ANNOUNCE_BYTES);
     }
 
     #[test]
@@ -290,15 +346,34 @@ mod tests {
         let counts = Counts { seeders: 1, leechers: 2, partial_seeds: 3, completed: 4 };
         let stored = Write::Stored(Stamp::from_bits(0x0102_0304_0506_0700));
         let superseded = Write::Superseded(HlcTime::from_bits(0x0102_0304));
-        let list =
-            [Write::Skipped, stored, superseded].map(|write| RoutedReply { index: 5, write, counts, peers: &[9; 6] });
-        let mut bytes = Vec::new();
-        for reply in &list {
-            push_reply(&mut bytes, reply);
-        }
-        rpc_format().assert_unchanged("replies.bin", &bytes);
+        let plain = RoutedReply {
+            index: 5,
+            write: Write::Skipped,
+            counts,
+            peers: &[9; 6],
+            other_peers: &[],
+            awaits_seeder: false,
+        };
+        let list = [
+            plain,
+            RoutedReply { write: stored, ..plain },
+            RoutedReply { write: superseded, ..plain },
+            RoutedReply { awaits_seeder: true, ..plain },
+            RoutedReply { other_peers: &[8; 18], ..plain },
+        ];
+        let encode = |list: &[RoutedReply<'_>], version| {
+            let mut bytes = Vec::new();
+            for reply in list {
+                push_reply(&mut bytes, reply, version);
+            }
+            bytes
+        };
+        rpc_format().assert_unchanged("replies.bin", encode(&list, VERSIONS[1]));
         for sample in rpc_format().samples("replies.bin") {
+            let list = if sample.version < 3 { &list[..3] } else { &list };
             assert_eq!(replies(&sample.bytes).map(Result::unwrap).collect::<Vec<_>>(), list);
+            assert_eq!(encode(list, sample.version as u16), sample.bytes);
         }
+        assert_eq!(encode(&list[3..4], 2), encode(&[plain], 2), "an older node would reject the flag");
     }
 }

@@ -15,7 +15,7 @@ pub enum TrackerRequest {
         /// Concatenated 20-byte info hashes.
         info_hashes: ByteBuf,
     },
-    /// Selects IPv4 peers of a swarm without joining it. Yields [`TrackerReply::Swarm`].
+    /// Asks for IPv4 peers for an IPv6 client. Only versions 1 and 2 send it, and later ones reject it.
     Ipv4Peers {
         info_hash: ByteArray<20>,
         /// The client is a seeder or a partial seed, and gets mostly leechers.
@@ -42,7 +42,7 @@ pub enum TrackerReply {
     Announces(ByteBuf),
     /// Seeders, leechers, partial seeds and completed downloads of each info hash, in request order.
     Counts(Vec<[u32; 4]>),
-    /// Peers in compact form (BEP 23).
+    /// Peers in compact form (BEP 23). Only versions 1 and 2 send it.
     Swarm { peers: ByteBuf },
     /// A page of swarms.
     InfoHashes {

@@ -75,6 +75,8 @@ impl Request {
             event: self.event,
             seeder: self.left == Some(0),
             num_want: 50,
+            has_downloaded: false,
+            takes_both_families: false,
         };
         with(&ClientAnnounce {
             announce: &announce,

@@ -25,8 +25,8 @@ pub struct AnnounceReply<'a> {
     pub external_ip: Option<IpAddr>,
     /// The peers selected for the client.
     pub peers: &'a PeerList,
-    /// Further IPv4 peers in compact form, for a client whose `peers` are IPv6 (BEP 7); otherwise empty.
-    pub ipv4_peers: &'a [u8],
+    /// Further peers in compact form, of the other family than `peers` (BEP 7).
+    pub other_peers: &'a [u8],
     /// Peers as one string (BEP 23, BEP 7) instead of a list of dictionaries.
     pub compact: bool,
     /// A value for the client to send back as `trackerid` (BEP 3).
@@ -42,7 +42,7 @@ pub struct AnnounceReply<'a> {
 /// Non-compact peers have `ip` and `port` but no `peer id`, which the tracker does not store. `peers` is always
 /// present, even if all peers are in `peers6`, because clients reject a reply without it.
 pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
-    out.reserve(TYPICAL_FIELDS_LEN + reply.peers.compact.len() + reply.ipv4_peers.len());
+    out.reserve(TYPICAL_FIELDS_LEN + reply.peers.compact.len() + reply.other_peers.len());
     out.extend_from_slice(b"d8:complete");
     write_int(out, reply.counts.seeders);
     out.extend_from_slice(b"10:downloaded");
@@ -65,14 +65,18 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.extend_from_slice(b"12:min interval");
     write_int(out, reply.min_interval);
     out.extend_from_slice(b"5:peers");
-    match (reply.compact, reply.peers.family) {
-        (true, Family::V4) => write_bytes(out, &reply.peers.compact),
-        (true, Family::V6) => {
-            write_bytes(out, reply.ipv4_peers);
+    let (ipv4, ipv6) = match reply.peers.family {
+        Family::V4 => (&reply.peers.compact[..], reply.other_peers),
+        Family::V6 => (reply.other_peers, &reply.peers.compact[..]),
+    };
+    if reply.compact {
+        write_bytes(out, ipv4);
+        if reply.peers.family == Family::V6 || !ipv6.is_empty() {
             out.extend_from_slice(b"6:peers6");
-            write_bytes(out, &reply.peers.compact);
+            write_bytes(out, ipv6);
         }
-        (false, _) => write_peer_dictionaries(out, reply),
+    } else {
+        write_peer_dictionaries(out, reply);
     }
     if let Some(id) = reply.tracker_id {
         out.extend_from_slice(b"10:tracker id");
@@ -91,7 +95,7 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
 fn write_peer_dictionaries(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     out.push(b'l');
     write_peer_entries(out, reply.peers.family, &reply.peers.compact);
-    write_peer_entries(out, Family::V4, reply.ipv4_peers);
+    write_peer_entries(out, reply.peers.family.other(), reply.other_peers);
     out.push(b'e');
 }
 
@@ -196,7 +200,7 @@ mod tests {
             min_interval: 900,
             external_ip,
             peers,
-            ipv4_peers: &[],
+            other_peers: &[],
             compact,
             warning,
             stale: false,
@@ -255,7 +259,7 @@ mod tests {
                     min_interval: 1,
                     external_ip,
                     peers: &peers,
-                    ipv4_peers: &[],
+                    other_peers: &[],
                     compact,
                     warning,
                     stale: false,
@@ -332,7 +336,7 @@ mod tests {
             };
             let list = PeerList { family, compact: bytes };
             let reply = AnnounceReply {
-                ipv4_peers: &[],
+                other_peers: &[],
                 counts, interval, min_interval: interval, external_ip: ip, peers: &list, compact,
                 tracker_id: tracker_id.as_deref(),
                 warning,

@@ -42,6 +42,7 @@ impl AnnounceParams {
             num_want: self.num_want,
             port: self.port,
             options,
+            downloaded: 0,
         };
         udp::encode_announce(out, &announce, &self.peer_id);
     }

@@ -34,6 +34,8 @@ pub struct AnnounceQuery {
     pub event: Event,
     /// `left` is zero. A missing, huge or negative `left` (magnet links) counts as a leecher.
     pub seeder: bool,
+    /// `downloaded` is a number other than zero.
+    pub has_downloaded: bool,
     /// Number of peers requested; `None` for the tracker's default.
     pub num_want: Option<u32>,
     /// Peers as one string (the default since BEP 23) instead of a list of dictionaries.
@@ -84,6 +86,7 @@ impl AnnounceQuery {
         let mut port = None;
         let mut event = None;
         let mut left = None;
+        let mut downloaded = None;
         let mut num_want = None;
         let mut compact = None;
         for (key, value) in pairs(query) {
@@ -92,6 +95,7 @@ impl AnnounceQuery {
                 b"port" => &mut port,
                 b"event" => &mut event,
                 b"left" => &mut left,
+                b"downloaded" => &mut downloaded,
                 b"numwant" => &mut num_want,
                 b"compact" => &mut compact,
                 _ => continue,
@@ -103,6 +107,7 @@ impl AnnounceQuery {
             port: port.and_then(number).and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
             event: event.map_or(Event::None, parse_event),
             seeder: left.and_then(number) == Some(0),
+            has_downloaded: downloaded.and_then(number).is_some_and(|bytes| bytes != 0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
             compact: compact.and_then(number) != Some(0),
         })

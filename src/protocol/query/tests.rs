@@ -25,6 +25,7 @@ fn parses_transmission_query() {
         seeder: false,
         num_want: Some(80),
         compact: true,
+        has_downloaded: false,
     };
     assert_eq!(AnnounceQuery::parse(query), Ok(expected));
 }

@@ -31,7 +31,7 @@ pub enum Request<'a> {
     },
 }
 
-/// A UDP announce request. Omits `uploaded`, `downloaded`, the client-supplied IP address and the peer id, which
+/// A UDP announce request. Omits `uploaded`, the client-supplied IP address and the peer id, which
 /// [`announced_peer_id`] extracts on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announce<'a> {
@@ -43,6 +43,8 @@ pub struct Announce<'a> {
     pub info_hash: InfoHash,
     /// The reported state change; [`Event::None`] if unknown.
     pub event: Event,
+    /// Bytes downloaded since the client has started the torrent.
+    pub downloaded: u64,
     /// Bytes left to download. May be huge or negative while the size is unknown (magnet links).
     pub left: i64,
     /// Identifies a client across its addresses.
@@ -167,7 +169,7 @@ fn parse_announce<'a>(
 ) -> Option<Announce<'a>> {
     let info_hash = InfoHash(*fields.take()?);
     let _peer_id: &[u8; 20] = fields.take()?;
-    let _downloaded = fields.u64()?;
+    let downloaded = fields.u64()?;
     let left = fields.u64()?.cast_signed();
     let _uploaded = fields.u64()?;
     let event = match fields.u32()? {
@@ -184,7 +186,7 @@ fn parse_announce<'a>(
     let num_want = fields.u32()?.cast_signed();
     let port = fields.u16()?;
     let options = Options::new(fields.0);
-    Some(Announce { connection_id, transaction_id, info_hash, event, left, key, num_want, port, options })
+    Some(Announce { connection_id, transaction_id, info_hash, event, downloaded, left, key, num_want, port, options })
 }
 
 /// Appends a connect request.
@@ -206,7 +208,7 @@ pub fn encode_announce(out: &mut Vec<u8>, announce: &Announce<'_>, peer_id: &[u8
     write_header(out, announce.connection_id, action::ANNOUNCE, announce.transaction_id);
     out.extend_from_slice(&announce.info_hash.0);
     out.extend_from_slice(peer_id);
-    out.extend_from_slice(&[0; 8]); // downloaded
+    out.extend_from_slice(&announce.downloaded.to_be_bytes());
     out.extend_from_slice(&announce.left.to_be_bytes());
     out.extend_from_slice(&[0; 8]); // uploaded
     out.extend_from_slice(&event.to_be_bytes());

@@ -20,6 +20,7 @@ const ANNOUNCE: Announce<'_> = Announce {
     num_want: -1,
     port: 6881,
     options: Options::new(b""),
+    downloaded: 0,
 };
 
 fn encoded(announce: &Announce<'_>) -> Vec<u8> {
@@ -275,8 +276,7 @@ proptest! {
     ) {
         let announce = Announce {
             connection_id: ConnectionId(ids.0), transaction_id: TransactionId(ids.1), info_hash: InfoHash(hash),
-            event, left, key, num_want, port, options: Options::new(&options),
-        };
+            event, left, key, num_want, port, options: Options::new(&options), downloaded: 0 };
         let request = encoded(&announce);
         prop_assert_eq!(parse_request(&request), Ok(Request::Announce(announce)));
     }

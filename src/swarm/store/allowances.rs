@@ -154,13 +154,9 @@ impl<F: AddressFamily> Store<F> {
         let (Role::Seeder, Some(at)) = (peer.role, peer.at) else { return false };
         let local = self.quota.local_networks();
         let quota_key = QuotaKey::narrowest::<F>(&peer.key, local);
-        let is_own_seeder = |record: &&Record<F>| {
-            record.role() == Role::Seeder && !record.expired(now, self.ttl) && quota_key.covers::<F>(&record.key, local)
-        };
-        let records = match self.swarms[at].peers.as_large() {
-            Some(large) => large.live().1,
-            None => self.swarms[at].peers.records(),
-        };
+        let is_own_seeder =
+            |record: &&Record<F>| !record.expired(now, self.ttl) && quota_key.covers::<F>(&record.key, local);
+        let records = self.swarms[at].peers.with_roles(Role::Seeder, Role::Seeder);
         // The latest seeders are at the end.
         records.iter().rev().take(MAX_SCANNED).filter(is_own_seeder).nth(FIRST_SEEDERS - 1).is_none()
     }

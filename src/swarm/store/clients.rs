@@ -91,7 +91,9 @@ fn match_by_client(
         Some((u64::from_be_bytes(F::client(&record.key)?.to_bytes()), record.stamp))
     }
     let mut latest = HashMap::with_capacity_and_hasher(peers, FixedState::with_seed(seed));
-    for (client, stamp) in ours.peers.live().filter_map(client).chain(theirs.peers.live().filter_map(client)) {
+    for (client, stamp) in
+        ours.peers.active().iter().filter_map(client).chain(theirs.peers.active().iter().filter_map(client))
+    {
         let known = latest.entry(client).or_insert(stamp);
         *known = stamp.max(*known);
     }
@@ -109,12 +111,12 @@ fn match_by_port(ours: &Swarm<impl AddressFamily>, theirs: &Swarm<impl AddressFa
     }
     let mut unmatched = [0; MAX_MATCHED];
     let mut len = 0;
-    for (slot, record) in unmatched.iter_mut().zip(ours.peers.live()) {
+    for (slot, record) in unmatched.iter_mut().zip(ours.peers.active()) {
         *slot = tag(record);
         len += 1;
     }
     let mut counts = ours.peers.counts();
-    for record in theirs.peers.live() {
+    for record in theirs.peers.active() {
         let wanted = tag(record);
         match unmatched[..len].iter().position(|tag| *tag == wanted) {
             Some(at) => {

@@ -1,8 +1,6 @@
 //! Removal of expired records and empty swarms.
 
 use super::Store;
-use crate::hash::KeyedHash;
-use crate::peers::Peers;
 use crate::record::{AddressFamily, Record, Second};
 
 /// Maximum size of a swarm that a sweep may skip. Finding the oldest record of a larger one would delay announces.
@@ -62,20 +60,6 @@ impl<F: AddressFamily> Store<F> {
     }
 
     fn expire(&mut self, at: usize, from: usize, budget: usize, now: Second) -> usize {
-        let ttl = self.ttl;
-        let (peers, hash, on_remove) = self.expiring(at);
-        peers.expire(from, budget, now, ttl, hash, on_remove)
-    }
-
-    #[cold]
-    pub(super) fn expire_where_selected(&mut self, at: usize, random: u64, now: Second) {
-        let ttl = self.ttl;
-        let (peers, hash, on_remove) = self.expiring(at);
-        peers.expire_where_selected(random, now, ttl, hash, on_remove);
-    }
-
-    /// Borrows the peers of a swarm, with a callback that accounts for each expired record.
-    fn expiring(&mut self, at: usize) -> (&mut Peers<F>, &KeyedHash, impl FnMut(&Record<F>)) {
         let swarm = self.hash.info_hash(&self.swarms[at].info_hash);
         let partition = self.partition(swarm);
         let totals = &mut self.totals;
@@ -87,6 +71,6 @@ impl<F: AddressFamily> Store<F> {
                 digest.remove(swarm, record);
             }
         };
-        (&mut self.swarms[at].peers, &self.hash, on_remove)
+        self.swarms[at].peers.expire(from, budget, now, self.ttl, &self.hash, on_remove)
     }
 }

@@ -7,32 +7,16 @@ use std::ops::AddAssign;
 
 use foldhash::{HashMap, HashSet};
 use strum::{IntoStaticStr, VariantArray};
-use tidings_protocol::PeerAddr;
 
 use super::Store;
 use crate::SwarmKey;
-use crate::fair_reply::SHARES;
-use crate::peers::PeerSelection;
 use crate::quota_key::{QuotaKey, Scope};
 use crate::record::{AddressFamily, Record, Second};
+use crate::reply::{Requester, SHARES, Viewpoint, classes};
 use crate::stamp::Role;
 
 /// Fewer peers of one host or prefix are an ordinary household or office.
 const MIN_CROWD: usize = 10;
-
-/// A peer that asks for others.
-#[derive(Clone, Copy, Debug)]
-pub struct Requester<F: AddressFamily> {
-    pub key: F::Key,
-    /// Never [`Role::Stopped`].
-    pub role: Role,
-    /// Whether its event is not `started`.
-    pub is_follow_up: bool,
-    /// The number of peers that it asks for.
-    pub want: usize,
-    /// Source of the random choices.
-    pub random: u64,
-}
 
 /// Why a peer is missing from a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
@@ -42,7 +26,9 @@ pub enum Withheld {
     Blocked,
     Uploader,
     PrivateAddress,
+    OverlayAddress,
     ExternalPort,
+    Overdue,
     Share,
     SearchLimit,
     NumWant,
@@ -64,34 +50,38 @@ impl Withheld {
         match self {
             Self::Itself => "a client is never given its own address and port",
             Self::Blocked => "the peer's network is blocked, or its user is banned",
-            Self::Uploader => "in private mode, a seeder or partial seed gets no others",
+            Self::Uploader => {
+                "a seeder or partial seed gets partial seeds only in place of seeders, and neither in private mode"
+            }
             Self::PrivateAddress => {
                 "a client on the internet cannot reach a private address, nor one on another host a loopback address; \
                  for a peer on the tracker's host, or if the port is forwarded, set \
                  announce.external_ipv4 or announce.external_ipv6, and if the client can reach it, add the client to \
                  announce.local_networks; if it is a proxy's address, set announce.trusted_proxies"
             }
+            Self::OverlayAddress => "a client on the internet cannot reach an IPv6 address outside 2000::/3",
+            Self::Overdue => "the peer has missed its announce, so it only gets a place that live peers leave",
             Self::ExternalPort => "private peers share the external address, and another one has the same port",
             Self::Share => {
                 "one host may not be the majority of a reply, nor one user have more than three places in it"
             }
-            Self::SearchLimit => "the selection gave up among many expired or unreachable peers",
+            Self::SearchLimit => "the selection gave up among many overdue or unreachable peers",
             Self::NumWant => "the reply is full; a client may ask for up to announce.max_numwant peers",
-            Self::ReplySize => "the client has as many peers as it can use; only a leecher that starts gets all",
-            Self::OtherFamily => {
-                "the peer announced over the other address family; only HTTP announces over IPv6 get both"
+            Self::ReplySize => {
+                "the client has as many peers as it can use; a leecher gets all until it has downloaded something"
             }
+            Self::OtherFamily => "the peer announced over the other address family; only HTTP replies have both",
             Self::Residency => "cluster.replicate keeps the peer inside another region",
         }
     }
 
     /// Whether the next reply may well have the peer.
     const fn is_by_chance(self) -> bool {
-        matches!(self, Self::Share | Self::SearchLimit | Self::NumWant | Self::ReplySize)
+        matches!(self, Self::Overdue | Self::Share | Self::SearchLimit | Self::NumWant | Self::ReplySize)
     }
 }
 
-/// A number of live peers.
+/// A number of unexpired peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerCount {
     pub peers: usize,
@@ -121,7 +111,9 @@ pub struct Concentration {
 pub struct Explanation {
     /// The number of peers in the reply.
     pub returned: usize,
-    /// The store's live peers, including hidden ones.
+    /// Whether the client would get the short interval, if it got no peers of the other family.
+    pub awaits_seeder: bool,
+    /// The store's unexpired peers, including hidden ones.
     pub stored: PeerCount,
     /// Those of them that are not replicated to other regions.
     pub region_local: PeerCount,
@@ -154,40 +146,38 @@ impl Explanation {
 }
 
 impl<F: AddressFamily> Store<F> {
-    /// Explains the reply that `requester` would get, without changing the swarm. See [`Store::explain`].
-    pub fn preview(&self, swarm: &SwarmKey, requester: Requester<F>, now: Second, samples: usize) -> Explanation {
-        let mut reply = Vec::new();
-        if let Some(at) = self.find(swarm.hash, &swarm.info_hash) {
-            self.append_peers(at, &self.selection(at, requester, now), &mut reply);
-        }
-        self.explain(swarm, requester, &reply, now, samples)
-    }
-
-    /// Explains the compact `reply` that [`Store::select`] has just made for `requester`.
+    /// Explains the reply that `requester` gets from this family. It does not change the swarm.
     ///
-    /// Reads at most `samples` each of the leechers, the uploaders and the other records, so that a million leechers
-    /// neither cost more nor hide the only seeder. `samples` must be at least 32.
-    pub fn explain(
-        &self,
-        swarm: &SwarmKey,
-        requester: Requester<F>,
-        reply: &[u8],
-        now: Second,
-        samples: usize,
-    ) -> Explanation {
-        let mut explanation = Explanation { returned: reply.len() / F::FAMILY.stride(), ..Explanation::default() };
+    /// Reads at most `samples` records of each role, so that a million leechers neither cost more nor hide the only
+    /// seeder.
+    pub fn explain(&mut self, swarm: &SwarmKey, requester: &Requester, now: Second, samples: usize) -> Explanation {
+        let mut reply = Vec::new();
+        let selection = self.select(swarm, requester, now, &mut reply);
+        let unclaimed: HashSet<&[u8]> = reply.chunks_exact(F::FAMILY.stride()).collect();
+        let awaits_seeder = requester.awaits_seeder(selection.is_served);
+        let mut explanation = Explanation { returned: unclaimed.len(), awaits_seeder, ..Explanation::default() };
         let Some(at) = self.find(swarm.hash, &swarm.info_hash) else { return explanation };
+        let peers = &self.swarms[at].peers;
         let local = self.quota.local_networks();
-        let selection = self.selection(at, requester, now);
+        let otherwise = if selection.peers >= requester.want {
+            Withheld::NumWant
+        } else if selection.peers >= selection.places {
+            Withheld::ReplySize
+        } else if selection.has_given_up {
+            Withheld::SearchLimit
+        } else {
+            Withheld::Share
+        };
         let mut judge = Judge {
-            selection,
-            external: local.external().get(F::FAMILY),
-            unclaimed: reply.chunks_exact(F::FAMILY.stride()).collect(),
+            view: Viewpoint::new(requester, local, now, self.ttl, self.intervals),
+            candidates: classes(peers, requester.role),
+            unclaimed,
             claimed: HashSet::default(),
-            otherwise: self.why_not_chosen(at, requester, now, reply),
+            otherwise,
         };
         let mut quota_keys: HashMap<QuotaKey, (usize, IpAddr)> = HashMap::default();
-        for class in self.classes(at) {
+        for role in [Role::Leecher, Role::PartialSeed, Role::Seeder, Role::Stopped] {
+            let class = peers.with_roles(role, role);
             let step = class.len().div_ceil(samples).max(1);
             explanation.is_estimate |= step > 1;
             for represented in class.chunks(step) {
@@ -223,34 +213,13 @@ impl<F: AddressFamily> Store<F> {
         };
         Explanation { largest_host: largest(Scope::Host), largest_prefix: largest(Scope::Prefix), ..explanation }
     }
-
-    /// Returns the records of the swarm at `at`, grouped by role if it is large.
-    fn classes(&self, at: usize) -> [&[Record<F>]; 3] {
-        let peers = &self.swarms[at].peers;
-        let (leechers, uploaders) = peers.as_large().map(|large| large.live()).unwrap_or_default();
-        [leechers, uploaders, &peers.records()[leechers.len() + uploaders.len()..]]
-    }
-
-    /// Returns why `reply` lacks the peers that no predicate excludes.
-    fn why_not_chosen(&self, at: usize, requester: Requester<F>, now: Second, reply: &[u8]) -> Withheld {
-        let selection = self.selection(at, requester, now);
-        if reply.len() >= selection.want * F::FAMILY.stride() {
-            return if requester.want < self.reply_size(at, requester) {
-                Withheld::NumWant
-            } else {
-                Withheld::ReplySize
-            };
-        }
-        let mut without_shares = Vec::new();
-        let has_given_up = self.swarms[at].peers.select(&selection, &mut without_shares);
-        if has_given_up && without_shares.len() <= reply.len() { Withheld::SearchLimit } else { Withheld::Share }
-    }
 }
 
-/// Matches the live records of a swarm with a reply.
+/// Matches the unexpired records of a swarm with a reply.
 struct Judge<'a, F: AddressFamily> {
-    selection: PeerSelection<F>,
-    external: Option<IpAddr>,
+    view: Viewpoint<'a, F>,
+    /// The records among which the reply was chosen.
+    candidates: [&'a [Record<F>]; 2],
     /// The entries of the reply that no record has matched so far.
     unclaimed: HashSet<&'a [u8]>,
     claimed: HashSet<&'a [u8]>,
@@ -261,30 +230,29 @@ struct Judge<'a, F: AddressFamily> {
 impl<F: AddressFamily> Judge<'_, F> {
     /// Returns `None` if the reply has the peer.
     fn why_withheld(&mut self, record: &Record<F>) -> Option<Withheld> {
-        if self.selection.is_requester(record) {
+        let address = self.view.address(record);
+        if address == Err(Withheld::Itself) {
             return Some(Withheld::Itself);
         }
         if record.stamp.is_hidden() {
             return Some(Withheld::Blocked);
         }
-        if !self.selection.candidates.include(record.role()) {
+        if !self.candidates.iter().any(|records| records.element_offset(record).is_some()) {
             return Some(Withheld::Uploader);
         }
-        if !self.selection.is_unreachable(record) {
-            return (!self.claim(&record.key)).then_some(self.otherwise);
+        let key = match address {
+            Ok(key) => key,
+            Err(reason) => return Some(reason),
+        };
+        if let Some(entry) = self.unclaimed.take(F::compact(&key)) {
+            self.claimed.insert(entry);
+            None
+        } else if self.view.external.is_some() && self.claimed.contains(F::compact(&key)) {
+            Some(Withheld::ExternalPort)
+        } else if self.view.is_overdue(record) {
+            Some(Withheld::Overdue)
+        } else {
+            Some(self.otherwise)
         }
-        let translate = |ip| F::key_of(PeerAddr::new(ip, F::peer(record.key).port()), F::client(&record.key));
-        let Some(translated) = self.external.and_then(translate) else { return Some(Withheld::PrivateAddress) };
-        if self.claimed.contains(F::compact(&translated)) {
-            return Some(Withheld::ExternalPort);
-        }
-        (!self.claim(&translated)).then_some(self.otherwise)
-    }
-
-    /// Returns whether the reply has an entry for `key` that no other record accounts for.
-    fn claim(&mut self, key: &F::Key) -> bool {
-        let Some(entry) = self.unclaimed.take(F::compact(key)) else { return false };
-        self.claimed.insert(entry);
-        true
     }
 }

@@ -1,4 +1,4 @@
-//! Adapts replies: hides the peers that a filter excludes, and gives each client the addresses that it can reach.
+//! Hides the peers that a filter excludes.
 //!
 //! A hidden record is treated like a tombstone by selection and counts. Only this store knows that it is hidden, so copies
 //! stay equal while their filters differ, and the peer is back as soon as the filter allows it.
@@ -10,10 +10,10 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tidings_protocol::{Audience, InfoHash, health_check, is_private_peer};
+use tidings_protocol::{InfoHash, health_check};
 
 use super::{AppliedAnnounce, Store};
-use crate::peers::{MAX_SMALL, PeerSelection};
+use crate::peers::MAX_SMALL;
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
@@ -76,10 +76,9 @@ impl<F: AddressFamily> Store<F> {
     #[inline]
     pub fn hides_loopback_seeder(&self, outcome: &AppliedAnnounce<F>) -> bool {
         let Some(at) = outcome.at.filter(|_| outcome.role == Role::Leecher) else { return false };
-        let peers = &self.swarms[at].peers;
-        let uploaders = peers.as_large().map_or(peers.records(), |large| large.live().1);
-        let is_hidden = |record: &Record<F>| F::is_loopback(&record.key) && record.role() == Role::Seeder;
-        !F::is_loopback(&outcome.key) && uploaders.len() <= MAX_SMALL && uploaders.iter().any(is_hidden)
+        let seeders = self.swarms[at].peers.with_roles(Role::Seeder, Role::Seeder);
+        let is_hidden = |record: &Record<F>| F::is_loopback(&record.key);
+        !F::is_loopback(&outcome.key) && seeders.len() <= MAX_SMALL && seeders.iter().any(is_hidden)
     }
 
     /// Applies the filter to about `budget` more records. Returns true once it has been applied to all.
@@ -125,30 +124,5 @@ impl<F: AddressFamily> Store<F> {
             self.filtering.swarms_left = at;
         }
         checked
-    }
-}
-
-impl<F: AddressFamily> Store<F> {
-    /// Adds peers with private addresses, under the external one, to the public peers in `out[start..]`.
-    ///
-    /// They are selected separately, because a whole LAN may amount to one port and must not crowd out the others.
-    #[inline]
-    pub(super) fn add_external(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>, start: usize) {
-        let external = self.quota.local_networks().external();
-        if selection.audience != Audience::Internet || external.get(F::FAMILY).is_none() {
-            return;
-        }
-        let end = out.len();
-        let with_private = PeerSelection { audience: Audience::Loopback, ..*selection };
-        self.swarms[at].peers.select_fairly(&with_private, self.quota.local_networks(), out);
-        let selected = out[end..].chunks_exact(F::FAMILY.stride());
-        let private: Vec<&[u8]> = selected.filter(|peer| is_private_peer(peer)).collect();
-        if private.is_empty() {
-            out.truncate(end);
-            return;
-        }
-        let peers = [&out[start..end], &private.concat()[..]].concat();
-        out.truncate(start);
-        out.extend(external.for_internet(&peers, F::FAMILY, selection.want));
     }
 }

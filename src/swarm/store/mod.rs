@@ -8,6 +8,7 @@ mod filter;
 mod kept_counts;
 mod partitions;
 mod replicated;
+mod replies;
 mod search;
 
 use std::hint::black_box;
@@ -15,11 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub use allowances::PREFIX_FACTOR;
-pub use explain::{Concentration, Explanation, PeerCount, Requester, Withheld};
+pub use explain::{Concentration, Explanation, PeerCount, Withheld};
 use foldhash::HashMap;
 pub use replicated::Merged;
+pub use replies::Reply;
 pub use search::{FoundPeer, PeersOf, SearchCursor};
-use tidings_protocol::{Announce, Audience, Counts, Event, InfoHash};
+use tidings_protocol::{Announce, Counts, Event, InfoHash};
 
 #[cfg(test)]
 pub(crate) use self::allowances::MAX_USER_RECORDS;
@@ -31,16 +33,16 @@ use self::filter::Filtering;
 pub use self::filter::PeerFilter;
 use self::kept_counts::KeptCounts;
 pub use self::kept_counts::Listing;
+use super::PartitionCount;
 use super::digest::Digest;
 use super::hash::KeyedHash;
 use super::index::{Index, MAX_POSITIONS};
-use super::peers::{Candidates, PeerSelection, Peers};
+use super::peers::Peers;
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
-use super::reply_size::reply_size;
+use super::reply::{Intervals, Selector, Stage};
 use super::slab::Slab;
 use super::stamp::{HlcTime, Role, Stamp};
-use super::{PartitionCount, SwarmKey};
 
 /// One swarm: 64 bytes for IPv4 as long as it has no more than two peers.
 #[derive(Debug)]
@@ -67,7 +69,7 @@ pub enum Limit {
     Host,
 }
 
-/// The result of [`Store::announce`]. Valid as input to [`Store::select`] until the store is next modified.
+/// The result of [`Store::announce`]. It is valid until the store is next modified.
 #[derive(Debug)]
 pub struct AppliedAnnounce<F: AddressFamily> {
     /// The swarm's counts in this family, this announce included.
@@ -81,9 +83,9 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     pub superseded_by: Option<HlcTime>,
     /// The limit that kept a new peer from being stored.
     pub refused_by: Option<Limit>,
+    /// How far the client has come, judging by the announce and the peer's earlier record.
+    pub stage: Stage,
     role: Role,
-    /// Whether the event was not `started`.
-    is_follow_up: bool,
     /// Whether the swarm had a record with this key.
     was_known: bool,
     at: Option<usize>,
@@ -96,6 +98,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
 pub struct Store<F: AddressFamily> {
     hash: KeyedHash,
     ttl: u16,
+    intervals: Intervals,
+    selector: Box<Selector<F>>,
     quota: Arc<Quota>,
     swarms: Slab<Swarm<F>>,
     /// For each swarm, a lower bound on [`Record::seen`]. Separate, so that a sweep reads two bytes per idle swarm.
@@ -123,6 +127,8 @@ impl<F: AddressFamily> Store<F> {
         Self {
             hash,
             ttl,
+            intervals: Intervals::UNKNOWN,
+            selector: Box::default(),
             quota,
             swarms: Slab::default(),
             oldest: Slab::default(),
@@ -170,6 +176,11 @@ impl<F: AddressFamily> Store<F> {
         self.ttl = ttl;
     }
 
+    /// Sets the intervals that clients are given. Until then, no peer is overdue.
+    pub fn set_intervals(&mut self, intervals: Intervals) {
+        self.intervals = intervals;
+    }
+
     pub fn totals(&self) -> Totals {
         Totals { swarms: self.swarms.len(), kept_counts: self.kept.counts.len(), ..self.totals }
     }
@@ -179,18 +190,19 @@ impl<F: AddressFamily> Store<F> {
         black_box(self.find(hash, info_hash).map(|at| self.swarms[at].peers.is_small()));
     }
 
-    /// Loads the records that [`Store::announce`] and [`Store::select`] will read into the CPU cache. Call it for a
-    /// whole batch after [`Store::prefetch_swarm`], with the same `random` as the selection.
-    pub fn prefetch_peers(&self, hash: u64, info_hash: &InfoHash, key: F::Key, random: u64) {
+    /// Loads the record that [`Store::announce`] will read into the CPU cache. Call it for a whole batch after
+    /// [`Store::prefetch_swarm`].
+    pub fn prefetch_peers(&self, hash: u64, info_hash: &InfoHash, key: F::Key) {
         if let Some(at) = self.find(hash, info_hash) {
-            self.swarms[at].peers.prefetch(key, &self.hash, random);
+            self.swarms[at].peers.prefetch(key, &self.hash);
         }
     }
 
     /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a clock reading.
     ///
     /// The announce changes nothing unless `time` is later than the peer's record. Applying it again with the same time,
-    /// or merging its record from another store first, therefore has no further effect. A peer with port 0 is never stored.
+    /// or merging its record from another store first, therefore has no further effect. A peer that accepts no
+    /// connections is never stored.
     pub fn announce(
         &mut self,
         hash: u64,
@@ -200,7 +212,6 @@ impl<F: AddressFamily> Store<F> {
         time: HlcTime,
     ) -> AppliedAnnounce<F> {
         let role = Role::of(announce);
-        let is_follow_up = announce.event != Event::Started;
         let at = self.find(hash, &announce.info_hash);
         if let Some(at) = at {
             self.refresh(at, now);
@@ -208,9 +219,10 @@ impl<F: AddressFamily> Store<F> {
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
         let unexpired = known.filter(|record| !record.expired(now, self.ttl));
         let alive = unexpired.filter(|record| record.stamp.announced_role() != Role::Stopped);
-        // Nobody can connect to a peer without a port (trap 13).
-        let has_port = announce.peer.port() != 0;
-        let is_noop = !has_port || (role == Role::Stopped && alive.is_none() && !self.keeps_all_stops);
+        let age = alive.filter(|old| old.stamp.announced_role() == role).map(|old| old.seen.age(now));
+        let stage = Stage::of(announce, age, self.intervals);
+        let is_noop =
+            !announce.peer.accepts_connections() || (role == Role::Stopped && alive.is_none() && !self.keeps_all_stops);
         let rival = if alive.is_none() { self.latest_to_displace(at, key, now) } else { None };
         let latest = known.map(|record| record.stamp).max(rival);
         let newer = latest.filter(|stamp| stamp.time() >= time);
@@ -226,8 +238,8 @@ impl<F: AddressFamily> Store<F> {
                 stamp: if is_duplicate { newer } else { None },
                 superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
                 refused_by,
+                stage,
                 role,
-                is_follow_up,
                 was_known: known.is_some(),
                 at,
                 key,
@@ -257,63 +269,12 @@ impl<F: AddressFamily> Store<F> {
             stamp: Some(stamp),
             superseded_by: None,
             refused_by: None,
+            stage,
             role,
-            is_follow_up,
             was_known: known.is_some(),
             at: Some(at),
             key,
         }
-    }
-
-    /// Appends up to `want` peers in compact form for the announcing peer, but no more than it can use. Their addresses
-    /// suit its [`Audience`]. Removes a few expired records if they may have hidden live ones.
-    pub fn select(&mut self, outcome: &AppliedAnnounce<F>, want: usize, now: Second, random: u64, out: &mut Vec<u8>) {
-        if let Some(at) = outcome.at
-            && outcome.role != Role::Stopped
-        {
-            let &AppliedAnnounce { key, role, is_follow_up, .. } = outcome;
-            let selection = self.selection(at, Requester { key, role, is_follow_up, want, random }, now);
-            let may_hide_live_peers = self.append_peers(at, &selection, out);
-            if may_hide_live_peers {
-                self.expire_where_selected(at, random, now);
-            }
-        }
-    }
-
-    /// Returns peers in compact form for a client of the other address family, whose `audience` its key cannot tell.
-    pub fn sample(&self, swarm: &SwarmKey, requester: Requester<F>, audience: Audience, now: Second) -> Vec<u8> {
-        let mut out = Vec::new();
-        if let Some(at) = self.find(swarm.hash, &swarm.info_hash) {
-            self.append_peers(at, &PeerSelection { audience, ..self.selection(at, requester, now) }, &mut out);
-        }
-        out
-    }
-
-    #[inline]
-    fn selection(&self, at: usize, requester: Requester<F>, now: Second) -> PeerSelection<F> {
-        let Requester { key, role, want, random, .. } = requester;
-        let audience = self.quota.local_networks().audience(F::peer(key).ip());
-        let candidates = Candidates::of::<F>(role);
-        let want = want.min(self.reply_size(at, requester));
-        PeerSelection { requester: key, candidates, want, now, ttl: self.ttl, random, audience }
-    }
-
-    /// Returns the most peers that `requester` gets from the swarm at `at`. A private tracker gives all that it asks for.
-    #[inline]
-    fn reply_size(&self, at: usize, Requester { role, is_follow_up, .. }: Requester<F>) -> usize {
-        if F::LAYOUT.has_user() { usize::MAX } else { reply_size(role, is_follow_up, self.counts_at(at)) }
-    }
-
-    /// Appends the peers of a reply from the swarm at `at`. Returns whether expired records may have hidden live ones.
-    #[inline]
-    fn append_peers(&self, at: usize, selection: &PeerSelection<F>, out: &mut Vec<u8>) -> bool {
-        let start = out.len();
-        let may_hide_live_peers = self.swarms[at].peers.select_fairly(selection, self.quota.local_networks(), out);
-        if !F::LAYOUT.has_user() && self.counts_at(at).partial_seeds > 0 {
-            self.swarms[at].peers.include_seeder(selection, &mut out[start..]);
-        }
-        self.add_external(at, selection, out, start);
-        may_hide_live_peers
     }
 
     /// Returns a torrent's counts in this family, or zeros for an unknown one. Clients get [`Store::count_clients`].

@@ -1,8 +1,7 @@
 //! Memory bounds, work bounds and quotas.
 
 use super::*;
-use crate::large_swarm::MAX_SKIPPED;
-use crate::peers::{Candidates, PeerSelection, Peers};
+use crate::reply::MAX_DRAWN;
 
 #[test]
 #[ignore = "slow"]
@@ -178,65 +177,17 @@ fn sweep_progresses_under_churn() {
 }
 
 #[test]
-fn selection_scan_is_bounded() {
-    let hash = keyed_hash();
-    let mut peers = None::<Peers<V4>>;
-    let now = Second::new(u64::from(TTL) + 1);
-    for number in 0..50_000 {
-        let stamp = Stamp::new(HlcTime::from_millis(1), Role::Leecher, false);
-        // One of them is alive.
-        let seen = if number == 25_000 { now } else { Second::new(0) };
-        let record = Record { stamp, seen, key: key::<V4>(number) };
-        peers.get_or_insert_with(|| Peers::one(record)).put(record, &hash);
-    }
-    let peers = peers.unwrap();
-    let mut found = 0;
-    for seed in 0..500 {
-        let requester = key::<V4>(100_000);
-        let random = random(seed);
-        let selection = PeerSelection {
-            requester,
-            candidates: Candidates::All,
-            want: 50,
-            now,
-            ttl: TTL,
-            random,
-            audience: tidings_protocol::Audience::Local,
-        };
-        let mut out = Vec::new();
-        assert!(peers.select(&selection, &mut out), "the selection reports truncation");
-        found += out.len() / 6;
-    }
-    // An unbounded scan would find the live peer every time.
-    let expected = 500 * (50 + MAX_SKIPPED) / 50_000;
-    assert!((1..3 * expected).contains(&found), "{found} times, expected {expected}");
-}
-
-#[test]
-fn announces_uncover_live_peers_without_sweep() {
+fn search_for_live_peers_is_bounded() {
     let mut tracker = Tracker::<V4>::new();
-    for number in 0..20_000 {
-        tracker.announce(0, number, Event::None, number % 2 == 0, 0);
+    for number in 0..50_000 {
+        tracker.apply(0, key::<V4>(number), Event::None, false);
     }
     tracker.now += u64::from(TTL) + 1;
-    let now = tracker.now();
-    let expired = |tracker: &Tracker<V4>| tracker.store.totals().expired;
-    for number in 0..20 {
-        tracker.announce(0, 100_000 + number, Event::None, number % 2 == 0, 0);
-    }
-    let mut announces = 0;
-    while tracker.leecher(0, 200_000).1.len() < 20 {
-        announces += 1;
-        assert!(announces <= 2_500, "{} are removed after {announces} announces", expired(&tracker));
-    }
-    // Each announce removes only a few records, which bounds its latency.
-    let before = expired(&tracker);
-    tracker.leecher(0, 200_001);
-    assert!(expired(&tracker) - before <= 16);
-    assert!(
-        tracker.store.records(&info_hash(0)).iter().any(|record| record.expired(now, TTL)),
-        "the remainder is left to the sweep"
-    );
+    tracker.apply(0, key::<V4>(25_000), Event::None, false);
+    let found: usize = (0..200).map(|_| tracker.leecher(0, 100_000).1.len()).sum();
+    // An unbounded search would find the live peer every time.
+    let expected = 200 * MAX_DRAWN / 50_000;
+    assert!((expected / 2..2 * expected).contains(&found), "{found} times, expected {expected}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl<F: AddressFamily, G: AddressFamily> Torrent<F, G> {
     }
 
     fn announce(&mut self, (client, family, role): Step) -> Counts {
-        let port = (1 + client % self.ports) as u16;
+        let port = (1000 + client % self.ports) as u16;
         let time = self.clock.tick(1);
         match family {
             Family::V4 => apply(&mut self.v4, client, port, role, time),
@@ -58,7 +58,15 @@ fn apply<F: AddressFamily>(store: &mut Store<F>, client: u32, port: u16, role: R
         Role::Leecher | Role::Seeder => Event::Started,
     };
     let peer = PeerAddr::new(peer::<F>(client).ip(), port);
-    let announce = Announce { info_hash: info_hash(0), peer, event, seeder: role == Role::Seeder, num_want: 0 };
+    let announce = Announce {
+        info_hash: info_hash(0),
+        peer,
+        event,
+        seeder: role == Role::Seeder,
+        num_want: 0,
+        has_downloaded: false,
+        takes_both_families: false,
+    };
     // Users have several clients, and share their peer IDs with other users.
     let user = F::LAYOUT.has_user().then_some(UserClient { user: 1 + client / 3, client: client % 3 });
     let key = F::key_of(peer, user).unwrap();

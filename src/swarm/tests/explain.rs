@@ -12,22 +12,14 @@ fn swarm(number: u32) -> SwarmKey {
 }
 
 fn join(tracker: &mut Tracker<V4>, number: u32, ip: [u8; 4], port: u16, seeder: bool) {
-    let SwarmKey { hash, info_hash } = swarm(number);
-    let peer = PeerAddr::new(ip.into(), port);
-    let announce = Announce { info_hash, peer, event: Event::None, seeder, num_want: 0 };
-    let time = tracker.clock.tick(tracker.now * 1000);
-    let now = tracker.now();
-    tracker.store.announce(hash, &announce, V4::key(peer).unwrap(), now, time);
+    let key = V4::key(PeerAddr::new(ip.into(), 6880 + port)).unwrap();
+    tracker.apply(number, key, Event::None, seeder);
 }
 
-fn preview(tracker: &Tracker<V4>, ip: [u8; 4], role: Role) -> Explanation {
-    let key = V4::key(PeerAddr::new(ip.into(), 1)).unwrap();
-    tracker.store.preview(
-        &swarm(0),
-        Requester { key, role, is_follow_up: true, want: 50, random: 7 },
-        tracker.now(),
-        256,
-    )
+fn preview(tracker: &mut Tracker<V4>, ip: [u8; 4], role: Role) -> Explanation {
+    let peer = PeerAddr::new(ip.into(), 6881);
+    let requester = Requester { peer, client: None, role, stage: Stage::Connected, want: 50, random: 7 };
+    tracker.store.explain(&swarm(0), &requester, tracker.now(), 256)
 }
 
 fn reasons(explanation: &Explanation) -> Vec<(Withheld, usize)> {
@@ -49,7 +41,7 @@ fn names_the_host_that_is_most_of_a_swarm() {
     for network in 1..=3 {
         join(&mut tracker, 0, [198, 18, network, 1], 1, false);
     }
-    let explanation = preview(&tracker, STRANGER, Role::Leecher);
+    let explanation = preview(&mut tracker, STRANGER, Role::Leecher);
     assert_eq!(explanation.returned, 8);
     assert_eq!(reasons(&explanation), [(Withheld::Share, 188)]);
     let host = Concentration { ip: [198, 51, 100, 7].into(), peers: 193, stands_out: true };
@@ -63,12 +55,12 @@ fn private_seeders_need_an_external_address() {
         join(tracker, 0, [10, 0, 0, 1], 1, true);
         join(tracker, 0, [10, 0, 0, 2], 1, true);
     }
-    let [without, with] = trackers.each_ref().map(|tracker| preview(tracker, STRANGER, Role::Leecher));
+    let [without, with] = trackers.each_mut().map(|tracker| preview(tracker, STRANGER, Role::Leecher));
     assert_eq!(reasons(&without), [(Withheld::PrivateAddress, 2)]);
     assert_eq!([without.returned, without.available_seeders()], [0, 0]);
     assert_eq!(reasons(&with), [(Withheld::ExternalPort, 1)]);
     assert_eq!([with.returned, with.available_seeders()], [1, 1]);
-    let own = preview(&trackers[0], [10, 0, 0, 1], Role::Seeder);
+    let own = preview(&mut trackers[0], [10, 0, 0, 1], Role::Seeder);
     assert_eq!(reasons(&own), [(Withheld::Itself, 1)]);
 }
 
@@ -78,8 +70,21 @@ fn seeder_lacks_all_but_ten_other_seeders() {
     for host in 0..15 {
         join(&mut tracker, 0, [11, host, 0, 1], 1, true);
     }
-    let explanation = preview(&tracker, STRANGER, Role::Seeder);
+    let explanation = preview(&mut tracker, STRANGER, Role::Seeder);
     assert_eq!((explanation.returned, reasons(&explanation)), (10, vec![(Withheld::ReplySize, 5)]));
+}
+
+#[test]
+fn names_the_overdue_peers_that_live_ones_displace() {
+    let mut tracker = Tracker::new();
+    for host in 0..80 {
+        if host == 20 {
+            tracker.now += 2101;
+        }
+        join(&mut tracker, 0, [11, host, 0, 1], 1, false);
+    }
+    let explanation = preview(&mut tracker, STRANGER, Role::Leecher);
+    assert_eq!(reasons(&explanation), [(Withheld::Overdue, 20), (Withheld::NumWant, 10)]);
 }
 
 #[test]
@@ -90,7 +95,7 @@ fn sample_of_a_large_swarm_has_its_only_seeder() {
         join(&mut tracker, 0, [11, high, low, 1], 1, false);
     }
     join(&mut tracker, 0, [10, 0, 0, 1], 1, true);
-    let explanation = preview(&tracker, STRANGER, Role::Leecher);
+    let explanation = preview(&mut tracker, STRANGER, Role::Leecher);
     assert!(explanation.is_estimate);
     assert_eq!(explanation.stored, PeerCount { peers: 5001, seeders: 1 });
     assert_eq!(reasons(&explanation)[0], (Withheld::PrivateAddress, 1));
@@ -140,7 +145,7 @@ proptest! {
         for (network, host, port, seeder) in peers {
             join(&mut tracker, 0, [network, 0, 0, host], port, seeder);
         }
-        let explanation = preview(&tracker, [network, 0, 0, 1], role);
+        let explanation = preview(&mut tracker, [network, 0, 0, 1], role);
         let withheld: usize = reasons(&explanation).iter().map(|(_, peers)| peers).sum();
         prop_assert_eq!(explanation.returned + withheld, explanation.stored.peers);
     }

@@ -30,7 +30,7 @@ fn honest<F: AddressFamily>(count: u32) -> Vec<PeerAddr> {
 }
 
 fn flood(flood: Flood, count: u16) -> Vec<PeerAddr> {
-    (1..=count).map(flood).collect()
+    (2..count + 2).map(flood).collect()
 }
 
 fn count(reply: &[PeerAddr], among: &[PeerAddr]) -> usize {
@@ -50,10 +50,8 @@ impl<F: AddressFamily> Tracker<F> {
 
     /// Returns the reply to a leecher.
     fn reply(&mut self, requester: F::Key, want: usize) -> Vec<PeerAddr> {
-        let outcome = self.apply(0, requester, Event::Started, false);
-        self.random = random(self.random);
-        let mut compact = Vec::new();
-        self.store.select(&outcome, want, self.now(), self.random, &mut compact);
+        let announce = Announce { num_want: want as u16, ..announce(0, F::peer(requester), Event::Started, false) };
+        let compact = self.serve(&announce, requester).1.peers;
         match F::FAMILY {
             Family::V4 => keys::<V4>(&compact).into_iter().map(V4::peer).collect(),
             Family::V6 => keys::<V6>(&compact).into_iter().map(V6::peer).collect(),
@@ -129,7 +127,7 @@ fn flood_neither_favours_nor_hides_the_peers_around_it() {
 fn classroom_gets_full_replies_with_its_seeder() {
     let classroom = flood(one_host::<V6>, 256);
     let seeder = [at::<V6>(0, 1_000)];
-    let hostile: Vec<_> = (1..=600).map(|port| at::<V6>(1, port)).collect();
+    let hostile: Vec<_> = (2..602).map(|port| at::<V6>(1, port)).collect();
     for hostile in [&[], &hostile[..]] {
         let mut tracker =
             Tracker::<V6>::of(&[(&classroom, Role::Leecher), (hostile, Role::Seeder), (&seeder, Role::Seeder)]);

@@ -44,11 +44,11 @@ fn check_swarm_host_limit<F: AddressFamily>() {
         for host in 1..=others {
             assert!(tracker.stores(0, at::<F>(host, 80), Event::None), "{host} of {others} hosts");
         }
-        let stored = (1..=1_000).filter(|port| tracker.stores(0, at::<F>(0, *port), Event::None)).count();
+        let stored = (2..1_002).filter(|port| tracker.stores(0, at::<F>(0, *port), Event::None)).count();
         assert_eq!(stored, 128, "beside {others} other hosts");
         assert_eq!(tracker.store.totals().refused_hosts, 1_000 - stored as u64);
         // Known peers and other hosts are unaffected.
-        assert!((1..=64).all(|port| tracker.stores(0, at::<F>(0, port), Event::None)));
+        assert!((2..66).all(|port| tracker.stores(0, at::<F>(0, port), Event::None)));
         assert!(tracker.stores(0, at::<F>(10_000, 80), Event::None));
         // The host may have peers in other swarms.
         assert!(tracker.stores(1, at::<F>(0, 80), Event::None));
@@ -160,10 +160,10 @@ fn host_counts_do_not_drift() {
     tracker.now += u64::from(TTL) + 1;
     tracker.sweep_all();
     assert_eq!((tracker.counted(), tracker.held()), (0, 0));
-    assert!((1..=20).all(|port| tracker.stores(0, at::<V4>(0, port), Event::None)));
+    assert!((2..22).all(|port| tracker.stores(0, at::<V4>(0, port), Event::None)));
     assert_eq!(tracker.store.clear(), 20);
     assert_eq!((tracker.counted(), tracker.store.len()), (0, 0));
-    assert!(tracker.stores(0, at::<V4>(0, 1), Event::None), "a cleared store accepts peers");
+    assert!(tracker.stores(0, at::<V4>(0, 2), Event::None), "a cleared store accepts peers");
 }
 
 /// The peer at a host of one /48.
@@ -240,5 +240,5 @@ fn local_addresses_have_no_common_limit() {
     let local = LocalNetworks::new(["2001:db8::/64".parse().unwrap()]);
     let quota = Quota::new(usize::MAX, usize::MAX, usize::MAX).with_host_caps(256, 1_000, 1).with_local_networks(local);
     let mut tracker = Tracker::<V6>::with_quota(Arc::new(quota));
-    assert!((1..=5_000).all(|machine| tracker.stores(0, at::<V6>(0, machine), Event::None)));
+    assert!((2..5_002).all(|machine| tracker.stores(0, at::<V6>(0, machine), Event::None)));
 }

@@ -215,7 +215,15 @@ fn announce_with_the_time_of_its_record_changes_nothing() {
         let mut owner = store::<V4>();
         owner.keep_all_stops();
         let [stored, again] = [first, second].map(|(event, seeder)| {
-            let announce = Announce { info_hash: info_hash(1), peer: peer::<V4>(1), event, seeder, num_want: 0 };
+            let announce = Announce {
+                info_hash: info_hash(1),
+                peer: peer::<V4>(1),
+                event,
+                seeder,
+                num_want: 0,
+                has_downloaded: false,
+                takes_both_families: false,
+            };
             owner.announce(keyed_hash().info_hash(&announce.info_hash), &announce, key::<V4>(1), Second::new(0), time)
         });
         assert!(again.change.is_none(), "{first:?}, then {second:?}");

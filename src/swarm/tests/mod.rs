@@ -12,6 +12,7 @@ mod merging;
 mod model;
 mod reachable;
 mod replication;
+mod replies;
 mod selection;
 mod sequences;
 mod traps;
@@ -27,6 +28,8 @@ use super::*;
 
 /// The lifetime of a peer in these tests, in seconds.
 const TTL: u16 = 2700;
+/// For a regular interval of half an hour.
+const INTERVALS: Intervals = Intervals { overdue_after: 2100, short: 120 };
 
 fn keyed_hash() -> KeyedHash {
     KeyedHash::new(b"sixteen  secrets")
@@ -59,6 +62,20 @@ fn key<F: AddressFamily>(number: u32) -> F::Key {
     F::key(peer::<F>(number)).unwrap()
 }
 
+/// Returns an announce that asks for no peers, from a client that has downloaded something unless it starts.
+fn announce(swarm: u32, peer: PeerAddr, event: Event, seeder: bool) -> Announce {
+    let has_downloaded = event != Event::Started;
+    Announce {
+        info_hash: info_hash(swarm),
+        peer,
+        event,
+        seeder,
+        has_downloaded,
+        num_want: 0,
+        takes_both_families: false,
+    }
+}
+
 /// A store with a manual clock and deterministic randomness.
 struct Tracker<F: AddressFamily> {
     store: Store<F>,
@@ -80,6 +97,7 @@ impl<F: AddressFamily> Tracker<F> {
     fn with_quota(quota: Arc<Quota>) -> Self {
         let mut store = Store::new(keyed_hash(), PartitionCount::new(4), TTL, quota);
         store.enable_digests();
+        store.set_intervals(INTERVALS);
         Self { store, clock: Hlc::default(), last: HlcTime::default(), change: None, now: 65_000, random: 1 }
     }
 
@@ -96,27 +114,41 @@ impl<F: AddressFamily> Tracker<F> {
         seeder: bool,
         num_want: u16,
     ) -> (Counts, Vec<F::Key>) {
-        let info_hash = info_hash(swarm);
-        let announce = Announce { info_hash, peer: peer::<F>(number), event, seeder, num_want };
-        let hash = keyed_hash().info_hash(&info_hash);
-        let time = self.clock.tick(self.now * 1000);
-        self.last = time;
-        self.store.prefetch_swarm(hash, &info_hash);
-        self.store.prefetch_peers(hash, &info_hash, key::<F>(number), self.random);
-        let outcome = self.store.announce(hash, &announce, key::<F>(number), self.now(), time);
+        let announce = Announce { num_want, ..announce(swarm, peer::<F>(number), event, seeder) };
+        let (counts, reply) = self.serve(&announce, key::<F>(number));
+        (counts, keys::<F>(&reply.peers))
+    }
+
+    /// Applies an announce and makes its reply, as an owner does.
+    fn serve(&mut self, announce: &Announce, key: F::Key) -> (Counts, Reply) {
+        let swarm = keyed_hash().swarm_key(announce.info_hash);
+        let now = self.now();
+        self.last = self.clock.tick(self.now * 1000);
+        self.store.prefetch_swarm(swarm.hash, &swarm.info_hash);
+        self.store.prefetch_peers(swarm.hash, &swarm.info_hash, key);
+        let outcome = self.store.announce(swarm.hash, announce, key, now, self.last);
         self.change = outcome.change;
         self.random = random(self.random);
-        let mut compact = Vec::new();
-        self.store.select(&outcome, num_want.into(), self.now(), self.random, &mut compact);
-        (outcome.counts, keys::<F>(&compact))
+        let requester = Requester {
+            peer: announce.peer,
+            client: F::client(&key),
+            role: Role::of(announce),
+            stage: outcome.stage,
+            want: announce.num_want.into(),
+            random: self.random,
+        };
+        let mut reply = Reply::default();
+        if requester.role != Role::Stopped {
+            self.store.reply::<V6>(None, &swarm, &requester, now, &mut reply);
+        }
+        (outcome.counts, reply)
     }
 
     /// Applies an announce of any key, without selecting peers.
     fn apply(&mut self, swarm: u32, key: F::Key, event: Event, seeder: bool) -> AppliedAnnounce<F> {
-        let info_hash = info_hash(swarm);
-        let announce = Announce { info_hash, peer: F::peer(key), event, seeder, num_want: 0 };
+        let announce = announce(swarm, F::peer(key), event, seeder);
         let time = self.clock.tick(self.now * 1000);
-        self.store.announce(keyed_hash().info_hash(&info_hash), &announce, key, self.now(), time)
+        self.store.announce(keyed_hash().info_hash(&announce.info_hash), &announce, key, self.now(), time)
     }
 
     fn leecher(&mut self, swarm: u32, number: u32) -> (Counts, Vec<F::Key>) {

@@ -1,6 +1,6 @@
 //! The addresses that local clients and clients on the internet are given.
 
-use tidings_protocol::{Audience, ExternalAddrs, LocalNetworks};
+use tidings_protocol::{ExternalAddrs, LocalNetworks};
 
 use super::*;
 
@@ -14,17 +14,9 @@ fn tracker_in_lan(ipv4: Option<[u8; 4]>) -> Tracker<V4> {
 
 /// Announces a leecher on port 6881, and returns the addresses of the peers that it gets.
 fn announce(tracker: &mut Tracker<V4>, ip: [u8; 4]) -> Vec<[u8; 4]> {
-    const HEADER: &[u8] = b"an announce's header";
     let peer = PeerAddr::new(ip.into(), 6881);
-    let announce = Announce { info_hash: info_hash(0), peer, event: Event::None, seeder: false, num_want: 50 };
-    let hash = keyed_hash().info_hash(&announce.info_hash);
-    let time = tracker.clock.tick(tracker.now * 1000);
-    let now = tracker.now();
-    let outcome = tracker.store.announce(hash, &announce, V4::key(peer).unwrap(), now, time);
-    tracker.random = random(tracker.random);
-    let mut reply = HEADER.to_vec();
-    tracker.store.select(&outcome, 50, now, tracker.random, &mut reply);
-    addresses(reply.strip_prefix(HEADER).unwrap())
+    let announce = Announce { num_want: 50, ..super::announce(0, peer, Event::None, false) };
+    addresses(&tracker.serve(&announce, V4::key(peer).unwrap()).1.peers)
 }
 
 fn addresses(compact: &[u8]) -> Vec<[u8; 4]> {
@@ -55,9 +47,45 @@ fn a_lan_is_one_peer_per_port_and_hides_no_other() {
     }
     assert_eq!(tracker.counts(0).leechers, 110);
 
-    let key = SwarmKey { hash: keyed_hash().info_hash(&info_hash(0)), info_hash: info_hash(0) };
-    let requester =
-        Requester { key: Default::default(), role: Role::Leecher, is_follow_up: false, want: 50, random: 7 };
-    let sample = tracker.store.sample(&key, requester, Audience::Internet, tracker.now());
-    assert_eq!(addresses(&sample), expected);
+    // A client of the other family gets the same.
+    let peer = peer::<V6>(0);
+    let requester = Requester { peer, client: None, role: Role::Leecher, stage: Stage::Starting, want: 50, random: 7 };
+    let swarm = keyed_hash().swarm_key(info_hash(0));
+    let now = tracker.now();
+    let mut reply = Reply::default();
+    store::<V6>().reply(Some(&mut tracker.store), &swarm, &requester, now, &mut reply);
+    assert_eq!(addresses(&reply.other_peers), expected);
+}
+
+#[test]
+fn trap_10_external_address_takes_a_tenth_of_a_full_reply() {
+    let mut tracker = tracker_in_lan(Some(EXTERNAL));
+    for number in 2..52 {
+        for ip in [[10, 9, 0, number], [198, 51, number, 1]] {
+            tracker.apply(0, V4::key(PeerAddr::new(ip.into(), number.into())).unwrap(), Event::Started, false);
+        }
+    }
+    let reply = announce(&mut tracker, [198, 18, 0, 1]);
+    assert_eq!(reply.len(), 50);
+    assert!(reply.iter().filter(|ip| **ip == EXTERNAL).count() <= 5);
+    assert!(reply.iter().all(|ip| ip[0] != 10));
+}
+
+#[test]
+fn internet_gets_no_overlay_addresses() {
+    let mut tracker = Tracker::<V6>::new();
+    let mut announce = |ip: &str| {
+        let peer = PeerAddr::new(ip.parse().unwrap(), 6881);
+        let announce = Announce { num_want: 50, ..super::announce(0, peer, Event::Started, false) };
+        let peers = keys::<V6>(&tracker.serve(&announce, V6::key(peer).unwrap()).1.peers);
+        BTreeSet::from_iter(peers.into_iter().map(|key| V6::peer(key).ip().to_string()))
+    };
+    announce("fd00::1");
+    announce("2001:db8::1");
+    assert_eq!(announce("200::1"), ["2001:db8::1".into()].into());
+    assert_eq!(announce("201::1"), ["200::1".into(), "2001:db8::1".into()].into());
+    for number in 0..300 {
+        announce(&format!("202:{number:x}::1"));
+    }
+    assert_eq!(announce("2001:db8:1::1"), ["2001:db8::1".into()].into());
 }

@@ -80,8 +80,7 @@ proptest! {
             }
             let node = &mut nodes[at];
             let announce = Announce {
-                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0,
-            };
+                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0, has_downloaded: false, takes_both_families: false };
             let hash = keyed_hash().info_hash(&announce.info_hash);
             let time = node.clock.tick(wall * 1_000);
             let outcome = node.store.announce(hash, &announce, key::<V4>(7), node.now(), time);
@@ -157,7 +156,15 @@ fn renewals_replicate_after_clock_rollback() {
     tracker.replicated(1, Event::Started, false);
     // Stamps stall until the wall clock catches up, but the store's clock keeps running.
     let info_hash = info_hash(0);
-    let announce = Announce { info_hash, peer: peer::<V4>(1), event: Event::None, seeder: false, num_want: 0 };
+    let announce = Announce {
+        info_hash,
+        peer: peer::<V4>(1),
+        event: Event::None,
+        seeder: false,
+        num_want: 0,
+        has_downloaded: false,
+        takes_both_families: false,
+    };
     let mut replicated = 0;
     for _ in 0..60 {
         tracker.now += 60;
@@ -247,7 +254,15 @@ fn stop_wins_over_delayed_start() {
 /// Applies an announce of one peer with the time that a forwarding node has given it. Returns its delta.
 fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool) -> Option<Record<V4>> {
     let info_hash = info_hash(0);
-    let announce = Announce { info_hash, peer: peer::<V4>(1), event, seeder: event != Event::Started, num_want: 0 };
+    let announce = Announce {
+        info_hash,
+        peer: peer::<V4>(1),
+        event,
+        seeder: event != Event::Started,
+        num_want: 0,
+        has_downloaded: false,
+        takes_both_families: false,
+    };
     let hash = keyed_hash().info_hash(&info_hash);
     let mut outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
     if is_replica && event == Event::Completed {

@@ -24,8 +24,12 @@ fn assert_even(tracker: &mut Tracker<V4>, want: u16, rounds: usize, eligible: &[
         chi_square += (count - mean).powi(2) / mean;
     }
     assert!(seen.is_empty(), "ineligible peers were returned");
-    // Windows correlate neighbours and widen the distribution, but four times the mean is still far in the tail.
-    assert!(chi_square < 4.0 * eligible.len() as f64, "chi-square {chi_square:.0} of {} peers", eligible.len());
+    let freedom = eligible.len() as f64;
+    assert!(
+        chi_square < freedom + 5.0 * (2.0 * freedom).sqrt(),
+        "chi-square {chi_square:.0} of {} peers",
+        eligible.len()
+    );
 }
 
 #[test]
@@ -37,6 +41,41 @@ fn selection_is_uniform() {
         }
         let rounds = 300 * size as usize / usize::from(want);
         assert_even(&mut tracker, want, rounds, &(0..size).collect::<Vec<_>>());
+    }
+}
+
+/// Two given peers share a reply of `k` from `n` with the probability `k (k - 1) / (n (n - 1))`.
+#[test]
+fn neighbours_by_arrival_are_chosen_together_as_often_as_chance_says() {
+    // In a small swarm, a large one, and one that exceeds the bound of a search.
+    for (size, want, rounds) in [(20u32, 5u16, 20_000), (200, 40, 3_000), (12_000, 200, 1_000)] {
+        let mut tracker = Tracker::<V4>::new();
+        for number in 0..size {
+            tracker.apply(0, key::<V4>(number), Event::Started, false);
+        }
+        let mut together = vec![0.0; size as usize - 1];
+        let mut again = 0.0;
+        let mut previous = BTreeSet::new();
+        for _ in 0..rounds {
+            let (_, returned) = tracker.announce(0, 1_000_000, Event::Started, false, want);
+            let numbers =
+                BTreeSet::from_iter(returned.iter().map(|&[_, a, b, c, ..]| u32::from_be_bytes([0, a, b, c])));
+            for number in numbers.iter().filter(|number| numbers.contains(&(*number + 1))) {
+                together[*number as usize] += 1.0;
+            }
+            again += numbers.intersection(&previous).count() as f64;
+            previous = numbers;
+        }
+        let [size, want, rounds] = [f64::from(size), f64::from(want), f64::from(rounds)];
+        let assert_near = |count: f64, mean: f64, what: &str| {
+            assert!((count - mean).abs() < 5.0 * mean.sqrt() + 3.0, "{what} of {size}: {count}, expected {mean:.1}");
+        };
+        let mean = rounds * want * (want - 1.0) / (size * (size - 1.0));
+        for count in &together {
+            assert_near(*count, mean, "one pair");
+        }
+        assert_near(together.iter().sum(), mean * (size - 1.0), "all pairs");
+        assert_near(again, (rounds - 1.0) * want * want / size, "peers of the previous reply");
     }
 }
 
@@ -91,13 +130,13 @@ fn reply_sizes(leechers: u32, seeders: u32) -> [usize; 4] {
 }
 
 #[test]
-fn only_a_leecher_that_starts_gets_all_that_it_asks_for() {
-    assert_eq!(reply_sizes(250, 750), [200, 50, 50, 20]);
+fn connected_clients_get_fewer_peers() {
+    assert_eq!(reply_sizes(250, 750), [200, 50, 50, 44]);
 }
 
 #[test]
 fn scarce_seeders_get_more_leechers() {
-    assert_eq!(reply_sizes(300, 100), [200, 50, 150, 60]);
+    assert_eq!(reply_sizes(300, 200), [200, 50, 160, 154]);
     assert_eq!(reply_sizes(300, 1), [200, 50, 200, 200]);
 }
 

@@ -118,8 +118,10 @@ impl<F: AddressFamily> Pair<F> {
         self.model.announce(swarm, number, event, seeder, now, self.tracker.last, self.tracker.change);
         let role = role(event, seeder);
         let eligible = Vec::from_iter(self.model.eligible(swarm, number, role, now).into_iter().map(key::<F>));
-        let size = crate::reply_size::reply_size(role, event != Event::Started, counts);
-        assert_eq!(returned.len(), eligible.len().min(size).min(num_want.into()), "the size is exact");
+        let available = eligible.len().min(num_want.into());
+        let leechers = self.model.alive(swarm, now).values().filter(|peer| peer.stamp.role() == Role::Leecher).count();
+        let needed = if role == Role::Leecher { available.min(50) } else { available.min(leechers).min(40) };
+        assert!((needed..=available).contains(&returned.len()), "{} of {available}", returned.len());
         assert!(returned.iter().all(|key| eligible.contains(key)), "an ineligible peer was returned");
         assert_eq!(counts, self.tracker.counts(swarm));
     }

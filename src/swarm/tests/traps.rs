@@ -33,14 +33,15 @@ fn trap_13_peer_without_port_gets_peers_and_leaves_no_record() {
     tracker.store.keep_all_stops();
     tracker.seeder(0, 1);
     let before = tracker.store.totals();
-    let portless = V4::key(PeerAddr::new(peer::<V4>(2).ip(), 0)).unwrap();
-    for event in [Event::Started, Event::Completed, Event::Stopped] {
-        let outcome = tracker.apply(0, portless, event, false);
-        let mut reply = Vec::new();
-        tracker.store.select(&outcome, 50, tracker.now(), 0, &mut reply);
-        assert_eq!(keys::<V4>(&reply).len(), usize::from(event != Event::Stopped));
-        assert!(outcome.change.is_none() && outcome.stamp.is_none());
-        assert_eq!(tracker.store.totals(), before);
+    for port in [0, 1] {
+        let portless = PeerAddr::new(peer::<V4>(2).ip(), port);
+        for event in [Event::Started, Event::Completed, Event::Stopped] {
+            let announce = Announce { num_want: 50, ..announce(0, portless, event, false) };
+            let (_, reply) = tracker.serve(&announce, V4::key(portless).unwrap());
+            assert_eq!(keys::<V4>(&reply.peers).len(), usize::from(event != Event::Stopped));
+            assert!(tracker.change.is_none());
+            assert_eq!(tracker.store.totals(), before);
+        }
     }
 }
 
@@ -126,11 +127,11 @@ fn trap_24_stop_and_start_stay_ordered() {
 fn trap_25_uploaders_get_leechers_and_a_few_uploaders() {
     for (leechers, uploaders, want, expected) in [
         (0, 1, 50, [0, 1]),
-        (1, 2, 50, [1, 2]),
-        (5, 20, 50, [5, 10]),
+        (1, 3, 50, [1, 2]),
+        (5, 20, 50, [5, 5]),
         (0, 40, 50, [0, 10]),
-        (3, 300, 50, [3, 10]),
-        (50, 300, 50, [16, 4]),
+        (3, 300, 50, [3, 7]),
+        (50, 300, 50, [40, 4]),
         // Leechers could fill these replies.
         (30, 1, 5, [4, 1]),
         (300, 1, 50, [49, 1]),

@@ -38,8 +38,15 @@ fn check<F: AddressFamily>(steps: &[Step]) {
             |store: &Store<F>| (1..4).filter(|it| *it != user).map(|it| records_of(store, it)).collect::<Vec<_>>();
         let before = others(&owner);
         let event = if stops { Event::Stopped } else { Event::Started };
-        let announce =
-            Announce { info_hash: info_hash(0), peer: peer::<F>(address), event, seeder: false, num_want: 50 };
+        let announce = Announce {
+            info_hash: info_hash(0),
+            peer: peer::<F>(address),
+            event,
+            seeder: false,
+            num_want: 50,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         let key = F::key_of(announce.peer, Some(UserClient { user, client })).unwrap();
         let time = clock.tick(1);
         let is_late =
@@ -61,8 +68,12 @@ fn check<F: AddressFamily>(steps: &[Step]) {
             let is_of_client = |key: &[u8]| F::client(&F::key_from(key).unwrap()).unwrap().client == client;
             assert_eq!(live.iter().filter(|(key, _)| is_of_client(key)).count(), usize::from(!stops));
         }
-        let mut selected = Vec::new();
-        owner.select(&outcome, 50, now, 0, &mut selected);
+        let peer = F::peer(key);
+        let requester =
+            Requester { peer, client: F::client(&key), role: Role::Leecher, stage: outcome.stage, want: 50, random: 0 };
+        let mut reply = Reply::default();
+        owner.reply::<V6>(None, &keyed_hash().swarm_key(info_hash(0)), &requester, now, &mut reply);
+        let selected = reply.peers;
         assert!(selected.chunks(F::FAMILY.stride()).all(|it| it.len() == F::FAMILY.stride() && it != F::compact(&key)));
     }
     let mut replica = user_store::<F>();
@@ -81,7 +92,15 @@ fn user_completes_once_with_any_number_of_clients_and_restarts() {
     let mut clock = Hlc::default();
     for (user, client) in [(1, 0), (1, 0), (1, 1), (1, 2), (2, 0), (2, 0)] {
         for (event, seeder) in [(Event::Started, false), (Event::Completed, true), (Event::Stopped, true)] {
-            let announce = Announce { info_hash: info_hash(0), peer: peer::<V4>(0), event, seeder, num_want: 0 };
+            let announce = Announce {
+                info_hash: info_hash(0),
+                peer: peer::<V4>(0),
+                event,
+                seeder,
+                num_want: 0,
+                has_downloaded: false,
+                takes_both_families: false,
+            };
             let key = UserV4::key_of(announce.peer, Some(UserClient { user, client })).unwrap();
             store.announce(hash, &announce, key, Second::new(0), clock.tick(1));
         }

@@ -90,6 +90,7 @@ impl Forge {
             left: self.pick(&extremes),
             num_want: self.pick(&extremes) as i32,
             port: if self.rng.random_range(0..10) == 0 { 0 } else { self.rng.random() },
+            downloaded: 0,
         };
         announce.bytes(id, self.rng.random())
     }

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use tidings_common::clock::Uptime;
-use tidings_protocol::{Announce, AnnounceReply, Counts, Event, InfoHash};
+use tidings_protocol::{Announce, AnnounceReply, Counts, Event, InfoHash, Source};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -232,6 +232,8 @@ impl Clients {
                 event,
                 seeder,
                 num_want: world.nonce(),
+                has_downloaded: false,
+                takes_both_families: false,
             };
             let sent = world.now();
             let op = Op {
@@ -258,6 +260,7 @@ impl Clients {
                 world.trace(format!("{:?} {event:?} in {swarm} at {name}: no response", announce.peer));
                 continue;
             };
+            let is_stale = reply.source == Source::Stale;
             let returned = ReturnedPeers::new(&reply.peers);
             world.trace(format!(
                 "{:?} {event:?}{} in {swarm} at {name}: {} peers, {:?}{}, {:?}",
@@ -265,7 +268,7 @@ impl Clients {
                 if seeder { " seeder" } else { "" },
                 returned.0.len(),
                 reply.counts,
-                if reply.stale { " stale" } else { "" },
+                if is_stale { " stale" } else { "" },
                 response.route,
             ));
             world.oracle.lock().acked((swarm, announce.peer), at, world.now(), response.route);
@@ -276,11 +279,11 @@ impl Clients {
             if world.plan.profile == Profile::Steady {
                 return tried;
             }
-            if whole && !reply.stale {
+            if whole && !is_stale {
                 durability::check_reply(world, (swarm, announce.peer), &Op { route: response.route, ..op }, &returned);
             }
             exact_counts::check_reply(world, swarm, reply.counts.completed);
-            expiry::check_reply(world, swarm, &returned, reply.stale);
+            expiry::check_reply(world, swarm, &returned, is_stale);
             return tried;
         }
         availability::check_timeouts(world, self.region, &timeouts);

@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use tidings_common::clock::{Now, Uptime};
 use tidings_config::Settings;
+use tidings_swarm::Intervals;
 
 use super::interval::AnnounceIntervals;
 
 /// Upper bound of `announce.peer_ttl`, in seconds.
 const MAX_TTL: u32 = 32_000;
+/// A peer is overdue once it is late by this fraction of its interval, which leaves room for the jitter of a tenth.
+const OVERDUE_DIVISOR: u32 = 6;
 /// Divisor of the `[rate_limit]` rates in emergency mode.
 pub(super) const RATE_LIMIT_DIVISOR: u32 = 4;
 /// Burst tolerance of the node-wide rate limit.
@@ -84,12 +87,23 @@ impl Emergency {
         AnnounceIntervals::new((seconds * current / self.intervals[0].normal).min(current.max(seconds)))
     }
 
-    /// Peer TTL in seconds. It stays extended for one more TTL after emergency mode, because clients keep the long
-    /// interval until their next announce.
+    /// Whether clients may have the long interval. They keep it until their next announce, so that lasts for one more
+    /// TTL after emergency mode.
+    fn has_effect(&self, uptime: Uptime) -> bool {
+        let [_, longer] = self.peer_ttls;
+        millis(uptime) < self.end.load(Relaxed).saturating_add(i64::from(longer) * 1000)
+    }
+
+    /// Peer TTL in seconds. It is extended during emergency mode, and for one TTL after it.
     pub fn peer_ttl(&self, uptime: Uptime) -> u16 {
-        let [normal, longer] = self.peer_ttls;
-        let until = self.end.load(Relaxed).saturating_add(i64::from(longer) * 1000);
-        if millis(uptime) < until { longer } else { normal }
+        self.peer_ttls[usize::from(self.has_effect(uptime))]
+    }
+
+    /// Returns the intervals by which a store interprets the age of a peer.
+    pub(crate) fn peer_intervals(&self, uptime: Uptime) -> Intervals {
+        let longest = self.intervals[usize::from(self.has_effect(uptime))].normal;
+        let overdue_after = (longest + longest.div_ceil(OVERDUE_DIVISOR)).min(MAX_TTL) as u16;
+        Intervals { overdue_after, short: self.intervals(uptime).short() as u16 }
     }
 
     /// Divisor for the per-client rate limits.

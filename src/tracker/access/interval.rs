@@ -1,6 +1,6 @@
 //! Selection of the announce interval in replies.
 
-use tidings_protocol::{Announce, Counts, Event};
+use tidings_protocol::Source;
 use tidings_telemetry::trace::names::key;
 
 use crate::outcomes::TraceSlot;
@@ -24,19 +24,21 @@ const RETRY_JITTER_DIVISOR: u32 = 4;
 pub enum ReplyKind {
     /// From a holder.
     Normal,
-    /// From a holder, to a leecher that starts in a public swarm without a seeder. A seeder that arrives later cannot
-    /// connect to a leecher behind NAT, which therefore has to ask again.
+    /// From a holder, to a leecher that starts in a public swarm and gets no live seeder.
     NoSeeder,
     /// The reply may lack peers, because no holder was reachable or the client has been kept out of the swarm.
     Stale,
 }
 
 impl ReplyKind {
-    /// Returns the kind of a holder's reply to a public announce. `counts` are those of the reply.
+    /// Returns the kind of a reply from `source`, to a client that may await a seeder.
     #[inline]
-    pub(crate) fn of(announce: &Announce, counts: Counts) -> Self {
-        let starts_download = announce.event == Event::Started && !announce.seeder;
-        if starts_download && counts.seeders == 0 { Self::NoSeeder } else { Self::Normal }
+    pub fn of(source: Source, awaits_seeder: bool) -> Self {
+        match source {
+            Source::Stale => Self::Stale,
+            _ if awaits_seeder => Self::NoSeeder,
+            _ => Self::Normal,
+        }
     }
 }
 
@@ -62,7 +64,7 @@ impl IntervalReason {
             Self::Normal => "announce.interval applies",
             Self::Emergency => "emergency mode is on, so emergency.interval applies",
             Self::Retry => "the reply may lack peers, so the client should ask again soon",
-            Self::NoSeeder => "the torrent has no seeder yet, so a leecher that starts should ask again soon",
+            Self::NoSeeder => "the reply has no live seeder, so a leecher that starts should ask again soon",
         }
     }
 }
@@ -82,6 +84,10 @@ impl AnnounceIntervals {
 
     pub(super) fn in_emergency(self) -> Self {
         Self { basis: IntervalReason::Emergency, ..self }
+    }
+
+    pub(super) fn short(self) -> u32 {
+        (self.normal / RETRY_DIVISOR).max(MIN_RETRY_INTERVAL).min(self.normal.div_ceil(2))
     }
 
     /// Returns why [`Self::choose`] returns what it does.
@@ -112,10 +118,7 @@ impl AnnounceIntervals {
     pub fn choose(self, kind: ReplyKind, random: u32) -> u32 {
         let (interval, spread) = match kind {
             ReplyKind::Normal => (self.normal, self.normal / JITTER_DIVISOR),
-            ReplyKind::NoSeeder | ReplyKind::Stale => {
-                let retry = (self.normal / RETRY_DIVISOR).max(MIN_RETRY_INTERVAL).min(self.normal.div_ceil(2));
-                (retry, retry / RETRY_JITTER_DIVISOR)
-            }
+            ReplyKind::NoSeeder | ReplyKind::Stale => (self.short(), self.short() / RETRY_JITTER_DIVISOR),
         };
         let floor = if interval >= MIN_INTERVAL { MIN_INTERVAL } else { 0 };
         let shortest = (interval - spread).max(floor);

@@ -12,7 +12,7 @@ use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::RequestTrace;
 
 use super::Exchange;
-use crate::access::{Admission, RawAnnounce, Refusal};
+use crate::access::{Admission, RawAnnounce, Refusal, ReplyKind};
 use crate::router::Router;
 
 /// Decides which clients may announce and scrape. A public tracker has none.
@@ -109,6 +109,17 @@ pub struct Served {
     pub completed: u32,
     /// Why the announce has had less effect than its success suggests.
     pub shortfall: Option<Reason>,
+}
+
+impl Served {
+    pub(crate) fn reply_kind(&self) -> ReplyKind {
+        match &self.reply {
+            // The client has been kept out of the swarm.
+            _ if self.warning.is_some() => ReplyKind::Stale,
+            Some(reply) => ReplyKind::of(reply.source, reply.awaits_seeder),
+            None => ReplyKind::Normal,
+        }
+    }
 }
 
 /// What a client presents to identify itself.

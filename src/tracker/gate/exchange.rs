@@ -10,7 +10,7 @@ use tidings_telemetry::trace::names::{key, span};
 use tidings_telemetry::trace::{Caller, ErrorType, SamplingReason};
 
 use super::{Permit, Served};
-use crate::access::{Refusal, ReplyKind};
+use crate::access::Refusal;
 use crate::outcomes::{Outcomes, Request, TraceSlot, served_from};
 use crate::router::{Router, Unavailable};
 
@@ -73,17 +73,6 @@ impl Exchange {
             (Err(refusal), _) => self.refuse(refusal.reason()),
         }
         result
-    }
-
-    /// Returns the kind of the reply that [`Self::serve`] has produced for `announce`.
-    pub(crate) fn reply_kind(&self, announce: &Announce, served: &Served) -> ReplyKind {
-        match &served.reply {
-            // The client has been kept out of the swarm.
-            _ if served.warning.is_some() => ReplyKind::Stale,
-            Some(reply) if reply.stale => ReplyKind::Stale,
-            Some(reply) if self.permit.is_none() => ReplyKind::of(announce, reply.counts),
-            _ => ReplyKind::Normal,
-        }
     }
 
     /// Sends an announce to the owner of its swarm, on behalf of `user` if there is one, and waits for the reply.
@@ -157,8 +146,8 @@ impl Exchange {
 
     fn finish_announce(&mut self) {
         let now = match (&self.permit, self.routed) {
-            // Nothing has waited since, so a second clock reading would add nothing. IPv6 replies wait for IPv4 peers.
-            (None, Some(routed)) if self.caller.ip.is_ipv4() => routed.ended,
+            // Nothing has waited since, so a second clock reading would add nothing.
+            (None, Some(routed)) => routed.ended,
             _ => self.outcomes.now(),
         };
         let received = self.request.times.received;

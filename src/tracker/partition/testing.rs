@@ -78,7 +78,8 @@ impl Node {
     ) -> Option<Vec<u8>> {
         let info_hash = info_hash(swarm);
         let peer = peer(v6, number);
-        let announce = Announce { info_hash, peer, event, seeder, num_want: 0 };
+        let announce =
+            Announce { info_hash, peer, event, seeder, num_want: 0, has_downloaded: false, takes_both_families: false };
         let time = self.clock.tick(self.now.wall_millis);
         let hash = self.hash.info_hash(&info_hash);
         let second = self.second();

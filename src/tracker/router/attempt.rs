@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidings_cluster::link::{Class, Completion, LinkError};
+use tidings_cluster::link::{Class, Completion, LinkError, VERSIONS};
 use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES, Write};
 use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
@@ -110,7 +110,7 @@ impl Attempt {
             let mut announces = Vec::with_capacity(tickets.len());
             let was_bypassed = false;
             let spans = self.enter(tickets, cluster.id.clone(), was_bypassed, |forwarded| announces.push(forwarded));
-            router.apply_forwarded(announces, &spans, move |part, last| self.reply(part, last));
+            router.apply_forwarded(announces, &spans, VERSIONS[1], move |part, last| self.reply(part, last));
             return;
         };
         let (Some(base), Some(remote)) = (self.budget.remaining(self.sent), routes.remote(node)) else {
@@ -123,9 +123,9 @@ impl Attempt {
         }
         let is_retry = self.kind == Kind::Retry;
         cluster.count_forwarded(routes, node, tickets.len(), is_retry);
-        let mut packed = Vec::with_capacity(tickets.len() * MIN_ANNOUNCE_BYTES);
+        let mut packed = Vec::with_capacity(tickets.len() * (MIN_ANNOUNCE_BYTES + 1));
         let spans = self.enter(tickets, link.target().id.clone(), link.was_behind(), |forwarded| {
-            announces::push_announce(&mut packed, &forwarded)
+            announces::push_announce(&mut packed, &forwarded, link.version())
         });
         let request = TrackerRequest::Announces(packed.into());
         link.send_traced(Class::Request, &request, &spans, timeout, Box::new(self));
@@ -208,7 +208,7 @@ impl Attempt {
         let mut slots = slots.lock();
         let mut out = ReplyWriter::new(outbox.as_deref());
         for reply in announces::replies(bytes).map_while(Result::ok) {
-            let announces::RoutedReply { index, write, counts, peers } = reply;
+            let announces::RoutedReply { index, write, counts, peers, other_peers, awaits_seeder } = reply;
             let Some(mut entry) = self.entries.get_mut(usize::from(index)).and_then(Option::take) else { continue };
             let slot = &mut slots[entry.ticket.slot];
             let Some(mut request) = slot.request.take() else { continue };
@@ -240,8 +240,8 @@ impl Attempt {
                 to_cache.push(SwarmReply { hash: request.hash, family: peer.family(), audience, counts, peers });
             }
             request.source = entry.ticket.source;
-            let interval = request.choose_interval(intervals, counts, rand::random());
-            request.answer(&ReplyData { counts, peers, interval, write, from }, &mut out);
+            let interval = request.choose_interval(intervals, awaits_seeder, rand::random());
+            request.answer(&ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from }, &mut out);
         }
         drop(slots);
         if let Some(writer) = &mut out.udp {

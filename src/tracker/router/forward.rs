@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
 use tidings_common::clock::Uptime;
-use tidings_protocol::{Announce, Audience, Source};
+use tidings_protocol::{Announce, Source};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
@@ -117,13 +117,7 @@ impl Forwarding {
         let Announce { peer, num_want, .. } = request.announce;
         let family = peer.family();
         let audience = self.router.local_networks.audience(peer.ip());
-        let (counts, mut peers) = self.cluster.stale.get(request.hash, family, audience, num_want, now)?;
-        // The cached reply may have been for a local client.
-        if audience == Audience::Internet {
-            peers = self.router.local_networks.external().for_internet(&peers, family, num_want.into());
-        } else {
-            peers = audience.reachable(&peers, family);
-        }
+        let (counts, peers) = self.cluster.stale.get(request.hash, family, audience, num_want, now)?;
         Some(CachedReply { counts, peers })
     }
 }

@@ -12,7 +12,7 @@ use tidings_cluster::rpc::{
 };
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
-use tidings_protocol::{Audience, Family, InfoHash, Source};
+use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::{HlcTime, MAX_SKEW, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::{self, span};
@@ -48,9 +48,7 @@ impl Service for TrackerService {
         let is_restricted = crosses_residency_boundary(cluster, from);
         match request {
             // Peers and swarm lists never cross a residency boundary, and counts only if this region shares them.
-            TrackerRequest::Announces(_) | TrackerRequest::Ipv4Peers { .. } | TrackerRequest::InfoHashes { .. }
-                if is_restricted =>
-            {
+            TrackerRequest::Announces(_) | TrackerRequest::InfoHashes { .. } if is_restricted => {
                 reply.reject(RejectReason::NotHeld);
             }
             TrackerRequest::Scrape { .. }
@@ -60,14 +58,7 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, &packed, reply),
             TrackerRequest::Scrape { info_hashes } => self.scrape(&info_hashes, reply),
-            TrackerRequest::Ipv4Peers { info_hash, uploader, num_want, is_public, is_follow_up } => {
-                let audience = if is_public { Audience::Internet } else { Audience::Loopback };
-                self.respond(reply, move |router| async move {
-                    let info_hash = InfoHash(info_hash.into_array());
-                    let peers = router.local_ipv4_peers(info_hash, uploader, is_follow_up, audience, num_want).await?;
-                    Ok(TrackerReply::Swarm { peers: peers.into() })
-                })
-            }
+            TrackerRequest::Ipv4Peers { .. } => reply.reject(RejectReason::NotHeld),
             TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
                 let (page, next) = router.local_page(family(v6), cursor).await?;
                 let info_hashes: Vec<u8> = page.iter().flat_map(|info_hash| info_hash.0).collect();
@@ -86,7 +77,8 @@ impl TrackerService {
     fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
         let Ok(announces) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
         let parts = reply.clone();
-        let served = self.router.apply_forwarded(announces, reply.traces(), move |part, last| parts.send(&part, last));
+        let send = move |part, last| parts.send(&part, last);
+        let served = self.router.apply_forwarded(announces, reply.traces(), reply.version(), send);
         cluster.metrics.served.fetch_add(served as u64, Relaxed);
         if served == 0 {
             // Does nothing if overloaded owners have replied already.
@@ -125,11 +117,13 @@ impl TrackerService {
 impl Router {
     /// Passes forwarded announces to the local owners. Returns how many they took.
     ///
-    /// Each owner calls `send` with its part of the reply. The forwarding router retries the announces that are left out.
+    /// Each owner calls `send` with its part of the reply, in the protocol `version`. The forwarding router
+    /// retries the announces that are left out.
     pub(super) fn apply_forwarded(
         &self,
         announces: Vec<Forwarded>,
         spans: &[(u16, TraceContext)],
+        version: u16,
         send: impl FnMut(TrackerReply, bool) + Send + 'static,
     ) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
@@ -157,7 +151,7 @@ impl Router {
                 hash,
                 source: if may_lag { Source::Replica } else { Source::Owner },
                 time: Some(time),
-                reply_to: AnnounceReplyTo::Forwarded(index),
+                reply_to: AnnounceReplyTo::Forwarded { index, version },
                 trace,
                 user: user.map(|client| Box::new(UserAnnounce { client, counters: None })),
             })

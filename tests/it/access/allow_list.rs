@@ -119,7 +119,7 @@ fn strangers_raise_no_condition() {
     wait_until("they have been judged twice", || {
         let stranger = format!("11.0.{}.1", rand::random::<u8>());
         assert!(
-            !http::announce_for(&stranger, site.tracker.http[0], &Announce { info_hash: [1; 20], ..leecher(1) })
+            !http::announce_for(&stranger, site.tracker.http[0], &Announce { info_hash: [1; 20], ..leecher(1001) })
                 .is_served()
         );
         clock.uptime().since_start() > Duration::from_secs(12)
@@ -132,7 +132,7 @@ fn strangers_raise_no_condition() {
 fn loopback_seeder_is_withheld_and_reported() {
     let site = Site::start("announce.trusted_proxies=['127.0.0.1']");
     let peers = |client, announce| http::compact_peers(&http::announce_for(client, site.tracker.http[0], &announce));
-    peers("127.0.0.2", Announce { left: 0, ..leecher(1) });
+    peers("127.0.0.2", Announce { left: 0, ..leecher(1001) });
     assert_eq!(peers("127.0.0.3", leecher(2)).len(), 1);
     assert_eq!(peers("fd00::1", leecher(3)), []);
     assert_eq!(peers("192.168.1.2", leecher(3)), []);

@@ -97,7 +97,15 @@ fn metric(sample: &str) -> &str {
 fn announce(node: &Node, port: u16, count: u16, event: Event, seeder: bool) {
     for port in port..port + count {
         let peer = PeerAddr::new("198.51.100.7".parse().unwrap(), port);
-        node.announce(Announce { info_hash: HASH, peer, event, seeder, num_want: 0 });
+        node.announce(Announce {
+            info_hash: HASH,
+            peer,
+            event,
+            seeder,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        });
     }
 }
 

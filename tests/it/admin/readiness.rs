@@ -35,7 +35,7 @@ fn stopping_node_serves_for_the_shutdown_delay() {
     wait_until("the node is not ready", || get(admin, "/readyz").0 == 503);
     // Without the delay, the listener would be closed by then.
     std::thread::sleep(Duration::from_millis(500));
-    assert!(http::announce(tracker, &[7; 20], 1, "").contains(b"5:peers"));
+    assert!(http::announce(tracker, &[7; 20], 1001, "").contains(b"5:peers"));
     assert!(!stopping.is_finished());
     // Dropping the node ends its threads.
     stopping.abort();
@@ -183,7 +183,7 @@ fn peer_limits_are_enforced_and_reported() {
         let left = u8::from(host == 3);
         // Each has a prefix of its own.
         let client = std::net::Ipv4Addr::from_bits(0xC612_0001 + (u32::from(host) << 8));
-        let target = format!("/announce?info_hash={hash}&peer_id=-GO0000-aaaaaaaaaaaa&port=1&left={left}&compact=1");
+        let target = format!("/announce?info_hash={hash}&peer_id=-GO0000-aaaaaaaaaaaa&port=1001&left={left}&compact=1");
         let reply = http::get_with(addr, &target, &format!("x-forwarded-for: {client}\r\n"));
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply

@@ -43,7 +43,7 @@ fn condition_links_to_the_address_that_the_client_used() {
     let client = ApiClient::new(&base, None);
     let link = format!("{base}/runbook#store_full");
     wait_until("the condition has the link", || {
-        http::announce(tracker, &[1; 20], 1, "");
+        http::announce(tracker, &[1; 20], 1001, "");
         node.runtime.block_on(client.nodes()).unwrap().conditions.iter().any(|condition| condition.runbook == link)
     });
     assert!(get(admin, "/runbook").1.contains("<h3 id=\"store_full\">"));

@@ -177,7 +177,7 @@ fn scrapes_hide_denied_torrents() {
     let node = start(Refusal::DeniedTorrent);
     let direct = direct_client(&node);
     let proxied = proxied_client(&node);
-    direct.announce(&leecher(1));
+    direct.announce(&leecher(1001));
     let visible_leechers = || {
         let target = format!("/scrape?info_hash={}", http::escaped(&HASH));
         let files = read_scrape(&http::get_with(node.http(), &target, FORWARDED_FOR).body).unwrap();

@@ -21,9 +21,9 @@ fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     let access = &node.context().udp.access;
     let announce =
         |client: &str, port| http::announce_for(client, node.http(), &Announce { event: 0, ..leecher(port) });
-    let addresses = |client| http::peer_addresses(&announce(client, 1));
+    let addresses = |client| http::peer_addresses(&announce(client, 1001));
     let leechers = || [node.v4(), node.v6()].map(|client| client.scrape(&[HASH])[0][2]);
-    for (client, port) in [(BLOCKED, 1), (EXEMPT, 1), ("2001:db8:1::1", 2)] {
+    for (client, port) in [(BLOCKED, 1001), (EXEMPT, 1001), ("2001:db8:1::1", 2)] {
         announce(client, port);
     }
     assert_eq!(leechers(), [3, 3]);
@@ -35,6 +35,6 @@ fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     assert_eq!(addresses("198.51.100.1"), [EXEMPT]);
 
     access.replace(FileLists::default());
-    announce(BLOCKED, 1);
+    announce(BLOCKED, 1001);
     assert_eq!(addresses("198.51.100.1"), [BLOCKED, EXEMPT]);
 }

@@ -26,7 +26,7 @@ fn announce(node: &Node, client: &str, port: u16, left: u8) -> Reply {
 fn host_with_600_ports_gets_a_tenth_of_a_reply() {
     const HONEST_PORT: u16 = 6881;
     let node = node();
-    for port in 1..=600 {
+    for port in 1001..=1600 {
         announce(&node, "203.0.113.1", port, SEEDER);
     }
     for host in 0..60 {

@@ -11,7 +11,7 @@ use tidings_tracker::partition::OwnerIndex;
 use super::settings;
 
 fn swarm(number: u8) -> Announce {
-    Announce { info_hash: [number.wrapping_mul(151); 20], ..leecher(1) }
+    Announce { info_hash: [number.wrapping_mul(151); 20], ..leecher(1001) }
 }
 
 #[test]

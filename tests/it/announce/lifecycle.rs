@@ -18,7 +18,7 @@ fn stops_gracefully_on_sigint_and_sigterm() {
         let tracker = TrackerProcess::start(&[]);
         // With an idle connection, and a peer.
         let _idle = TcpStream::connect(tracker.http[0]).unwrap();
-        Client::new(tracker.udp[0]).announce(&leecher(1));
+        Client::new(tracker.udp[0]).announce(&leecher(1001));
         tracker.signal(signal);
         assert_eq!(tracker.wait().code(), Some(0), "{signal:?}");
     }
@@ -55,7 +55,7 @@ fn sighup_reloads_acl_without_dropping_requests() {
     deny(&list, &[]);
     let settings = ["acl.mode=deny".into(), format!("acl.torrents_file={}", list.display())];
     let tracker = TrackerProcess::start(&settings);
-    let denied = leecher(1);
+    let denied = leecher(1001);
     let served = Announce { info_hash: [0xee; 20], ..denied };
     let client = Client::new(tracker.udp[0]);
     client.announce(&denied);
@@ -68,7 +68,7 @@ fn sighup_reloads_acl_without_dropping_requests() {
             deny(&list, if reject { &[HASH] } else { &[] });
             tracker.signal(Signal::HUP);
             wait_until("the list is reloaded", || client.is_served(&denied) != reject);
-            let reply = http::announce(tracker.http[0], &HASH, 1, "");
+            let reply = http::announce(tracker.http[0], &HASH, 1001, "");
             assert_eq!(reply.contains(b"failure reason"), reject, "over HTTP");
         }
         // If the list cannot be parsed, the old one stays.

@@ -23,14 +23,14 @@ fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
     let clock = TestClock::skewed(0);
     let node = Node::with_clock(settings(), clock.clone());
     let client = node.v4();
-    client.announce(&leecher(1));
+    client.announce(&leecher(1001));
     for minutes in [5, 54] {
         clock.advance(Duration::from_mins(minutes));
-        client.announce(&leecher(1));
+        client.announce(&leecher(1001));
     }
     clock.advance(Duration::from_mins(2));
     for id in [client.id, 0, u64::MAX, CONNECT_MAGIC, client.id ^ 1] {
-        let announce = leecher(1).bytes(id, 5);
+        let announce = leecher(1001).bytes(id, 5);
         assert_eq!(client.error(&announce), "connection id expired, connect again");
         let scrape = [&head(id, SCRAPE, 6)[..], &HASH].concat();
         assert!(8 + client.error(&scrape).len() <= scrape.len());
@@ -38,7 +38,7 @@ fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
     // Invalid ids do not get the client banned.
     let mut client = client;
     client.connect();
-    assert_eq!(client.announce(&leecher(1)).leechers, 1);
+    assert_eq!(client.announce(&leecher(1001)).leechers, 1);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn trap_02_id_survives_port_change() {
     let first = node.v4();
     let other = Client { socket: socket(node.addrs().udp[0]), id: first.id };
     assert_ne!(first.socket.local_addr().unwrap(), other.socket.local_addr().unwrap());
-    assert_eq!(other.announce(&leecher(1)).leechers, 1);
+    assert_eq!(other.announce(&leecher(1001)).leechers, 1);
 }
 
 #[test]
@@ -61,19 +61,19 @@ fn trap_03_nodes_sharing_secret_accept_id() {
     let foreign = Node::start(super::settings());
     let client = one.v4();
     let at = |node: &Node| Client { socket: socket(node.addrs().udp[0]), id: client.id };
-    assert_eq!(at(&other).announce(&leecher(1)).leechers, 1);
-    at(&foreign).error(&leecher(1).bytes(client.id, 5));
+    assert_eq!(at(&other).announce(&leecher(1001)).leechers, 1);
+    at(&foreign).error(&leecher(1001).bytes(client.id, 5));
 }
 
 #[test]
 fn trap_05_peers_are_keyed_by_address() {
     let node = Node::start(settings());
     let client = node.v4();
-    client.announce(&leecher(1));
+    client.announce(&leecher(1001));
     let reply = client.announce(&leecher(2));
-    assert_eq!((reply.leechers, reply.peers), (2, vec![local(1)]));
+    assert_eq!((reply.leechers, reply.peers), (2, vec![local(1001)]));
     // Two peer ids at one address are one peer.
-    let reply = client.announce(&Announce { peer_id: [b'x'; 20], ..leecher(1) });
+    let reply = client.announce(&Announce { peer_id: [b'x'; 20], ..leecher(1001) });
     assert_eq!((reply.leechers, reply.peers), (2, vec![local(2)]));
 }
 
@@ -82,12 +82,12 @@ fn trap_06_address_families_are_separate() {
     let node = Node::start(settings());
     let v4 = node.v4();
     let v6 = node.v6();
-    v4.announce(&leecher(1));
+    v4.announce(&leecher(1001));
     let reply = v6.announce(&leecher(2));
     assert_eq!((reply.leechers, reply.peers), (2, vec![]));
     let reply = v6.announce(&leecher(3));
     assert_eq!((reply.leechers, reply.peers), (3, vec!["[::1]:2".parse().unwrap()]));
-    assert_eq!(v4.announce(&leecher(1)).peers, []);
+    assert_eq!(v4.announce(&leecher(1001)).peers, []);
 }
 
 #[test]
@@ -95,20 +95,22 @@ fn trap_07_hybrid_torrent_has_two_swarms() {
     let node = Node::start(settings());
     let client = node.v4();
     let v2 = *b"a SHA-256, truncated";
-    client.announce(&leecher(1));
-    let reply = client.announce(&Announce { info_hash: v2, ..leecher(1) });
+    client.announce(&leecher(1001));
+    let reply = client.announce(&Announce { info_hash: v2, ..leecher(1001) });
     assert_eq!((reply.leechers, reply.peers), (1, vec![]));
     assert_eq!(client.scrape(&[HASH, v2]), [[0, 0, 1], [0, 0, 1]]);
 }
 
 #[test]
-fn trap_13_port_zero_gets_peers_but_is_not_listed() {
+fn trap_13_ports_zero_and_one_get_peers_but_are_not_listed() {
     let node = Node::start(settings());
     let client = node.v4();
-    client.announce(&leecher(1));
-    assert_eq!(client.announce(&leecher(0)).peers, [local(1)]);
-    assert_eq!(client.announce(&leecher(1)).peers, []);
-    client.announce(&Announce { event: STOPPED, ..leecher(0) });
+    client.announce(&leecher(1001));
+    for port in [0, 1] {
+        assert_eq!(client.announce(&leecher(port)).peers, [local(1001)]);
+        assert_eq!(client.announce(&leecher(1001)).peers, []);
+        client.announce(&Announce { event: STOPPED, ..leecher(port) });
+    }
     assert_eq!(client.scrape(&[HASH]), [[0, 0, 1]]);
 }
 
@@ -116,7 +118,7 @@ fn trap_13_port_zero_gets_peers_but_is_not_listed() {
 fn trap_14_numwant_is_exact_and_has_a_default() {
     let node = Node::start(settings());
     let client = node.v4();
-    for port in 1..=300 {
+    for port in 1001..=1300 {
         client.announce(&leecher(port));
     }
     for (num_want, given) in [(1, 1), (10, 10), (50, 50), (200, 200), (201, 200), (i32::MAX, 200), (-1, 50), (0, 50)] {
@@ -131,7 +133,7 @@ fn trap_14_numwant_is_exact_and_has_a_default() {
 fn trap_15_reply_fits_minimum_ipv6_mtu() {
     let node = Node::start(settings());
     let client = node.v6();
-    for port in 1..=300 {
+    for port in 1001..=1300 {
         client.announce(&leecher(port));
     }
     let reply = client.announce(&Announce { num_want: 300, ..leecher(301) });
@@ -143,9 +145,9 @@ fn trap_15_reply_fits_minimum_ipv6_mtu() {
 fn trap_18_accepts_trailing_announce_bytes() {
     let node = Node::start(settings());
     let client = node.v4();
-    for (port, rest) in [(1, &b"\x02\x09/announce\x00"[..]), (2, b"\x02\xff"), (3, &[0xee; 900])] {
-        let request = [&leecher(port).bytes(client.id, 0x0102_0304), rest].concat();
-        assert_eq!(client.announce_bytes(&request).leechers, u32::from(port));
+    for (count, rest) in [(1, &b"\x02\x09/announce\x00"[..]), (2, b"\x02\xff"), (3, &[0xee; 900])] {
+        let request = [&leecher(1000 + count).bytes(client.id, 0x0102_0304), rest].concat();
+        assert_eq!(client.announce_bytes(&request).leechers, u32::from(count));
     }
 }
 
@@ -153,8 +155,8 @@ fn trap_18_accepts_trailing_announce_bytes() {
 fn trap_19_unknown_event_is_ignored() {
     let node = Node::start(settings());
     let client = node.v4();
-    for (port, event) in [(1, 5), (2, 9), (3, u32::MAX)] {
-        assert_eq!(client.announce(&Announce { event, ..leecher(port) }).leechers, u32::from(port));
+    for (count, event) in [(1, 5), (2, 9), (3, u32::MAX)] {
+        assert_eq!(client.announce(&Announce { event, ..leecher(1000 + count) }).leechers, u32::from(count));
     }
 }
 
@@ -162,9 +164,9 @@ fn trap_19_unknown_event_is_ignored() {
 fn trap_20_unknown_size_counts_as_leecher() {
     let node = Node::start(settings());
     let client = node.v4();
-    for (port, left) in [(1, -1), (2, i64::MAX), (3, i64::MIN)] {
-        let reply = client.announce(&Announce { left, ..leecher(port) });
-        assert_eq!((reply.seeders, reply.leechers), (0, u32::from(port)));
+    for (count, left) in [(1, -1), (2, i64::MAX), (3, i64::MIN)] {
+        let reply = client.announce(&Announce { left, ..leecher(1000 + count) });
+        assert_eq!((reply.seeders, reply.leechers), (0, u32::from(count)));
     }
 }
 
@@ -173,7 +175,7 @@ fn trap_21_no_amplification_for_unverified_sources() {
     let node = Node::start(settings());
     let client = node.v4();
     let socket = socket(node.addrs().udp[0]);
-    let full = [&leecher(1).bytes(client.id ^ 1, 0)[..], &[0; 100]].concat();
+    let full = [&leecher(1001).bytes(client.id ^ 1, 0)[..], &[0; 100]].concat();
     let mut sent = 0;
     let mut replies = 0;
     // Uses a connect as a barrier, and checks every reply that precedes the connect reply.
@@ -213,7 +215,7 @@ fn trap_22_completed_counts_once_per_known_leecher() {
     let node = Node::start(settings());
     let client = node.v4();
     let done = |port| Announce { left: 0, event: COMPLETED, ..leecher(port) };
-    client.announce(&done(1));
+    client.announce(&done(1001));
     assert_eq!(client.scrape(&[HASH]), [[1, 0, 0]]);
     client.announce(&leecher(2));
     for _ in 0..3 {
@@ -227,15 +229,15 @@ fn trap_23_stopped_yields_no_peers_or_swarm() {
     let node = Node::start(settings());
     let client = node.v4();
     let stopped = |port| Announce { event: STOPPED, ..leecher(port) };
-    let reply = client.announce(&stopped(1));
+    let reply = client.announce(&stopped(1001));
     assert_eq!((reply.leechers, reply.seeders, reply.peers.len()), (0, 0, 0));
     let hash = tidings_protocol::InfoHash(HASH);
     let visit = node.router().visit(&hash, |partitions, _| partitions.v4.is_empty());
     assert!(node.runtime.block_on(visit).unwrap(), "stopped created a swarm");
-    for port in 1..=5 {
+    for port in 1001..=1005 {
         client.announce(&leecher(port));
     }
-    let reply = client.announce(&stopped(1));
+    let reply = client.announce(&stopped(1001));
     assert_eq!((reply.leechers, reply.peers), (4, vec![]));
 }
 
@@ -245,7 +247,7 @@ fn trap_24_burst_preserves_event_order() {
     let client = node.v4();
     for round in 0..50 {
         for event in [STARTED, STOPPED, STARTED, STOPPED, STARTED] {
-            client.socket.send(&Announce { event, ..leecher(1) }.bytes(client.id, 1)).unwrap();
+            client.socket.send(&Announce { event, ..leecher(1001) }.bytes(client.id, 1)).unwrap();
         }
         for _ in 0..5 {
             client.socket.recv(&mut [0; 2048]).unwrap();
@@ -259,15 +261,15 @@ fn trap_25_seeder_receives_seeders_even_if_leechers_could_fill_the_reply() {
     let node = Node::start(settings());
     let client = node.v4();
     let seeder = |port| Announce { left: 0, ..leecher(port) };
-    client.announce(&seeder(1));
+    client.announce(&seeder(1001));
     // rqbit sends no event while it lacks the metadata.
-    assert_eq!(client.announce(&Announce { event: 0, ..seeder(2) }).peers, [local(1)]);
+    assert_eq!(client.announce(&Announce { event: 0, ..seeder(2) }).peers, [local(1001)]);
     for port in 3..=300 {
         client.announce(&leecher(port));
     }
     for event in [STARTED, 0] {
         let peers = client.announce(&Announce { event, ..seeder(2) }).peers;
-        assert_eq!((peers[0], peers.len()), (local(1), 50));
+        assert!(peers.len() == 50 && peers.contains(&local(1001)), "{peers:?}");
     }
 }
 
@@ -277,8 +279,8 @@ fn leecher_that_starts_without_a_seeder_gets_the_short_interval_once() {
     settings.announce.http_listen = vec![local(0)];
     let node = Node::start(settings);
     for (announce, expected) in [
-        (leecher(1), 90..=150),
-        (Announce { event: 0, ..leecher(1) }, 1620..=1980),
+        (leecher(1001), 90..=150),
+        (Announce { event: 0, ..leecher(1001) }, 1620..=1980),
         (leecher(2), 90..=150),
         (Announce { left: 0, ..leecher(3) }, 1620..=1980),
         (leecher(4), 1620..=1980),
@@ -296,7 +298,7 @@ fn trap_27_udp_interval_jitter_is_bounded() {
     let node = Node::start(settings());
     let client = node.v4();
     client.announce(&Announce { left: 0, ..leecher(2) });
-    let intervals: HashSet<u32> = (0..200).map(|_| client.announce(&leecher(1)).interval).collect();
+    let intervals: HashSet<u32> = (0..200).map(|_| client.announce(&leecher(1001)).interval).collect();
     assert!(intervals.len() > 20, "too little jitter");
     assert!(intervals.iter().all(|interval| (1620..=1980).contains(interval) && (300..=10_800).contains(interval)));
 }

@@ -28,7 +28,7 @@ fn scrape_stats_count_client_not_software() {
 fn trap_16_scrape_ignores_partial_hash() {
     let node = Node::start(settings());
     let client = node.v4();
-    client.announce(&leecher(1));
+    client.announce(&leecher(1001));
     for extra in 1..20 {
         let request = [&head(client.id, SCRAPE, 9)[..], &HASH, &vec![7; extra]].concat();
         assert_eq!(scraped(&client.request(&request).unwrap()), [[0, 0, 1]], "{extra} bytes more");
@@ -42,7 +42,7 @@ fn trap_16_scrape_ignores_partial_hash() {
 fn oversized_scrape_gets_the_first_counts() {
     let node = Node::start(settings());
     let client = node.v4();
-    client.announce(&leecher(1));
+    client.announce(&leecher(1001));
     for count in [101, 102, 103, 500, 3_000] {
         assert_eq!(client.scrape(&vec![HASH; count]), [[0, 0, 1]; 101], "{count} info hashes");
     }
@@ -55,7 +55,7 @@ fn trap_17_scrape_keeps_order_across_partitions() {
     // Swarm n has n leechers.
     for number in 1..=20 {
         for port in 1..=u16::from(number) {
-            client.announce(&Announce { info_hash: hash(number), ..leecher(port) });
+            client.announce(&Announce { info_hash: hash(number), ..leecher(1000 + port) });
         }
     }
     // In several orders, with duplicates and with unknown hashes.

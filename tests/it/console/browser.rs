@@ -40,7 +40,7 @@ fn renders_all_views_without_external_requests() {
     // Enough for a few to be sampled, so that there is a busiest swarm.
     cluster.network.enter("us", || {
         let client = Client::new(cluster.announce("us-1"));
-        for port in 1..=100 {
+        for port in 1001..=1100 {
             client.announce(&leecher(port));
         }
     });

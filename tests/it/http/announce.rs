@@ -53,17 +53,19 @@ fn forwarded(client: &mut Connection, header: &str, port: u16) -> Reply {
 }
 
 #[test]
-fn ipv4_peers_for_an_ipv6_client_are_sized_by_its_event() {
+fn ipv4_peers_for_an_ipv6_client_are_sized_by_its_need() {
     let tracker = Tracker::behind("127.0.0.0/8");
     let mut client = tracker.connect();
     let mut from = |ip: &str, rest: &str| {
         client.get_with(&format!("/announce?info_hash={HASH}&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
     };
-    for port in 1..=100 {
+    for port in 1001..=1100 {
         from("198.51.100.1", &format!("port={port}&left=0"));
     }
-    for (rest, expected) in [("left=1&event=started", 100), ("left=1", 50), ("left=0", 10)] {
-        let reply = from("2001:db8::2", &format!("port=1&numwant=200&{rest}"));
+    for (rest, expected) in
+        [("left=1&event=started", 100), ("left=1", 100), ("left=1&downloaded=1", 50), ("left=0", 10)]
+    {
+        let reply = from("2001:db8::2", &format!("port=1001&numwant=200&{rest}"));
         assert_eq!(reply.bytes("peers").len() / 6, expected, "{rest}");
     }
 }
@@ -75,10 +77,10 @@ fn ipv6_clients_also_receive_ipv4_peers() {
     let mut from = |ip: &str, rest: &str| {
         client.get_with(&format!("/announce?info_hash={HASH}&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
     };
-    for port in 1..=20 {
-        from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 3)));
+    for port in 1001..=1020 {
+        from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 1003)));
     }
-    for port in 1..=8 {
+    for port in 1001..=1008 {
         from("2001:db8::1", &format!("port={port}&left=1"));
     }
     for (rest, expected) in [
@@ -90,12 +92,27 @@ fn ipv6_clients_also_receive_ipv4_peers() {
         ("left=0&numwant=10", [5, 5]),
         ("left=1&event=stopped", [0, 0]),
     ] {
-        let reply = from("2001:db8::2", &format!("port=1&{rest}"));
+        let reply = from("2001:db8::2", &format!("port=1001&{rest}"));
         assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], expected, "{rest}");
     }
-    let list = String::from_utf8_lossy(&from("2001:db8::2", "port=1&left=1&compact=0").body).into_owned();
+    let list = String::from_utf8_lossy(&from("2001:db8::2", "port=1001&left=1&compact=0").body).into_owned();
     assert_eq!(["198.51.100.1", "2001:db8::1"].map(|ip| list.matches(ip).count()), [20, 8]);
-    assert_eq!(from("198.51.100.1", "port=1&left=1").bytes("peers").len() / 6, 19, "no IPv6 client joined them");
+    assert_eq!(from("198.51.100.1", "port=1001&left=1").bytes("peers").len() / 6, 19, "no IPv6 client joined them");
+}
+
+/// Behind DNS64, a client that has only IPv6 arrives over IPv4.
+#[test]
+fn ipv4_clients_also_receive_ipv6_peers() {
+    let tracker = Tracker::behind("127.0.0.0/8");
+    let mut client = tracker.connect();
+    let mut from = |ip: &str, rest: &str| {
+        client.get_with(&format!("/announce?info_hash={HASH}&port=6881&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
+    };
+    assert!(!from("198.51.100.1", "left=1").contains(b"peers6"));
+    from("2001:db8::1", "left=0");
+    let reply = from("198.51.100.1", "left=1");
+    assert_eq!(reply.bytes("peers6"), b"\x20\x01\x0d\xb8\0\0\0\0\0\0\0\0\0\0\0\x01\x1a\xe1");
+    assert!(from("198.51.100.1", "left=1&compact=0").contains(b"2001:db8::1"));
 }
 
 #[test]
@@ -158,7 +175,7 @@ fn trap_14_numwant_is_exact_and_capped() {
     (options.max_peers, options.default_peers) = (7, 4);
     let tracker = Tracker::with(context(options));
     let mut client = tracker.connect();
-    for port in 1..20 {
+    for port in 1001..1020 {
         announce(&mut client, &format!("port={port}"));
     }
     for (numwant, peers) in [("", 4), ("&numwant=-1", 4), ("&numwant=0", 0), ("&numwant=3", 3), ("&numwant=70000", 7)] {
@@ -200,7 +217,7 @@ fn trap_28_failures_have_status_200_and_a_reason() {
     let tracker = Tracker::new();
     for (target, reason) in [
         ("/announce", "info_hash"),
-        ("/announce?info_hash=short&port=1", "info_hash"),
+        ("/announce?info_hash=short&port=1001", "info_hash"),
         ("/scrape?info_hash=short", "info_hash"),
         ("/scrape", "single"),
         ("/tracker.php?info_hash=x", "info_hash"),
@@ -264,7 +281,7 @@ fn trap_29_honours_compact_parameter() {
 fn trap_30_accepts_any_info_hash_encoding() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
-    for (port, encoded) in (1..).zip(["%124Vx%9a%bc%de%f1%23Eg%89%ab%cd%ef%124Vx%9a", HASH]) {
+    for (port, encoded) in (1001..).zip(["%124Vx%9a%bc%de%f1%23Eg%89%ab%cd%ef%124Vx%9a", HASH]) {
         client.get(&format!("/announce?info_hash={encoded}&port={port}&left=0"));
     }
     // Unencoded, with bytes that no URI may contain.
@@ -279,7 +296,7 @@ fn trap_30_accepts_any_info_hash_encoding() {
 fn scrapes_count_one_or_many_swarms() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
-    client.get(&format!("/announce?info_hash={HASH}&port=1&left=0"));
+    client.get(&format!("/announce?info_hash={HASH}&port=1001&left=0"));
     let other = "a".repeat(20);
     let reply = client.get(&format!("/scrape?info_hash={other}&info_hash={HASH}&info_hash={other}"));
     let parsed = bencode::parse(&reply.body).unwrap();

@@ -24,7 +24,15 @@ async fn fill(router: &Router, count: u32) {
         let mut info_hash = InfoHash([7; 20]);
         info_hash.0[..4].copy_from_slice(&number.to_be_bytes());
         let peer = PeerAddr::new([198, 51, 100, 7].into(), 6881);
-        router.announce(Announce { info_hash, peer, event: Event::Started, seeder: true, num_want: 0 })
+        router.announce(Announce {
+            info_hash,
+            peer,
+            event: Event::Started,
+            seeder: true,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        })
     };
     let numbers: Vec<u32> = (0..count).collect();
     for numbers in numbers.chunks(64) {

@@ -10,13 +10,14 @@ use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::harness::{HASH, Tracker, context, options};
 
-fn target(port: u16) -> String {
+fn target(number: u16) -> String {
+    let port = 1000 + number;
     format!("/announce?info_hash={HASH}&port={port}&left=1")
 }
 
 /// `rest` ends the query.
-fn announces(ports: RangeInclusive<u16>, rest: &str) -> String {
-    ports.map(|port| format!("GET {}{rest} HTTP/1.1\r\nhost: a\r\n\r\n", target(port))).collect()
+fn announces(numbers: RangeInclusive<u16>, rest: &str) -> String {
+    numbers.map(|number| format!("GET {}{rest} HTTP/1.1\r\nhost: a\r\n\r\n", target(number))).collect()
 }
 
 fn reset(client: Connection) {

@@ -38,7 +38,7 @@ fn trap_31_accepts_question_mark_separator() {
     let mut client = tracker.connect();
     // The URL in the torrent has a query, and the client appends another; its peer id has bytes that look like keys.
     let peer_id = "peer_id=-TR4060-01234;left=0";
-    let reply = client.get(&format!("/announce?passkey=x?info_hash={HASH}&{peer_id}&port=1&left=1"));
+    let reply = client.get(&format!("/announce?passkey=x?info_hash={HASH}&{peer_id}&port=1001&left=1"));
     assert_eq!((reply.int("incomplete"), reply.int("complete")), (1, 0));
     let reply = client.get(&format!("/announce?info_hash={HASH}?{peer_id}?port=2?left=1"));
     assert_eq!((reply.int("incomplete"), reply.int("complete")), (2, 0));
@@ -206,7 +206,7 @@ fn health_checks_of_load_balancers_get_200() {
 fn trap_32_missing_path_is_an_announce() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
-    for target in [format!("?info_hash={HASH}&port=1"), format!(" ?info_hash={HASH}&port=1")] {
+    for target in [format!("?info_hash={HASH}&port=1001"), format!(" ?info_hash={HASH}&port=1001")] {
         assert_eq!(client.get(&target).int("incomplete"), 1, "{target}");
     }
 }
@@ -241,7 +241,7 @@ fn serves_concurrent_h2c_streams() {
             http2::handshake::<_, _, String>(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection);
         let mut replies = tokio::task::JoinSet::new();
-        for port in 1..=200 {
+        for port in 1001..=1200 {
             let mut sender = sender.clone();
             replies.spawn(async move {
                 let request = hyper::Request::get(format!("http://tracker{}", target(port))).body(String::new());
@@ -365,7 +365,7 @@ fn bodies_that_wait_for_an_http_2_window_are_charged() {
 fn short_path_replies_as_hyper_does() {
     let tracker = Tracker::new();
     tracker.get(&target(2));
-    for target in [target(1), format!("{}&compact=0", target(1)), "/announce?port=1".into()] {
+    for target in [target(1), format!("{}&compact=0", target(1)), "/announce?port=1001".into()] {
         for ending in ["HTTP/1.0\r\n", "HTTP/1.1\r\nConnection: close\r\n"] {
             // The short path leaves a request with a length to hyper.
             let [short, long] = ["", "content-length: 0\r\n"].map(|header| {

@@ -27,7 +27,7 @@ fn trusted_header_sets_client_address() {
     let mut client = Connection::from_address(PROXY, tracker.addr);
     assert_eq!(reported_ip(&mut client, b"PROXY TCP4 198.51.100.7 192.0.2.1 56324 443\r\n"), [198, 51, 100, 7]);
     // The PROXY address applies to the whole connection and overrides request headers.
-    client.send(format!("GET /announce?info_hash={HASH}&port=1 HTTP/1.1\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"));
+    client.send(format!("GET /announce?info_hash={HASH}&port=1001 HTTP/1.1\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"));
     assert_eq!(client.reply().bytes("external ip"), [198, 51, 100, 7]);
     let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x05\xc0\0\x02\x01\xdc\x04\x01\xbb";
     assert_eq!(reported_ip(&mut Connection::from_address(PROXY, tracker.addr), header), [203, 0, 113, 5]);

@@ -49,7 +49,7 @@ fn announce(tracker: &Tracker, root: &CertificateDer<'static>) -> std::io::Resul
 
 fn announce_over(stream: TcpStream, root: &CertificateDer<'static>) -> std::io::Result<Vec<u8>> {
     let mut stream = tls::connect(client_config(root), "localhost", stream);
-    write!(stream, "GET /announce?info_hash={HASH}&port=1&left=0 HTTP/1.0\r\n\r\n")?;
+    write!(stream, "GET /announce?info_hash={HASH}&port=1001&left=0 HTTP/1.0\r\n\r\n")?;
     let mut reply = Vec::new();
     stream.read_to_end(&mut reply)?;
     Ok(reply)
@@ -127,7 +127,7 @@ fn http_2_is_negotiated() {
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake::<_, _, String>(executor, io).await.unwrap();
         tokio::spawn(connection);
-        let url = format!("https://localhost/announce?info_hash={HASH}&port=1&left=0");
+        let url = format!("https://localhost/announce?info_hash={HASH}&port=1001&left=0");
         let reply = sender.send_request(hyper::Request::get(url).body(String::new()).unwrap()).await.unwrap();
         assert_eq!(reply.status().as_u16(), 200);
     });

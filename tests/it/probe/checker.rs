@@ -70,7 +70,7 @@ async fn checks_do_not_accumulate_records() {
         assert_eq!(check("a", &[&udp, &http]).await, Ok(()));
     }
     // A sentinel shows that the totals, which are updated periodically, include all checks.
-    http::announce(tracker.http[0], &[1; 20], 1, "");
+    http::announce(tracker.http[0], &[1; 20], 1001, "");
     wait_until("the sentinel is counted", || tracker.metrics().sum("tidings_peers", &["leecher"]) == 1.0);
     let records = tracker.metrics().records();
     assert!(records <= 17.0, "{records} records");

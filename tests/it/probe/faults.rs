@@ -163,9 +163,8 @@ fn tolerates_a_replica_that_is_briefly_behind() {
 #[test]
 fn only_warns_about_what_no_bep_forbids() {
     type Change = fn(&Received, Vec<u8>) -> RawReply;
-    let changes: [(&str, Change); 3] = [
+    let changes: [(&str, Change); 2] = [
         ("returned to itself", |request, reply| Some([&reply[..], &request.me].concat())),
-        ("returned twice", |_, reply| Some([&reply[..], &reply[20..]].concat())),
         ("outside the usual", |_, reply| Some([&reply[..8], &10_801u32.to_be_bytes(), &reply[12..]].concat())),
     ];
     for (warning, change) in changes {

@@ -30,7 +30,7 @@ fn only_trusted_probes_can_force_tracing() {
     let foreign = Client::new(tracker.udp[0]);
     let trusted = Client::new(tracker.udp[1]);
     for _ in 0..20 {
-        probe::udp(&foreign, &leecher(1), &Caller::new());
+        probe::udp(&foreign, &leecher(1001), &Caller::new());
         probe::http(tracker.http[0], &leecher(2), &Caller::new());
         trusted.announce(&leecher(3));
     }
@@ -52,7 +52,7 @@ fn only_trusted_probes_can_force_tracing() {
 fn first_announce_is_traced_by_default_and_names_its_owner() {
     let receiver = Receiver::start();
     let tracker = start(&receiver, &["node.id=eu-1"]);
-    Client::new(tracker.udp[0]).announce(&leecher(1));
+    Client::new(tracker.udp[0]).announce(&leecher(1001));
     let root = receiver.wait_for_span("announce");
     assert_eq!(root.attribute("tidings.owner").unwrap(), "eu-1");
 }
@@ -62,7 +62,7 @@ fn full_sampling_traces_every_announce() {
     let receiver = Receiver::start();
     let tracker = start(&receiver, &["telemetry.sample_ratio=1"]);
     let clients = [Client::new(tracker.udp[0]), Client::new(tracker.udp[1])];
-    for port in 1..=50 {
+    for port in 1001..=1050 {
         for client in clients.iter() {
             client.announce(&leecher(port));
         }
@@ -87,7 +87,7 @@ fn shed_announces_are_tail_sampled() {
     let tracker = start(&receiver, &["telemetry.sample_ratio=0", "limits.max_in_flight=16"]);
     let client = Client::new(tracker.udp[0]);
     tracker.signal(Signal::STOP);
-    for port in 1..=60 {
+    for port in 1001..=1060 {
         client.socket.send(&leecher(port).bytes(client.id, 1)).unwrap();
     }
     tracker.signal(Signal::CONT);
@@ -110,7 +110,7 @@ fn proxied_announces_are_traced() {
     let tracker = start(&receiver, &[&listen, &proxies, probes, "telemetry.sample_ratio=1"]);
     let client = Client::from_address(forwarder(addr), [127, 3, 0, 1]);
 
-    client.announce(&leecher(1));
+    client.announce(&leecher(1001));
     let sampled = receiver.wait_for_span("announce");
     let caller = Caller::new();
     probe::udp(&client, &leecher(2), &caller);

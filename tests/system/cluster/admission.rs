@@ -31,7 +31,7 @@ fn startup_requires_shared_secret() {
 #[ignore = "slow"]
 fn member_rejoins_during_rpc_connection_flood() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
-    Client::new(cluster.announce("eu-1")).announce(&leecher(1));
+    Client::new(cluster.announce("eu-1")).announce(&leecher(1001));
     // Otherwise it would reach the restarted node as a hint, over a link in the other direction.
     wait_until("the peer is replicated", || {
         ["eu-1", "eu-2"]

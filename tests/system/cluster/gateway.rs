@@ -9,7 +9,7 @@ use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::process::Run;
-use tidings_testkit::udp_client::{Announce, Client, leecher};
+use tidings_testkit::udp_client::{Announce, Client, STARTED, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::acl;
@@ -37,6 +37,29 @@ fn count_leechers(cluster: &Cluster, swarms: u8, node: &str) -> u32 {
     // A request may contain 74 info hashes.
     let counts = hashes.chunks(50).flat_map(|chunk| http::scrape(cluster.announce(node), chunk));
     counts.map(|[_, _, leechers]| leechers).sum()
+}
+
+#[test]
+#[ignore = "slow"]
+fn forwarded_announce_gets_what_its_client_needs() {
+    let mut cluster = Cluster::new(Network::loopback(), &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
+    cluster.start_node("eu-1");
+    start_gateway(&mut cluster, &["eu-1"]);
+    let announce = |client: &str, announce| http::announce_for(client, cluster.announce("eu-3"), &announce);
+    // The swarm has seeders, but none that an IPv4 client on the internet is sure to reach.
+    for seeder in ["10.0.0.1", "2001:db8::1"] {
+        announce(seeder, Announce { left: 0, ..leecher(6881) });
+    }
+    for host in 0..100 {
+        announce(&format!("198.18.{host}.1"), leecher(6881));
+    }
+    for (event, downloaded, peers, interval) in
+        [(STARTED, 0, 100, 90..=150), (0, 0, 100, 1620..=1980), (0, 1, 50, 1620..=1980)]
+    {
+        let reply = announce("203.0.113.1", Announce { event, downloaded, num_want: 200, ..leecher(6881) });
+        assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], [peers, 1]);
+        assert!(interval.contains(&reply.int("interval")), "{}", reply.text());
+    }
 }
 
 #[test]

@@ -106,9 +106,9 @@ fn wait_does_not_count_against_the_rate_limit() {
     for transaction in 0..2_000 {
         other.socket.send(&head(CONNECT_MAGIC, CONNECT, transaction)).unwrap();
     }
-    send(&host, &leecher(1));
+    send(&host, &leecher(1001));
     let mut stream = Route::to(target).source([127, 8, 0, 1]).tcp().unwrap();
-    stream.write_all(http::request(&leecher(1).target(), "").as_bytes()).unwrap();
+    stream.write_all(http::request(&leecher(1001).target(), "").as_bytes()).unwrap();
     sleep(PAUSE_DURATION);
     cluster.resume("eu-1");
     assert_answered(&host);

@@ -107,7 +107,7 @@ fn recovers_when_own_name_had_an_old_address() {
     wait_until_healthy(&cluster, &NODES);
     assert!(is_listed("10.77.2.1:7072"));
     assert_eq!(cluster.count_log_lines("us-1", "advertised_address_changed"), 1);
-    announce(&cluster, "eu-1", 1);
+    announce(&cluster, "eu-1", 1001);
     wait_until("us-1 has the peers of eu-1", || announce(&cluster, "us-1", 2) == 20);
 }
 
@@ -271,7 +271,7 @@ fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
         cluster.try_status("us-1").is_some_and(|it| it["held"].as_u64() > Some(0) && it["held"] == it["assigned"])
     });
     wait_for_readiness(&cluster, "us-1", false);
-    announce(&cluster, "eu-1", 1);
+    announce(&cluster, "eu-1", 1001);
     wait_until("us-1 returns all peers", || announce(&cluster, "us-1", 2) == 20);
     // Every join looks like this for a moment, so it is no fault until it has lasted.
     let report = cluster.get("us-1", "/readyz").unwrap();
@@ -300,7 +300,7 @@ fn reports_mtu_black_hole() {
     }
     wait_until_healthy(&cluster, &NODES[..2]);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -m length --length 600:65535 -j DROP");
-    for port in 1..=10 {
+    for port in 1001..=1010 {
         announce(&cluster, "eu-1", port);
     }
     assert_diagnosed(&cluster, "eu-1", "us-1 responds to pings, but replication to it is stalled");
@@ -318,7 +318,7 @@ fn one_of_two_nodes_stays_ready_when_rpc_port_closes() {
         start(&mut cluster, node, SEED);
     }
     wait_until_healthy(&cluster, &NODES[..2]);
-    announce(&cluster, "us-1", 1);
+    announce(&cluster, "us-1", 1001);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -j REJECT --reject-with tcp-reset");
     wait_for_readiness(&cluster, "us-1", false);
     // Starts the isolation timeout of eu-1, which passes during the diagnosis.

@@ -26,7 +26,8 @@ fn assert_served_during(cluster: &mut Cluster, operation: impl FnOnce(&mut Clust
     let announce = || {
         torrent += 1;
         // The port is closed between the two processes.
-        let _ = client.socket.send(&Announce { info_hash: info_hash(torrent), ..leecher(1) }.bytes(client.id, torrent));
+        let _ =
+            client.socket.send(&Announce { info_hash: info_hash(torrent), ..leecher(1001) }.bytes(client.id, torrent));
         let mut reply = [0; 8];
         while client.socket.recv(&mut reply).is_ok() {
             assert_eq!(be32(&reply), ANNOUNCE);

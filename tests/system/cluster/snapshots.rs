@@ -50,7 +50,15 @@ fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
     for swarm in 1..=SWARMS {
         let info_hash = InfoHash([swarm; 20]);
         let peer = PeerAddr::new(Ipv4Addr::new(10, 0, 0, 1).into(), 80);
-        a.announce(Announce { info_hash, peer, event: Event::Started, seeder: false, num_want: 0 });
+        a.announce(Announce {
+            info_hash,
+            peer,
+            event: Event::Started,
+            seeder: false,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        });
     }
     wait_until("a has written its swarms", || swarms_on_disk(&dir.join("a")) == usize::from(SWARMS));
     let b = start("b", &[a.context().settings.cluster.gossip_listen.unwrap()]);

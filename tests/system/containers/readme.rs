@@ -146,8 +146,8 @@ fn run(cluster: &Cluster, script: &str) -> String {
 
 /// Checks the ports that eu-1 publishes.
 fn check_published_ports(cluster: &Cluster) {
-    Client::new(cluster.published("eu")).announce(&leecher(1));
-    assert_eq!(http::scrape(cluster.published("eu"), &[leecher(1).info_hash]), [[0, 0, 1]]);
+    Client::new(cluster.published("eu")).announce(&leecher(1001));
+    assert_eq!(http::scrape(cluster.published("eu"), &[leecher(1001).info_hash]), [[0, 0, 1]]);
     assert_eq!(http::get(cluster.console("eu"), "/runbook").status, 200);
 }
 
@@ -156,7 +156,7 @@ fn check_restart(cluster: &Cluster, figures: &mut Figures) {
     let info_hashes: Vec<[u8; 20]> = (1..=50).map(|number| [number; 20]).collect();
     let client = Client::new(cluster.published("eu"));
     for &info_hash in &info_hashes {
-        client.announce(&Announce { info_hash, ..leecher(1) });
+        client.announce(&Announce { info_hash, ..leecher(1001) });
     }
     let start = Instant::now();
     cluster.compose(&["restart"]);

@@ -61,7 +61,7 @@ fn uplink_loses_replies() {
         }
     }
     let announce = |client: &Client| {
-        let request = leecher(1).bytes(client.id, next_transaction());
+        let request = leecher(1001).bytes(client.id, next_transaction());
         let _ = (0..3).find_map(|_| client.request(&request));
     };
     let lose_replies = |change: &str| {
@@ -104,7 +104,7 @@ fn host_drops_packets() {
 
     let client = cluster.network.enter("eu", || Client::from_address(cluster.announce("eu-1"), address));
     add_rule("-A OUTPUT -d 198.51.100.1 -p udp -j DROP");
-    client.send(&leecher(1));
+    client.send(&leecher(1001));
     assert_recorded(&cluster, "eu-1", address, "send_denied");
     let connect = |client: &Client| _ = client.socket.send(&head(CONNECT_MAGIC, CONNECT, next_transaction()));
     with_traffic(std::slice::from_ref(&client), connect, || {
@@ -263,7 +263,7 @@ fn each_harm_is_counted_traced_and_looked_up() {
     drop(idle);
 
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.send_to(&leecher(1).bytes(Client::new(node).id, 1), node).unwrap();
+    stranger.send_to(&leecher(1001).bytes(Client::new(node).id, 1), node).unwrap();
     expect("bad_connection_id");
     let proxy_header = [&[0x56, 0xEC][..], &[0; 36]].concat();
     stranger.send_to(&[proxy_header, head(CONNECT_MAGIC, CONNECT, 1)].concat(), node).unwrap();

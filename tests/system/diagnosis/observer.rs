@@ -27,7 +27,7 @@ pub enum Seen {
 pub fn over_udp(fault: &mut Fault, cluster: &Cluster, node: &str, count: u32) -> Vec<Seen> {
     let client = cluster.client(node);
     observe(fault, cluster, node, count, |number| {
-        udp(&client, &Announce { info_hash: info_hash(number), ..leecher(1) })
+        udp(&client, &Announce { info_hash: info_hash(number), ..leecher(1001) })
     })
 }
 

@@ -28,7 +28,7 @@ fn denied_torrent() {
 
     let client = Client::new(cluster.announce("us-1"));
     let announce = |number| match number % 2 {
-        0 => observer::udp(&client, &leecher(1)),
+        0 => observer::udp(&client, &leecher(1001)),
         _ if http::announce(cluster.announce("us-1"), &HASH, 1, "").contains(b"failure reason") => Seen::Refused,
         _ => Seen::Served,
     };
@@ -84,7 +84,7 @@ fn rate_limited_client() {
     let mut sent = 0;
     while answered == sent {
         for _ in 0..50 {
-            client.socket.send(&leecher(1).bytes(client.id, 1)).unwrap();
+            client.socket.send(&leecher(1001).bytes(client.id, 1)).unwrap();
         }
         sent += 50;
         wait_until("the burst is counted", || counted("outcome=\"ok") + counted("outcome=\"refused") >= sent);
@@ -115,7 +115,7 @@ fn full_store() {
     // One host alone cannot fill it.
     for host in 1..=20 {
         let client = Client::from_address(cluster.announce("us-1"), [127, 77, 0, host]);
-        client.announce(&Announce { info_hash: info_hash(100 + u32::from(host)), ..leecher(1) });
+        client.announce(&Announce { info_hash: info_hash(100 + u32::from(host)), ..leecher(1001) });
     }
     assert_eq!(observer::over_udp(&mut fault, &cluster, "us-1", 30), [Seen::Served; 30]);
     fault.is_named(&cluster, "eu-1", "status", &["store_full (us-1)", "limits.max_swarms"]);
@@ -134,7 +134,8 @@ fn forgotten_proxies() {
     let cluster = public(Network::Namespaces(namespaces), &["eu-1", "eu-2"], &[]);
     let mut fault = Fault::planted("forgotten proxy");
     let through_cdn = |number| {
-        let reply = cluster.at("eu-1", |addr| http::announce_for(&format!("198.51.100.{number}"), addr, &leecher(1)));
+        let reply =
+            cluster.at("eu-1", |addr| http::announce_for(&format!("198.51.100.{number}"), addr, &leecher(1001)));
         if reply.contains(b"5:peers") { Seen::Served } else { Seen::Refused }
     };
     assert_eq!(observer::observe(&mut fault, &cluster, "eu-1", 30, through_cdn), [Seen::Served; 30]);
@@ -144,7 +145,7 @@ fn forgotten_proxies() {
 
     let client =
         cluster.network.enter("us", || Client::from_address(cluster.announce("eu-2"), cluster.network.ip("us-1")));
-    observer::observe(&mut fault, &cluster, "eu-2", 40, |_| observer::udp(&client, &leecher(1)));
+    observer::observe(&mut fault, &cluster, "eu-2", 40, |_| observer::udp(&client, &leecher(1001)));
     fault.is_named(&cluster, "eu-1", "status", &["clients_affected (eu-2)", "docker-proxy"]);
     fault.blames_only(&cluster, "eu-1", &["eu-1", "eu-2"]);
 }
@@ -159,8 +160,8 @@ fn watch_streams_the_next_announces_and_expires() {
     assert!(lines.any(|line| line.starts_with("Tracing its announces on eu-1, eu-2, us-1")));
     let clients = ["eu-1", "eu-2"].map(|node| Client::new(cluster.announce(node)));
     for client in &clients {
-        client.announce(&leecher(1));
-        client.announce(&Announce { info_hash: info_hash(1), ..leecher(1) });
+        client.announce(&leecher(1001));
+        client.announce(&Announce { info_hash: info_hash(1), ..leecher(1001) });
     }
     http::announce(cluster.announce("us-1"), &HASH, 2, "");
     let output = lines.collect::<Vec<_>>().join("\n");
@@ -172,7 +173,7 @@ fn watch_streams_the_next_announces_and_expires() {
     // The command renews a lease of ten seconds. Unit tests cover the expiry on virtual time.
     if is_full_scale() {
         std::thread::sleep(Duration::from_secs(11));
-        clients[0].announce(&leecher(1));
+        clients[0].announce(&leecher(1001));
         std::thread::sleep(Duration::from_secs(1));
     }
     let traces = cluster.json("us-1", "trace")["traces"].as_array().unwrap().clone();

@@ -40,7 +40,7 @@ fn serves_udp_without_free_descriptors() {
         std::io::Write::write_all(&mut stream, b"G").unwrap();
     }
 
-    for port in 1..=5 {
+    for port in 1001..=1005 {
         tracker.signal(Signal::STOP);
         for addr in tracker.udp.iter() {
             burst(*addr);
@@ -49,7 +49,7 @@ fn serves_udp_without_free_descriptors() {
         tracker.signal(Signal::CONT);
         for addr in &tracker.udp {
             let reply = Client::new(*addr).announce(&leecher(port));
-            assert_eq!(reply.leechers, u32::from(port), "{addr}");
+            assert_eq!(reply.leechers, u32::from(port - 1000), "{addr}");
         }
     }
 }
@@ -91,5 +91,5 @@ fn connection_limit_reserves_descriptors() {
     let gone = |metrics: &Metrics| metrics.sum("tidings_requests_total", &["evicted"]);
     wait_until("150 connections are closed", || gone(&metrics(udp)) >= 150.0);
     assert_eq!(metrics(udp).sum("tidings_requests_total", &["accept_failed"]), 0.0);
-    assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
+    assert_eq!(Client::new(udp).announce(&leecher(1001)).leechers, 1);
 }

@@ -16,7 +16,7 @@ fn serves(namespace: &Namespace, ip: &str, line: &str) {
     let addr = |port: u16| -> SocketAddr { format!("{ip}:{port}").parse().unwrap() };
     tracker.wait_until("the tracker is ready", || namespace.enter(|| http::is_ok(addr(7070), "/readyz")));
     namespace.enter(|| {
-        assert_eq!(Client::new(addr(6969)).announce(&leecher(1)).leechers, 1);
+        assert_eq!(Client::new(addr(6969)).announce(&leecher(1001)).leechers, 1);
         assert!(http::announce(addr(6969), &[7; 20], 1, "").contains(b"8:interval"));
     });
     namespace.command(&tidings_testkit::binary::binary()).arg("status").succeed();

@@ -21,11 +21,11 @@ fn replies(path: &RoutedPath, addr: &str, settings: &[&str]) -> Vec<usize> {
     path.client.enter(|| {
         let client = Client::over(Route::to(addr).timeout(Duration::from_secs(20))).unwrap();
         for port in 1..=PEERS {
-            client.announce(&Announce { num_want: 0, ..leecher(port) });
+            client.announce(&Announce { num_want: 0, ..leecher(1000 + port) });
         }
         let mut sizes = Vec::new();
         for number in 0..REPLIES {
-            let announce = Announce { num_want: PEERS.into(), ..leecher(PEERS + 1) };
+            let announce = Announce { num_want: PEERS.into(), ..leecher(6881) };
             client.socket.send(&announce.bytes(client.id, number)).unwrap();
             sizes.extend(client.socket.recv(&mut [0; 65_536]).ok());
         }

@@ -27,7 +27,7 @@ fn serve(udp: SocketAddr) -> Command {
 fn assert_serves(child: Child, udp: SocketAddr) {
     let tracker = Process::adopt("the tracker", child, tempfile::tempfile().unwrap());
     tracker.wait_until("the tracker responds", || responds(udp));
-    assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
+    assert_eq!(Client::new(udp).announce(&leecher(1001)).leechers, 1);
     tracker.signal(Signal::HUP);
     assert_eq!(Client::new(udp).announce(&leecher(2)).leechers, 2);
     assert!(tracker.is_alive());
@@ -91,7 +91,7 @@ fn ignores_unused_signals() {
     ] {
         tracker.signal(signal);
     }
-    assert_eq!(Client::new(tracker.udp[0]).announce(&leecher(1)).leechers, 1);
+    assert_eq!(Client::new(tracker.udp[0]).announce(&leecher(1001)).leechers, 1);
     assert!(tracker.is_alive());
     assert_eq!(tracker.terminate().code(), Some(0));
 }

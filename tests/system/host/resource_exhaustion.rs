@@ -138,7 +138,7 @@ fn readiness_stays_accurate_under_exhaustion() {
         wait_until("all listeners respond", || serves(&addrs));
         for addr in &addrs {
             let client = Client::new(*addr);
-            assert!(client.announce(&leecher(1)).leechers > 0, "{addr}");
+            assert!(client.announce(&leecher(1001)).leechers > 0, "{addr}");
             assert_eq!(client.scrape(&[[1; 20]]).len(), 1, "{addr}");
             assert!(http::get(*addr, "/scrape?info_hash=aaaaaaaaaaaaaaaaaaaa").contains(b"5:files"), "{addr}");
         }

@@ -145,8 +145,8 @@ fn fewer_threads_close_surplus_sockets() {
     assert_eq!(manager.addresses(), [udp]);
     // SO_REUSEPORT picks the socket by the client's port.
     let clients: Vec<Client> = (0..64).map(|_| Client::new(udp)).collect();
-    for (client, port) in clients.iter().zip(1..) {
-        assert_eq!(client.announce(&leecher(port)).leechers, u32::from(port));
+    for (client, count) in clients.iter().zip(1..) {
+        assert_eq!(client.announce(&leecher(1000 + count)).leechers, u32::from(count));
     }
 }
 
@@ -158,7 +158,7 @@ fn restart_can_change_listen_address() {
     let tracker = manager.start(&[&listen(&[udp])]);
     manager.wait_until_ready(&tracker);
     assert_eq!(manager.addresses(), [udp]);
-    assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
+    assert_eq!(Client::new(udp).announce(&leecher(1001)).leechers, 1);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn startup_retry_keeps_sockets() {
     wait_until("the tracker waits", || tracker.log().contains("cannot start yet"));
     drop(obstacle);
     manager.wait_until_ready(&tracker);
-    assert_eq!(Client::new(udp).announce(&leecher(1)).leechers, 1);
+    assert_eq!(Client::new(udp).announce(&leecher(1001)).leechers, 1);
 }
 
 /// `cluster::late_requests` checks that such a datagram cannot override a newer announce.
@@ -189,7 +189,7 @@ fn cluster_node_answers_announces_queued_during_restart() {
     let [udp, tcp] = manager.addresses()[..] else { panic!("two sockets are kept") };
     let client = Client::new(udp);
     tracker.shut_down();
-    client.socket.send(&leecher(1).bytes(client.id, 7)).unwrap();
+    client.socket.send(&leecher(1001).bytes(client.id, 7)).unwrap();
     let mut waiting = TcpStream::connect(tcp).unwrap();
     waiting.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     write!(waiting, "GET {} HTTP/1.0\r\n\r\n", http::announce_target(&HASH, 3, "")).unwrap();

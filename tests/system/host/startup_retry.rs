@@ -45,7 +45,7 @@ fn waits_for_listen_address() {
     host.ip(&["addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"]);
     let addr = format!("{ADDRESS}:6969").parse().unwrap();
     tracker.wait_until("the tracker listens", || host.enter(|| responds(addr)));
-    assert_eq!(host.enter(|| Client::new(addr).announce(&leecher(1))).leechers, 1);
+    assert_eq!(host.enter(|| Client::new(addr).announce(&leecher(1001))).leechers, 1);
     tracker.shut_down();
 }
 

@@ -160,11 +160,11 @@ fn transfer_over_small_mtu(seeder: Client, leecher: Client) {
     let torrent = Torrent::new("udp://10.9.2.2:6969/announce", false);
     path.client.enter(|| {
         let others = udp_client::Client::over(Route::to(tracker_addr)).unwrap();
-        for port in 1..=OTHERS {
+        for port in 2..2 + OTHERS {
             // These ports are closed, so connection attempts fail immediately.
             let info_hash = torrent.info_hash;
             let peer_id = [b'x'; 20];
-            let announce = Announce { info_hash, peer_id, left: 0, event: STARTED, num_want: 0, port };
+            let announce = Announce { info_hash, peer_id, left: 0, event: STARTED, num_want: 0, port, downloaded: 0 };
             others.announce(&announce);
         }
     });

@@ -6,9 +6,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tidings_api::{Answer, AnswerInterval, LookupReport, SwarmConcentration, SwarmPeers, WithheldPeers};
 use tidings_protocol::private::UserClient;
-use tidings_protocol::{Family, InfoHash, PeerAddr};
+use tidings_protocol::{Family, InfoHash, PeerAddr, Source};
 use tidings_swarm::{
-    AddressFamily, Explanation, FoundPeer, PeerCount, Requester, Role, Second, Store, SwarmKey, Withheld,
+    AddressFamily, Explanation, FoundPeer, PeerCount, Requester, Role, Second, Stage, Store, SwarmKey, Withheld,
 };
 use tidings_telemetry::outcome::{Outcome, Reason};
 use tidings_tracker::access::ReplyKind;
@@ -91,14 +91,19 @@ impl Asker {
         }
     }
 
-    fn preview<F: AddressFamily>(self, store: &Store<F>, swarm: &SwarmKey, want: usize, now: Second) -> Explanation {
-        let Some(key) = F::key_of(self.peer, F::LAYOUT.has_user().then_some(self.client)) else {
-            return Explanation::default();
-        };
-        let is_follow_up = self.origin == Origin::Stored;
+    fn preview<F: AddressFamily>(
+        self,
+        store: &mut Store<F>,
+        swarm: &SwarmKey,
+        want: usize,
+        now: Second,
+    ) -> Explanation {
+        let client = F::LAYOUT.has_user().then_some(self.client);
+        // Whoever looks up a stored leecher wants to know why it finds nobody.
+        let stage = if self.origin == Origin::Stored { Stage::Searching } else { Stage::Starting };
         // Not random, so that equal copies give equal answers.
-        let requester = Requester { key, role: self.role, is_follow_up, want, random: swarm.hash };
-        store.preview(swarm, requester, now, SAMPLES)
+        let requester = Requester { peer: self.peer, client, role: self.role, stage, want, random: swarm.hash };
+        store.explain(swarm, &requester, now, SAMPLES)
     }
 
     /// Returns `None` if the peer only stands in.
@@ -134,9 +139,12 @@ impl LocalSwarm {
             let now = Second::new(now.uptime.as_secs());
             let [v4, v6] = askers;
             let explanations = if is_private {
-                [v4.preview(&partitions.user_v4, &key, want, now), v6.preview(&partitions.user_v6, &key, want, now)]
+                [
+                    v4.preview(&mut partitions.user_v4, &key, want, now),
+                    v6.preview(&mut partitions.user_v6, &key, want, now),
+                ]
             } else {
-                [v4.preview(&partitions.v4, &key, want, now), v6.preview(&partitions.v6, &key, want, now)]
+                [v4.preview(&mut partitions.v4, &key, want, now), v6.preview(&mut partitions.v6, &key, want, now)]
             };
             Preview { peers: swarm::peers_by_family(partitions, key.hash, &key.info_hash, now), explanations }
         });
@@ -187,9 +195,7 @@ fn answer(
             answer.returned = explanation.returned;
             answer.lacks_seeder &= explanation.available_seeders() == 0;
             answer.withheld = explanation.withheld().map(|(reason, count)| withheld(reason, count)).collect();
-            let awaits_seeder = asker.origin != Origin::Stored && all.seeders == 0 && !context.settings.private.enabled;
-            let kind = if awaits_seeder { ReplyKind::NoSeeder } else { ReplyKind::Normal };
-            answer.interval = Some(interval(context, kind));
+            answer.interval = Some(interval(context, ReplyKind::of(Source::Owner, explanation.awaits_seeder)));
         }
         // The announce succeeds with a warning.
         Some(Outcome::Ok) => answer.interval = Some(interval(context, ReplyKind::Stale)),

@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
-use futures_util::future::join;
 use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::query::AnnounceQuery;
-use tidings_protocol::{Announce, AnnounceReply, Event, Family, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Event, Source, health_check};
 use tidings_telemetry::outcome::Action;
 
 use super::context::HttpContext;
@@ -59,7 +58,9 @@ impl HttpAnnounce {
             peer: options.external.peer(client, parsed.port),
             event: parsed.event,
             seeder: parsed.seeder,
+            has_downloaded: parsed.has_downloaded,
             num_want,
+            takes_both_families: true,
         });
         let exchange = gate.admit(sender, Operation::Announce(&announce, raw))?;
         Ok(Self { exchange, announce, client, is_compact: parsed.compact })
@@ -69,21 +70,10 @@ impl HttpAnnounce {
     pub(super) async fn serve(self, context: &HttpContext) -> Result<Reply, Refusal> {
         let Self { mut exchange, announce, client, is_compact } = self;
         let HttpContext { options, router, access, random, .. } = context;
-        let serving = exchange.serve(router, announce);
-        // aria2 1.37, Transmission 3 and rtorrent 0.9 announce only over IPv6 if they can, but connect to IPv4 peers.
-        let (served, mut ipv4) = match announce.peer.family() {
-            Family::V6 if announce.num_want > 0 => join(serving, Box::pin(router.ipv4_peers(&announce, client))).await,
-            _ => (serving.await, Vec::new()),
-        };
-        let served = served?;
-        let kind = exchange.reply_kind(&announce, &served);
-        if served.reply.is_none() {
-            ipv4.clear();
-        }
+        let served = exchange.serve(router, announce).await?;
+        let kind = served.reply_kind();
         let mut reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
-        if !ipv4.is_empty() {
-            share_num_want(announce.num_want.into(), &mut ipv4, &mut reply.peers.compact);
-        }
+        let is_stale = reply.source == Source::Stale;
         reply.counts.completed = reply.counts.completed.max(served.completed);
 
         let intervals = access.emergency().intervals(exchange.received());
@@ -95,16 +85,16 @@ impl HttpAnnounce {
             min_interval: options.min_interval.min(interval),
             external_ip: Some(options.external.public_ip(client)),
             peers: &reply.peers,
-            ipv4_peers: &ipv4,
+            other_peers: &reply.other_peers,
             compact: is_compact,
             tracker_id: served.tracker_id.as_deref(),
             warning: served.warning,
-            stale: reply.stale,
+            stale: is_stale,
         };
         let mut body = Vec::new();
         bencode::write_announce(&mut body, &fields);
         exchange.finish();
-        Ok(Reply { body, is_stale: reply.stale })
+        Ok(Reply { body, is_stale })
     }
 }
 
@@ -121,15 +111,4 @@ pub(super) fn failure(context: &HttpContext, refusal: Refusal) -> Vec<u8> {
 fn retry_in(random: u32) -> RetryIn {
     let jitter = (u64::from(random) * RETRY_SECONDS.len() as u64) >> u32::BITS;
     RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
-}
-
-/// Truncates two compact peer lists to `num_want` peers in total. Each family gets half, plus what the other leaves.
-fn share_num_want(num_want: usize, ipv4: &mut Vec<u8>, ipv6: &mut Vec<u8>) {
-    let ipv4_available = ipv4.len() / Family::V4.stride();
-    let ipv6_available = ipv6.len() / Family::V6.stride();
-    let ipv4_share = ipv4_available.min(num_want / 2);
-    let ipv6_count = ipv6_available.min(num_want - ipv4_share);
-    let ipv4_count = ipv4_available.min(num_want - ipv6_count);
-    ipv6.truncate(ipv6_count * Family::V6.stride());
-    ipv4.truncate(ipv4_count * Family::V4.stride());
 }

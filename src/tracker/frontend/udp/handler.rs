@@ -259,7 +259,9 @@ impl<'a> Handler<'a> {
             peer,
             event: request.event,
             seeder: request.is_seeder(),
+            has_downloaded: request.downloaded != 0,
             num_want: num_want.min(max_peers),
+            takes_both_families: false,
         })
     }
 
@@ -371,7 +373,7 @@ impl Pending {
         match work {
             Work::Announce(announce) => {
                 let served = exchange.serve(&context.router, announce).await.ok()?;
-                let kind = exchange.reply_kind(&announce, &served);
+                let kind = served.reply_kind();
                 let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
                 let intervals = context.access.emergency().intervals(exchange.received());
                 let interval = intervals.choose_traced(kind, rand::random(), &mut exchange.trace);

@@ -15,7 +15,9 @@ use tidings_common::faults;
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, Source, health_check, udp};
-use tidings_swarm::{AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Second};
+use tidings_swarm::{
+    AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
+};
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
@@ -79,10 +81,8 @@ pub struct OwnerState {
     status: Arc<OwnerStatus>,
     partitions: Partitions,
     random: SmallRng,
-    /// Reusable buffer with one random number per announce of a batch.
-    randoms: Vec<u64>,
-    /// Reusable buffer for the peers of a reply.
-    peers: Vec<u8>,
+    /// The peers for the announce that was applied last.
+    reply: Reply,
     /// Reusable buffer for the announces that go to the sink.
     applied: Vec<ExportedAnnounce>,
     /// Deltas buffered for other regions.
@@ -181,6 +181,7 @@ impl OwnerState {
     ) -> Box<Self> {
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
         let mut partitions = Partitions::new(common.hash, common.partitions, peer_ttl, &common.quota);
+        partitions.follow(&common.emergency, common.clock.uptime());
         // An older record may still arrive from another node, or from the event stream.
         if common.replication.is_some() || common.sink.is_some() {
             map_stores!(&mut partitions, |store| store.keep_all_stops());
@@ -198,8 +199,7 @@ impl OwnerState {
             status,
             partitions,
             random: SmallRng::seed_from_u64(seed),
-            randoms: Vec::new(),
-            peers: Vec::new(),
+            reply: Reply::default(),
             applied: Vec::new(),
             cross_region: CrossRegion::default(),
             sweep,
@@ -234,7 +234,7 @@ impl OwnerState {
         if let Some(replication) = &self.common.replication {
             replication.flush_cross_region(&mut self.cross_region, now);
         }
-        self.partitions.set_peer_ttl(self.common.emergency.peer_ttl(now.uptime));
+        self.partitions.follow(&self.common.emergency, now.uptime);
         self.sweep.tick(&mut self.partitions, now);
         let is_filtered = hiding::advance(&mut self.partitions);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
@@ -270,6 +270,8 @@ struct Applied {
     changed: bool,
     /// The limit that kept the peer from being stored.
     refused_by: Option<Limit>,
+    /// The client for which peers were selected. One that has stopped wants none.
+    requester: Option<Requester>,
 }
 
 impl OwnerState {
@@ -287,7 +289,6 @@ impl OwnerState {
         let AnnounceBatch { ref mut requests, ref cached, times, ref forwarded, ref outcomes, .. } = batch;
         self.prefetch(requests);
         self.count_busiest(requests, now);
-        let randoms = std::mem::take(&mut self.randoms);
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
         let mut out = ReplyWriter::new(if by_udp { Some(outbox.as_ref()) } else { None });
         if forwarded.is_some() {
@@ -295,10 +296,9 @@ impl OwnerState {
         }
         let mut pending = PendingAcks::default();
         let intervals = self.common.emergency.intervals(now.uptime);
-        let mut peers = std::mem::take(&mut self.peers);
         let waits_for_replica =
             self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
-        for (at, (request, &random)) in requests.iter_mut().zip(&randoms).enumerate() {
+        for (at, request) in requests.iter_mut().enumerate() {
             let jitter = self.random.next_u32();
             // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
             let is_plain = !request.trace.is_traced() && !waits_for_replica && request.source != Source::Stale;
@@ -306,13 +306,11 @@ impl OwnerState {
                 && let AnnounceReplyTo::Udp(client) = &request.reply_to
                 && let Some(writer) = &mut out.udp
             {
-                let mut refused_by = None;
+                let Applied { counts, refused_by, .. } = self.apply(request, now);
+                let interval = intervals.choose(ReplyKind::of(request.source, self.reply.awaits_seeder), jitter);
                 writer.reply(client.socket, &client.endpoint, |out| {
-                    let head = |counts, out: &mut _| {
-                        let interval = intervals.choose(ReplyKind::of(&request.announce, counts), jitter);
-                        udp::write_announce(out, client.transaction_id, interval, &counts);
-                    };
-                    refused_by = self.apply(request, now, random, out, head).refused_by;
+                    udp::write_announce(out, client.transaction_id, interval, &counts);
+                    out.extend_from_slice(&self.reply.peers);
                 });
                 out.tally.add(&request.announce, request.source);
                 if let Some(limit) = refused_by {
@@ -325,23 +323,22 @@ impl OwnerState {
                 continue;
             }
             let mut request = request.take();
-            peers.clear();
-            let Applied { counts, write, changed, refused_by } =
-                self.apply_traced(&mut request, now, random, &mut peers);
+            let Applied { counts, write, changed, refused_by, .. } = self.apply_traced(&mut request, now);
+            let Reply { ref peers, ref other_peers, awaits_seeder } = self.reply;
             if let Some(limit) = refused_by {
                 warn_unstored(&mut request, limit, times, outcomes);
             }
-            let (counts, peers, from) = match cached.get(at) {
+            let (counts, peers, other_peers, from) = match cached.get(at) {
                 Some(Some(reply)) => {
                     if !health_check::is_probe(&request.announce.info_hash) {
                         outcomes.cached_replies.fetch_add(1, Relaxed);
                     }
-                    (reply.counts, &reply.peers, ReplySource::Cache)
+                    (reply.counts, &reply.peers, &[][..], ReplySource::Cache)
                 }
-                _ => (counts, &peers, ReplySource::Local),
+                _ => (counts, peers, &other_peers[..], ReplySource::Local),
             };
-            let interval = request.choose_interval(intervals, counts, jitter);
-            let answer = ReplyData { counts, peers, interval, write, from };
+            let interval = request.choose_interval(intervals, awaits_seeder, jitter);
+            let answer = ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from };
             let replica = if changed { self.replica_to_wait_for(&request) } else { None };
             match replica {
                 None => {
@@ -360,8 +357,6 @@ impl OwnerState {
                 }),
             }
         }
-        self.randoms = randoms;
-        self.peers = peers;
         if let Some(sink) = &self.common.sink {
             sink.append(&mut self.applied);
         }
@@ -390,11 +385,9 @@ impl OwnerState {
         }
     }
 
-    /// Prefetches the swarms and peers of a whole batch so that cache misses overlap, and draws its random numbers.
-    fn prefetch(&mut self, requests: &[AnnounceRequest]) {
-        self.randoms.clear();
+    /// Prefetches the swarms and peers of a whole batch so that cache misses overlap.
+    fn prefetch(&self, requests: &[AnnounceRequest]) {
         if requests.len() == 1 {
-            self.randoms.push(self.random.next_u64());
             return;
         }
         for request in requests {
@@ -403,53 +396,40 @@ impl OwnerState {
             black_box(self.partitions.has_other_family(request.layout(), &request.key()));
         }
         for request in requests {
-            let random = self.random.next_u64();
-            self.randoms.push(random);
-            with_layout!(request.layout(), F => prefetch_peers::<F>(&self.partitions, request, random));
+            with_layout!(request.layout(), F => prefetch_peers::<F>(&self.partitions, request));
         }
     }
 
     /// [`OwnerState::apply`], with a span if the announce is traced.
-    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now, random: u64, peers: &mut Vec<u8>) -> Applied {
+    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now) -> Applied {
         if let Some(trace) = request.trace.get() {
             trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
         }
-        let applied = self.apply(request, now, random, peers, |_, _| {});
+        let applied = self.apply(request, now);
         if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
                 self.partitions.changes.causes.push(TracedChange { hash: request.hash, context, relayed: false });
             }
-            explain::trace_reply(&self.partitions, request, peers, random, now);
+            if let Some(requester) = applied.requester {
+                let second = Second::new(now.uptime.as_secs());
+                explain::trace_reply(&mut self.partitions, request, requester, &self.reply, second);
+            }
         }
         applied
     }
 
-    /// Applies an announce, calls `head` with the swarm's counts, and appends the peers that `random` selects.
-    fn apply(
-        &mut self,
-        request: &AnnounceRequest,
-        now: Now,
-        random: u64,
-        out: &mut Vec<u8>,
-        head: impl FnOnce(Counts, &mut Vec<u8>),
-    ) -> Applied {
-        with_layout!(request.layout(), F => self.apply_to::<F>(request, now, random, out, head))
+    /// Applies an announce, and leaves the peers for its client in `self.reply`.
+    fn apply(&mut self, request: &AnnounceRequest, now: Now) -> Applied {
+        self.reply.clear();
+        with_layout!(request.layout(), F => self.apply_to::<F>(request, now))
     }
 
-    fn apply_to<F: StoredFamily>(
-        &mut self,
-        request: &AnnounceRequest,
-        now: Now,
-        random: u64,
-        out: &mut Vec<u8>,
-        head: impl FnOnce(Counts, &mut Vec<u8>),
-    ) -> Applied {
+    fn apply_to<F: StoredFamily>(&mut self, request: &AnnounceRequest, now: Now) -> Applied {
         let AnnounceRequest { announce, hash, .. } = request;
         let Some(key) = request.peer_key::<F>() else { return Applied::default() };
         if faults::LOSE_PEERS.is_on() && hash.wrapping_add(announce.peer.port().into()).is_multiple_of(LOST_PEER_RATIO)
         {
-            head(Counts::default(), out);
             return Applied::default();
         }
         let time = self.time_of(request, now);
@@ -466,8 +446,19 @@ impl OwnerState {
         // The only swarm of a torrent has just been counted.
         let has_other_family = self.partitions.has_other_family(F::LAYOUT, &request.key());
         let counts = if has_other_family { self.partitions.counts(&request.key()) } else { outcome.counts };
-        head(counts, out);
-        F::store_mut(&mut self.partitions).select(&outcome, announce.num_want.into(), second, random, out);
+        let role = Role::of(announce);
+        let requester = (role != Role::Stopped).then(|| Requester {
+            peer: announce.peer,
+            client: F::client(&key),
+            role,
+            stage: outcome.stage,
+            want: announce.num_want.into(),
+            random: self.random.next_u64(),
+        });
+        if let Some(requester) = &requester {
+            let both_families = has_other_family && announce.takes_both_families;
+            self.partitions.reply(&request.key(), requester, both_families, second, &mut self.reply);
+        }
         if F::store(&self.partitions).hides_loopback_seeder(&outcome) && !health_check::is_probe(&announce.info_hash) {
             *self.status.loopback_seeder_at.lock() = Some(now.uptime);
         }
@@ -475,7 +466,7 @@ impl OwnerState {
             self.publish(request, record, outcome.counts.completed, now);
         }
         // Several holders may apply a forwarded announce, but only one router answers it.
-        if self.common.sink.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded(_)) {
+        if self.common.sink.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded { .. }) {
             self.applied.push(request.applied(time, outcome.stamp, counts, now));
         }
         let write = match (outcome.stamp, outcome.superseded_by) {
@@ -483,7 +474,8 @@ impl OwnerState {
             (None, Some(time)) => Write::Superseded(time),
             (None, None) => Write::Skipped,
         };
-        Applied { counts, write, changed: changed && self.common.replication.is_some(), refused_by: outcome.refused_by }
+        let changed = changed && self.common.replication.is_some();
+        Applied { counts, write, changed, refused_by: outcome.refused_by, requester }
     }
 
     /// Returns the time that an announce carries, or else a new one. A time too far ahead is replaced, because its
@@ -551,8 +543,8 @@ fn warn_unstored(request: &mut AnnounceRequest, limit: Limit, times: BatchTimes,
     outcomes.warn(&request.describe(times), warning, &mut request.trace);
 }
 
-fn prefetch_peers<F: StoredFamily>(partitions: &Partitions, request: &AnnounceRequest, random: u64) {
+fn prefetch_peers<F: StoredFamily>(partitions: &Partitions, request: &AnnounceRequest) {
     if let Some(key) = request.peer_key::<F>() {
-        F::store(partitions).prefetch_peers(request.hash, &request.announce.info_hash, key, random);
+        F::store(partitions).prefetch_peers(request.hash, &request.announce.info_hash, key);
     }
 }

@@ -1,54 +1,39 @@
 //! Explains the reply to a traced announce in its span.
 
-use tidings_common::clock::Now;
-use tidings_protocol::{Event, Family};
-use tidings_swarm::{Explanation, PeerCount, Requester, Role, Second, Withheld};
+use tidings_swarm::{Explanation, PeerCount, Reply, Requester, Second, Withheld};
 use tidings_telemetry::trace::RequestTrace;
 use tidings_telemetry::trace::names::key;
 
-use super::message::{AnnounceReplyTo, AnnounceRequest};
+use super::message::AnnounceRequest;
 use super::partitions::Partitions;
 use crate::partition::{StoredFamily, with_layout};
 
 /// Bounds the records of each role that are read for one span.
 const SAMPLES: usize = 256;
 
-/// Records what `peers`, the reply that `random` has selected, lacks and why.
+/// Records what the `reply` to `requester` lacks, and why.
 #[cold]
-pub(super) fn trace_reply(partitions: &Partitions, request: &mut AnnounceRequest, peers: &[u8], random: u64, now: Now) {
-    let explained = with_layout!(request.layout(), F => explain::<F>(partitions, request, peers, random, now));
-    if let Some((trace, explanation)) = request.trace.get().zip(explained) {
+pub(super) fn trace_reply(
+    partitions: &mut Partitions,
+    request: &mut AnnounceRequest,
+    requester: Requester,
+    reply: &Reply,
+    now: Second,
+) {
+    let swarm = request.key();
+    let other_family = requester.peer.family().other();
+    let other_peers = reply.other_peers.len() / other_family.stride();
+    let requester = Requester { want: requester.want - other_peers, ..requester };
+    let mut explanation =
+        with_layout!(request.layout(), F => F::store_mut(partitions).explain(&swarm, &requester, now, SAMPLES));
+    let counts =
+        with_layout!(request.layout().other_family(), F => F::store(partitions).counts(swarm.hash, &swarm.info_hash));
+    let peers = (counts.seeders as usize + counts.leechers as usize).saturating_sub(other_peers);
+    // A span does not tell the seeders apart.
+    explanation.withhold(Withheld::OtherFamily, PeerCount { peers, seeders: 0 });
+    if let Some(trace) = request.trace.get() {
         record(trace, &explanation);
     }
-}
-
-/// Returns `None` for a peer that has stopped, and so wants no others.
-fn explain<F: StoredFamily>(
-    partitions: &Partitions,
-    request: &AnnounceRequest,
-    peers: &[u8],
-    random: u64,
-    now: Now,
-) -> Option<Explanation> {
-    let role = Role::of(&request.announce);
-    if role == Role::Stopped {
-        return None;
-    }
-    let is_follow_up = request.announce.event != Event::Started;
-    let want = request.announce.num_want.into();
-    let requester = Requester { key: request.peer_key::<F>()?, role, is_follow_up, want, random };
-    let now = Second::new(now.uptime.as_secs());
-    let mut explanation = F::store(partitions).explain(&request.key(), requester, peers, now, SAMPLES);
-    let other_family = match (F::FAMILY, &request.reply_to) {
-        (Family::V4, _) => Family::V6,
-        (Family::V6, AnnounceReplyTo::Udp(_)) => Family::V4,
-        // It may be an HTTP announce, to which the frontend adds IPv4 peers.
-        (Family::V6, _) => return Some(explanation),
-    };
-    let counts = partitions.peers_in(other_family, &request.key());
-    let seeders = counts.seeders as usize;
-    explanation.withhold(Withheld::OtherFamily, PeerCount { peers: seeders + counts.leechers as usize, seeders });
-    Some(explanation)
 }
 
 fn record(trace: &mut RequestTrace, explanation: &Explanation) {

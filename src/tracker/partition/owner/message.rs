@@ -62,8 +62,13 @@ pub struct AnnounceRequest {
 pub enum AnnounceReplyTo {
     /// A UDP client.
     Udp(UdpClient),
-    /// The router that has forwarded it, on any node; holds the announce's index in that attempt.
-    Forwarded(u16),
+    /// The router that has forwarded it, on any node.
+    Forwarded {
+        /// The announce's position in that attempt.
+        index: u16,
+        /// The protocol version of that node's link.
+        version: u16,
+    },
     /// A task that awaits the reply: an HTTP or proxied UDP request.
     Channel(Caller, oneshot::Sender<RoutedReply>),
     /// Nobody: the announce has been taken out of its batch.
@@ -139,8 +144,8 @@ impl AnnounceRequest {
 
     /// Returns the interval for a UDP client's reply. Other replies get theirs from the frontend, which traces it.
     #[inline]
-    pub(crate) fn choose_interval(&mut self, intervals: AnnounceIntervals, counts: Counts, random: u32) -> u32 {
-        let kind = if self.source == Source::Stale { ReplyKind::Stale } else { ReplyKind::of(&self.announce, counts) };
+    pub(crate) fn choose_interval(&mut self, intervals: AnnounceIntervals, awaits_seeder: bool, random: u32) -> u32 {
+        let kind = ReplyKind::of(self.source, awaits_seeder);
         match self.reply_to {
             AnnounceReplyTo::Udp(_) => intervals.choose_traced(kind, random, &mut self.trace),
             _ => intervals.choose(kind, random),
@@ -152,7 +157,7 @@ impl AnnounceRequest {
         let caller = match &self.reply_to {
             AnnounceReplyTo::Udp(client) => client.endpoint.remote().map(|remote| Caller::udp(remote.ip())),
             AnnounceReplyTo::Channel(caller, _) => Some(*caller),
-            AnnounceReplyTo::Forwarded(_) | AnnounceReplyTo::Answered => None,
+            AnnounceReplyTo::Forwarded { .. } | AnnounceReplyTo::Answered => None,
         };
         Request { action: Action::Announce, caller, announce: Some(self.announce), times }
     }
@@ -193,7 +198,7 @@ impl AnnounceRequest {
                 // The task may have timed out, and has then recorded that.
                 let _ = waiting.send(RoutedReply { reply: Err(reason), trace: self.trace });
             }
-            AnnounceReplyTo::Forwarded(_) | AnnounceReplyTo::Answered => {
+            AnnounceReplyTo::Forwarded { .. } | AnnounceReplyTo::Answered => {
                 if let Some(trace) = self.trace.get() {
                     trace.fail(ErrorType::Request(reason));
                 }

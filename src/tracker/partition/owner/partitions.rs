@@ -3,13 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidings_common::clock::Now;
-use tidings_protocol::{Counts, Family, InfoHash};
+use tidings_common::clock::{Now, Uptime};
+use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{
-    Busiest, ClockAhead, FoundPeer, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, PeersOf, Quota, Sampler,
-    SearchCursor, Second, Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
+    Busiest, ClockAhead, FoundPeer, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, PeersOf, Quota, Reply, Requester,
+    Sampler, SearchCursor, Second, Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
 };
 
+use crate::access::Emergency;
 use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
 use crate::partition::unconfirmed::Unconfirmed;
@@ -56,9 +57,29 @@ impl Partitions {
         }
     }
 
-    /// Sets the peer TTL in seconds.
-    pub(crate) fn set_peer_ttl(&mut self, peer_ttl: u16) {
-        map_stores!(self, |store| store.set_ttl(peer_ttl));
+    /// Sets the peer TTL and the intervals that are in effect at `uptime`.
+    pub(crate) fn follow(&mut self, emergency: &Emergency, uptime: Uptime) {
+        map_stores!(self, |store| store.set_ttl(emergency.peer_ttl(uptime)));
+        map_stores!(self, |store| store.set_intervals(emergency.peer_intervals(uptime)));
+    }
+
+    /// Fills an empty `reply` for `requester`, from one address family or from `both_families`.
+    #[inline]
+    pub(super) fn reply(
+        &mut self,
+        key: &SwarmKey,
+        requester: &Requester,
+        both_families: bool,
+        now: Second,
+        reply: &mut Reply,
+    ) {
+        let Self { v4, v6, user_v4, user_v6, .. } = self;
+        match Layout::new(requester.peer.family(), requester.client.is_some()) {
+            Layout::V4 => v4.reply(both_families.then_some(v6), key, requester, now, reply),
+            Layout::V6 => v6.reply(both_families.then_some(v4), key, requester, now, reply),
+            Layout::UserV4 => user_v4.reply(both_families.then_some(user_v6), key, requester, now, reply),
+            Layout::UserV6 => user_v6.reply(both_families.then_some(user_v4), key, requester, now, reply),
+        }
     }
 
     /// Queues a record for this region's replicas and, unless it was `relayed` from another region, for the other
@@ -135,16 +156,5 @@ impl Partitions {
     #[inline]
     pub(super) fn has_other_family(&self, layout: Layout, key: &SwarmKey) -> bool {
         with_layout!(layout.other_family(), F => F::store(self).contains(key))
-    }
-
-    /// Counts the peers of one address family, to explain a selection.
-    pub(super) fn peers_in(&self, family: Family, key: &SwarmKey) -> Counts {
-        let SwarmKey { hash, info_hash } = key;
-        let (mut counts, of_users) = match family {
-            Family::V4 => (self.v4.counts(*hash, info_hash), self.user_v4.counts(*hash, info_hash)),
-            Family::V6 => (self.v6.counts(*hash, info_hash), self.user_v6.counts(*hash, info_hash)),
-        };
-        counts.add(&of_users);
-        counts
     }
 }

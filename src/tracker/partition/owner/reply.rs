@@ -31,6 +31,10 @@ pub struct ReplyData<'a> {
     pub counts: Counts,
     /// Peers in the compact form of the announce's family.
     pub peers: &'a [u8],
+    /// The same in the other family.
+    pub other_peers: &'a [u8],
+    /// The client should announce again soon, because it gets no live seeder.
+    pub awaits_seeder: bool,
     /// The interval for UDP clients, in seconds, jitter included.
     pub interval: u32,
     /// For the router that has forwarded the announce.
@@ -104,7 +108,8 @@ impl AnnounceRequest {
         let Self { announce, source, reply_to, mut trace, .. } = self;
         let family = announce.peer.family();
         if let Some(trace) = trace.get() {
-            trace.answered(answer.peers.len() / family.stride(), answer.from);
+            let other_peers = answer.other_peers.len() / family.other().stride();
+            trace.answered(answer.peers.len() / family.stride() + other_peers, answer.from);
             if source != Source::Owner {
                 trace.answered_by_other_holder();
             }
@@ -123,15 +128,17 @@ impl AnnounceRequest {
                     writer.traced(trace);
                 }
             }
-            AnnounceReplyTo::Forwarded(index) => {
-                let ReplyData { counts, peers, write, .. } = *answer;
-                announces::push_reply(&mut out.part, &announces::RoutedReply { index, write, counts, peers });
+            AnnounceReplyTo::Forwarded { index, version } => {
+                let ReplyData { counts, peers, other_peers, awaits_seeder, write, .. } = *answer;
+                let reply = announces::RoutedReply { index, write, counts, peers, other_peers, awaits_seeder };
+                announces::push_reply(&mut out.part, &reply, version);
                 out.part_traces.extend(trace.take());
             }
             AnnounceReplyTo::Channel(_, waiting) => {
                 let peers = PeerList { family, compact: answer.peers.to_vec() };
-                let stale = source == Source::Stale;
-                let reply = AnnounceReply { counts: answer.counts, peers, source, stale };
+                let ReplyData { counts, awaits_seeder, .. } = *answer;
+                let other_peers = answer.other_peers.to_vec();
+                let reply = AnnounceReply { counts, peers, other_peers, awaits_seeder, source };
                 if let Err(mut unwanted) = waiting.send(RoutedReply { reply: Ok(reply), trace })
                     && let Some(mut trace) = unwanted.trace.take()
                 {
@@ -206,29 +213,29 @@ pub(crate) struct PendingReplies {
     context: ReplyContext,
     requests: Vec<AnnounceRequest>,
     replies: Vec<StoredReply>,
-    /// Concatenated peer lists of all replies.
-    peers: Vec<u8>,
 }
 
 struct StoredReply {
     counts: Counts,
+    peers: Vec<u8>,
+    other_peers: Vec<u8>,
+    awaits_seeder: bool,
     interval: u32,
     write: Write,
     from: ReplySource,
-    /// End offset of this reply's peer list.
-    end: usize,
 }
 
 impl PendingReplies {
     fn new(context: ReplyContext) -> Self {
-        Self { context, requests: Vec::new(), replies: Vec::new(), peers: Vec::new() }
+        Self { context, requests: Vec::new(), replies: Vec::new() }
     }
 
     fn push(&mut self, request: AnnounceRequest, answer: &ReplyData<'_>) {
         self.requests.push(request);
-        self.peers.extend_from_slice(answer.peers);
-        let ReplyData { counts, interval, write, from, .. } = *answer;
-        self.replies.push(StoredReply { counts, interval, write, from, end: self.peers.len() });
+        let ReplyData { counts, awaits_seeder, interval, write, from, .. } = *answer;
+        let peers = answer.peers.to_vec();
+        let other_peers = answer.other_peers.to_vec();
+        self.replies.push(StoredReply { counts, peers, other_peers, awaits_seeder, interval, write, from });
     }
 
     /// Sends the replies, whether or not another node has their changes.
@@ -237,7 +244,7 @@ impl PendingReplies {
         if let ConfirmedBy::StandIn(node) = confirmed {
             self.context.replica = Some(node);
         }
-        let Self { context, requests, replies, peers } = self;
+        let Self { context, requests, replies } = self;
         let ReplyContext { outbox, outcomes, times, began, replica, remote } = context;
         if !replicated {
             outcomes.unreplicated.fetch_add(requests.len() as u64, Relaxed);
@@ -252,8 +259,8 @@ impl PendingReplies {
         };
         let error = if replicated { None } else { Some(ErrorType::NotAcknowledged) };
         let mut out = ReplyWriter::new(Some(&outbox));
-        let mut start = 0;
-        for (mut request, StoredReply { counts, interval, write, from, end }) in requests.into_iter().zip(replies) {
+        for (mut request, reply) in requests.into_iter().zip(replies) {
+            let StoredReply { counts, ref peers, ref other_peers, awaits_seeder, interval, write, from } = reply;
             if let Some(sampling) = sampling
                 && !request.trace.is_traced()
                 && let Some(trace) = request.trace(sampling, times, &outcomes)
@@ -269,9 +276,8 @@ impl PendingReplies {
                     error,
                 });
             }
-            let answer = ReplyData { counts, peers: &peers[start..end], interval, write, from };
+            let answer = ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from };
             request.answer(&answer, &mut out);
-            start = end;
         }
         out.finish(remote.as_deref(), times, &outcomes);
     }

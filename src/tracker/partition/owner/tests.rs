@@ -90,7 +90,15 @@ impl TestOwner {
     async fn announce_at(&self, number: u32, event: Event, time: Option<HlcTime>) -> (u32, Vec<PeerAddr>) {
         let info_hash = info_hash(1);
         let peer = PeerAddr::new((0x0a00_0000 + number).to_be_bytes().into(), 80);
-        let announce = Announce { info_hash, peer, event, seeder: false, num_want: 50 };
+        let announce = Announce {
+            info_hash,
+            peer,
+            event,
+            seeder: false,
+            num_want: 50,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         let (reply, receiver) = oneshot::channel();
         let hash = self.hash.info_hash(&info_hash);
         let reply_to = AnnounceReplyTo::Channel(Caller::udp(peer.ip()), reply);

@@ -284,7 +284,7 @@ impl<F: StoredFamily> Entries<F> {
             }
             for Entry { key, records, .. } in entries {
                 if let [record] = &self.records[records.clone()] {
-                    store.prefetch_peers(key.hash, &key.info_hash, record.key, 0);
+                    store.prefetch_peers(key.hash, &key.info_hash, record.key);
                 }
             }
             let mut merger = Merger::new(partitions, now, 0);

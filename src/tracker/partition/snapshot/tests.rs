@@ -53,8 +53,15 @@ impl Tracker {
         } else {
             peer.to_be_bytes().into()
         };
-        let announce =
-            Announce { info_hash: info_hash(swarm), peer: PeerAddr::new(ip, 80), event, seeder, num_want: 0 };
+        let announce = Announce {
+            info_hash: info_hash(swarm),
+            peer: PeerAddr::new(ip, 80),
+            event,
+            seeder,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        };
         self.announces += 1;
         let time = HlcTime::from_millis(self.now.wall_millis + self.announces % 1_000);
         let hash = self.hash.info_hash(&announce.info_hash);

@@ -1,5 +1,6 @@
 //! Node `a` forwards to the holders `b` and `c`, which reply when the test tells them to.
 
+use tidings_cluster::link::VERSIONS;
 use tidings_cluster::link::{Health, Link, ReplyTo};
 use tidings_cluster::rpc::announces::{RoutedReply, Write};
 use tidings_protocol::AnnounceReply;
@@ -77,7 +78,11 @@ const SOON: Duration = Duration::from_millis(5);
 fn answer(reply: &ReplyTo<TrackerReply>, seeders: u32, write: Write) {
     let mut bytes = Vec::new();
     let counts = Counts { seeders, ..Counts::default() };
-    announces::push_reply(&mut bytes, &RoutedReply { index: 0, write, counts, peers: &[] });
+    announces::push_reply(
+        &mut bytes,
+        &RoutedReply { index: 0, write, counts, peers: &[], other_peers: &[], awaits_seeder: false },
+        VERSIONS[1],
+    );
     reply.send(&TrackerReply::Announces(bytes.into()), true);
 }
 

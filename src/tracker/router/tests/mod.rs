@@ -126,7 +126,15 @@ fn router(routes: Routes) -> Router {
 
 fn announce() -> Announce {
     let peer = PeerAddr::new([10, 0, 0, 1].into(), 80);
-    Announce { info_hash: InfoHash([7; 20]), peer, event: Event::None, seeder: false, num_want: 50 }
+    Announce {
+        info_hash: InfoHash([7; 20]),
+        peer,
+        event: Event::None,
+        seeder: false,
+        num_want: 50,
+        has_downloaded: false,
+        takes_both_families: false,
+    }
 }
 
 /// Routes an announce, replaces the routes, and then dispatches it.
@@ -249,7 +257,11 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let mut packed = Vec::new();
     // The last one has waited through a long pause.
     for time in [time, time, time, time.minus(3_600_000)] {
-        announces::push_announce(&mut packed, &Forwarded { announce: announce(), time, user: None, may_lag: false });
+        announces::push_announce(
+            &mut packed,
+            &Forwarded { announce: announce(), time, user: None, may_lag: false },
+            tidings_cluster::link::VERSIONS[1],
+        );
     }
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();

@@ -1,0 +1,73 @@
+//! The peers of a reply, from the stores of one or both address families.
+
+use super::Store;
+use crate::SwarmKey;
+use crate::record::{AddressFamily, Second};
+use crate::reply::{Requester, Selection, Viewpoint};
+
+/// The peers of a reply in compact form (BEP 23, BEP 7), and what follows from them.
+#[derive(Clone, Debug, Default)]
+pub struct Reply {
+    /// In the family of the announce.
+    pub peers: Vec<u8>,
+    /// In the other family.
+    pub other_peers: Vec<u8>,
+    /// See [`Requester::awaits_seeder`].
+    pub awaits_seeder: bool,
+}
+
+impl Reply {
+    /// Empties the reply, and keeps its memory.
+    pub fn clear(&mut self) {
+        self.peers.clear();
+        self.other_peers.clear();
+        self.awaits_seeder = false;
+    }
+}
+
+impl<F: AddressFamily> Store<F> {
+    /// Fills an empty `reply` for a client of this family. `other` is the store of the other family, if the reply can
+    /// carry both.
+    pub fn reply<G: AddressFamily>(
+        &mut self,
+        other: Option<&mut Store<G>>,
+        swarm: &SwarmKey,
+        requester: &Requester,
+        now: Second,
+        reply: &mut Reply,
+    ) {
+        let mut own = self.select(swarm, requester, now, &mut reply.peers);
+        let mut foreign = Selection::default();
+        if let Some(other) = other {
+            let want = requester.places_for_other_family(own);
+            foreign = other.select(swarm, &Requester { want, ..*requester }, now, &mut reply.other_peers);
+            // Once the client is served, overdue peers of the other family take no place from live ones of its own.
+            let want = foreign.live.max(requester.want - own.live);
+            if own.is_served && want < foreign.peers {
+                foreign = other.select(swarm, &Requester { want, ..*requester }, now, &mut reply.other_peers);
+            }
+            let want = requester.want - reply.other_peers.len() / G::FAMILY.stride();
+            if want < reply.peers.len() / F::FAMILY.stride() {
+                own = self.select(swarm, &Requester { want, ..*requester }, now, &mut reply.peers);
+            }
+        }
+        let is_served = own.is_served || (foreign.is_served && requester.is_likely_dual_stack());
+        reply.awaits_seeder = requester.awaits_seeder(is_served);
+    }
+
+    /// Sets `out` to the peers of this family for `requester`. Equal arguments select the same ones from the same swarm.
+    pub(super) fn select(
+        &mut self,
+        swarm: &SwarmKey,
+        requester: &Requester,
+        now: Second,
+        out: &mut Vec<u8>,
+    ) -> Selection {
+        out.clear();
+        let Some(at) = self.find(swarm.hash, &swarm.info_hash).filter(|_| requester.want > 0) else {
+            return Selection::default();
+        };
+        let view = Viewpoint::new(requester, self.quota.local_networks(), now, self.ttl, self.intervals);
+        self.selector.select(&self.swarms[at].peers, &view, out)
+    }
+}
