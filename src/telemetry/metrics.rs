@@ -218,7 +218,7 @@ pub const MEMBERS: Metric = gauge(
 pub const NODE_ALIVE: Metric = gauge(
     "tidings_cluster_node_alive",
     &["node"],
-    "1 if gossip reports a remote node as alive. The series is removed 15 minutes after the node goes down.",
+    "1 if gossip reports a remote node as alive. The series is removed once the node has been down for the peer TTL.",
 );
 pub const NODE_LEAVING: Metric = gauge(
     "tidings_cluster_node_leaving",

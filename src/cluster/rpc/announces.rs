@@ -3,7 +3,7 @@
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
 //! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 the receiver may lag · event in the next three bits · 128 needs follow
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 always set · event in the next three bits · 128 needs follow
 //! needs    = 1 has downloaded · 2 takes both families                                      since version 3
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
@@ -21,6 +21,7 @@ use tidings_swarm::{AddressFamily, HlcTime, Stamp, V4, V6};
 const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 const USER: u8 = 4;
+/// Makes a node of version 1 or 2 count the `completed` of a peer that it does not know, as later ones always do.
 const MAY_LAG: u8 = 8;
 const NEEDS: u8 = 128;
 const HAS_DOWNLOADED: u8 = 1;
@@ -43,8 +44,6 @@ pub struct Forwarded {
     pub time: HlcTime,
     /// Set in private mode.
     pub user: Option<UserClient>,
-    /// Another holder may have the peer's earlier announces, and may not have replicated them yet.
-    pub may_lag: bool,
 }
 
 /// What an announce has done to the record of its peer.
@@ -76,7 +75,7 @@ pub struct Malformed;
 
 /// Appends an announce for a link with the protocol `version`.
 pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded, version: u16) {
-    let Forwarded { announce, time, user, may_lag } = forwarded;
+    let Forwarded { announce, time, user } = forwarded;
     let event = match announce.event {
         Event::None => 0,
         Event::Completed => 1,
@@ -87,7 +86,7 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded, version: u16) {
     let key_v4 = V4::key(announce.peer);
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
     let has_needs = version >= NEEDS_VERSION;
-    out.push(peer_flags | flag(*may_lag, MAY_LAG) | event << 4 | flag(has_needs, NEEDS));
+    out.push(peer_flags | MAY_LAG | event << 4 | flag(has_needs, NEEDS));
     if has_needs {
         out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
     }
@@ -144,7 +143,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
             num_want,
             takes_both_families: needs & BOTH_FAMILIES != 0,
         };
-        announces.push(Forwarded { announce, time, user, may_lag: flags & MAY_LAG != 0 });
+        announces.push(Forwarded { announce, time, user });
     }
     Ok(announces)
 }
@@ -266,10 +265,10 @@ mod tests {
 
         #[test]
         fn announces_round_trip(
-            list in prop::collection::vec((some_announce(), any::<(u64, Option<[u8; 8]>, bool)>()), 0..40),
+            list in prop::collection::vec((some_announce(), any::<(u64, Option<[u8; 8]>)>()), 0..40),
         ) {
-            let forwarded = |(announce, (time, user, may_lag)): (_, (_, Option<_>, _))| {
-                Forwarded { announce, time: HlcTime::from_bits(time), user: user.map(UserClient::from_bytes), may_lag }
+            let forwarded = |(announce, (time, user)): (_, (_, Option<_>))| {
+                Forwarded { announce, time: HlcTime::from_bits(time), user: user.map(UserClient::from_bytes) }
             };
             let list: Vec<_> = list.into_iter().map(forwarded).collect();
             let mut bytes = Vec::new();
@@ -310,14 +309,15 @@ mod tests {
             num_want: 50,
             takes_both_families: false,
         };
-        let plain = Forwarded { announce, time: HlcTime::from_bits(0x0102_0304_0506_0708), user: None, may_lag: false };
+        let plain = Forwarded { announce, time: HlcTime::from_bits(0x0102_0304_0506_0708), user: None };
         let v6_peer = PeerAddr::new("2001:db8::1".parse().unwrap(), 0x1a2b);
         let mut list = vec![
             plain,
             Forwarded { announce: Announce { peer: v6_peer, ..announce }, ..plain },
             Forwarded { announce: Announce { seeder: true, ..announce }, ..plain },
             Forwarded { user: Some(UserClient::from_bytes([1, 2, 3, 4, 5, 6, 7, 8])), ..plain },
-            Forwarded { may_lag: true, ..plain },
+            // In the samples of versions 1 and 2, only this one has `MAY_LAG`.
+            plain,
         ];
         for event in [Event::Completed, Event::Started, Event::Stopped, Event::Paused] {
             list.push(Forwarded { announce: Announce { event, ..announce }, ..plain });
@@ -336,7 +336,9 @@ mod tests {
         for sample in rpc_format().samples("announces.bin") {
             let list = if sample.version < 3 { &list[..without_needs] } else { &list };
             assert_eq!(announces(&sample.bytes).unwrap(), list);
-            assert_eq!(encode(list, sample.version as u16), sample.bytes);
+            let encoded = encode(list, sample.version as u16);
+            assert_eq!(encoded.len(), sample.bytes.len());
+            assert!(encoded.into_iter().zip(sample.bytes).all(|(new, old)| new == old || new == old | MAY_LAG));
         }
         assert_eq!(encode(&[plain], 2).len(), MIN_ANNOUNCE_BYTES);
     }

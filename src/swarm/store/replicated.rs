@@ -69,8 +69,8 @@ impl<F: AddressFamily> Store<F> {
         }
     }
 
-    /// Counts the `completed` of a peer of which this copy had no record. For a holder that takes turns with a slow
-    /// one, which may not have sent that record yet.
+    /// Counts the `completed` of a peer of which this copy had no record. For a node of a cluster, where another
+    /// node may have that record and be slow or cut off.
     ///
     /// Call it right after [`Store::announce`]. It updates `outcome`.
     pub fn trust_completion(&mut self, hash: u64, info_hash: InfoHash, outcome: &mut AppliedAnnounce<F>) {

@@ -108,8 +108,7 @@ impl Attempt {
         self.sent = cluster.clock.uptime();
         let Target::Remote(node) = holder else {
             let mut announces = Vec::with_capacity(tickets.len());
-            let was_bypassed = false;
-            let spans = self.enter(tickets, cluster.id.clone(), was_bypassed, |forwarded| announces.push(forwarded));
+            let spans = self.enter(tickets, cluster.id.clone(), |forwarded| announces.push(forwarded));
             router.apply_forwarded(announces, &spans, VERSIONS[1], move |part, last| self.reply(part, last));
             return;
         };
@@ -124,7 +123,7 @@ impl Attempt {
         let is_retry = self.kind == Kind::Retry;
         cluster.count_forwarded(routes, node, tickets.len(), is_retry);
         let mut packed = Vec::with_capacity(tickets.len() * (MIN_ANNOUNCE_BYTES + 1));
-        let spans = self.enter(tickets, link.target().id.clone(), link.was_behind(), |forwarded| {
+        let spans = self.enter(tickets, link.target().id.clone(), |forwarded| {
             announces::push_announce(&mut packed, &forwarded, link.version())
         });
         let request = TrackerRequest::Announces(packed.into());
@@ -136,7 +135,6 @@ impl Attempt {
         &mut self,
         tickets: Vec<Ticket>,
         holder: NodeId,
-        was_bypassed: bool,
         mut add: impl FnMut(Forwarded),
     ) -> Vec<(u16, TraceContext)> {
         let mut spans = Vec::new();
@@ -146,8 +144,7 @@ impl Attempt {
             let slot = &mut slots[ticket.slot];
             let Some(request) = &mut slot.request else { continue };
             let user = request.user.as_ref().map(|user| user.client);
-            let may_lag = was_bypassed || !self.tried.is_empty() || ticket.source == Source::Replica;
-            add(Forwarded { announce: request.announce, time: slot.time, user, may_lag });
+            add(Forwarded { announce: request.announce, time: slot.time, user });
             let mut span = None;
             if let Some(trace) = request.trace.get() {
                 let call = trace.begin_call(span::CALL_ANNOUNCES, holder.to_string());

@@ -132,7 +132,7 @@ impl Router {
         let mut traces = OpenTraces::start(cluster, spans);
         let routes = cluster.routes.load();
         let requests = announces.into_iter().enumerate().filter_map(|(index, forwarded)| {
-            let Forwarded { announce, time, user, may_lag } = forwarded;
+            let Forwarded { announce, time, user } = forwarded;
             let index = index as u16;
             let hash = self.owners.hash(&announce.info_hash);
             let mut trace = traces.take(index);
@@ -149,7 +149,7 @@ impl Router {
             Some(AnnounceRequest {
                 announce,
                 hash,
-                source: if may_lag { Source::Replica } else { Source::Owner },
+                source: Source::Owner,
                 time: Some(time),
                 reply_to: AnnounceReplyTo::Forwarded { index, version },
                 trace,

@@ -1,6 +1,6 @@
 //! The table of the nodes that the cluster expects to be running.
 //!
-//! Gossip forgets a dead node after 15 minutes, and a restart forgets it at once. This table keeps it missed until it
+//! Gossip forgets a dead node after the peer TTL, and a restart forgets it at once. This table keeps it missed until it
 //! returns, leaves or is removed.
 
 use std::sync::Arc;

@@ -27,7 +27,7 @@ const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
 
 pub(super) const FACTS_DIGEST: &str = "facts";
 
-/// Time for which a dead node is listed and contacted.
+/// Time for which a dead node is listed and contacted, at least.
 const RETENTION: Duration = Duration::from_mins(15);
 
 /// A running chitchat instance.
@@ -158,6 +158,15 @@ impl DeadNodes {
         for live in others.filter(|node| node.alive) {
             self.nodes.remove(&live.start.id);
         }
-        self.nodes.retain(|_, node| now.duration_since(node.since) < RETENTION);
+        self.nodes.retain(|_, node| now.duration_since(node.since) < node.retention());
+    }
+}
+
+impl DeadNode {
+    /// Deltas are queued only for listed nodes, and no comparison can add up the downloads that two sides of a cut have
+    /// counted. A holder that may return therefore stays listed for as long as its deltas are valid.
+    fn retention(&self) -> Duration {
+        let holder = self.observation.advertised.as_ref().ok().filter(|state| !state.leaving && state.me.weight > 0);
+        RETENTION.max(Duration::from_secs(holder.map_or(0, |state| state.me.peer_ttl.into())))
     }
 }

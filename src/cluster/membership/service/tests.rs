@@ -207,16 +207,18 @@ async fn restarts_leave_no_generations_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dead_node_is_listed_and_contacted_for_15_minutes() {
+async fn dead_node_is_listed_and_contacted_for_the_peer_ttl() {
     let network = memory();
     let first = config("n1", None, 500);
     let mut second = config("n2", Some(first.advertise), 500);
+    let ttl = Duration::from_secs(second.me.peer_ttl.into());
+    assert!(ttl > Duration::from_mins(20));
     let node = start(&first, network.clone()).await;
     for _ in 0..2 {
         let other = start(&second, network.clone()).await;
         until(5, "both are alive", || alive(&node).len() == 2).await;
         other.stop().await;
-        sleep(Duration::from_mins(14)).await;
+        sleep(ttl - Duration::from_mins(1)).await;
         assert_eq!(node.status().dead, 1);
         second.seeds.clear();
         second.me.incarnation += 1;

@@ -167,8 +167,7 @@ impl Topology {
         changes
     }
 
-    /// Returns the gossip members, plus nodes with a recently working link that gossip removed after 15 minutes of
-    /// silence.
+    /// Returns the gossip members, plus nodes with a recently working link that gossip removed after a long silence.
     ///
     /// Rejected members are not retained. Only certificate and clock need checking, since a running node's cluster
     /// settings never change.

@@ -435,7 +435,8 @@ impl OwnerState {
         let time = self.time_of(request, now);
         let second = Second::new(now.uptime.as_secs());
         let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
-        if announce.event == Event::Completed && request.source == Source::Replica {
+        // In a cluster, the start of the download may have reached only a node that is slow or cut off.
+        if announce.event == Event::Completed && self.common.replication.is_some() {
             F::store_mut(&mut self.partitions).trust_completion(*hash, announce.info_hash, &mut outcome);
         }
         if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {

@@ -92,7 +92,7 @@ async fn overdue_announce_is_hedged_and_later_ones_bypass_the_node() {
     let client = it.announce();
     let (first, late) = it.b.announce().await;
     let (second, reply) = it.c.announce().await;
-    assert_eq!(second, Forwarded { may_lag: true, ..first });
+    assert_eq!(second, first);
     answer(&reply, 2, Write::Skipped);
     let reply = client.await.unwrap();
     assert_eq!((reply.counts.seeders, reply.source), (2, Source::Replica));

@@ -259,7 +259,7 @@ async fn forwarded_announces_count_as_shed_or_served() {
     for time in [time, time, time, time.minus(3_600_000)] {
         announces::push_announce(
             &mut packed,
-            &Forwarded { announce: announce(), time, user: None, may_lag: false },
+            &Forwarded { announce: announce(), time, user: None },
             tidings_cluster::link::VERSIONS[1],
         );
     }
