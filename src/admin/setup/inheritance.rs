@@ -7,12 +7,15 @@ use toml::Value;
 
 use super::rules::{Rule, Scope};
 
+/// Settings that restrict whom a host serves. Overwriting the choice of its operator could open it to anyone.
+const RESTRICTIONS: [&str; 2] = ["acl.mode", "private.enabled"];
+
 /// The changes that make a host behave like its cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Inheritance {
     /// Settings to write, as `section.key=value`.
     pub assignments: Vec<String>,
-    /// What cannot be copied, as sentences for the operator.
+    /// What is not copied, as sentences for the operator.
     pub advice: Vec<String>,
 }
 
@@ -28,15 +31,25 @@ impl Inheritance {
         let mut inheritance = Self::default();
         let entries = host.entries();
         let defaults = Settings::default().entries();
+        let mode = &entries["acl.mode"];
+        let keeps_own_mode = *mode != defaults["acl.mode"] && !offer.contains(&format!("acl.mode={mode}"));
         for assignment in offer {
             let Some((name, text)) = assignment.split_once('=') else { continue };
             let (Ok(theirs), Some(ours)) = (text.parse::<Value>(), entries.get(name)) else { continue };
+            let is_own = *ours != defaults[name];
             match Rule::of(name) {
                 _ if theirs == *ours => {}
+                // The mode says whether this file allows or denies.
+                _ if keeps_own_mode && name == "acl.torrents_file" => {}
+                Rule::Value(Scope::Cluster) if is_own && RESTRICTIONS.contains(&name) => {
+                    let advice =
+                        format!("This host keeps {name}={ours}, although the cluster has {theirs}. Make them equal.");
+                    inheritance.advice.push(advice);
+                }
                 Rule::Value(Scope::Cluster) => inheritance.assignments.push(assignment.clone()),
                 Rule::Value(Scope::Limit { .. }) | Rule::Exempt => {}
                 // The operator has chosen this host's own value.
-                _ if *ours != defaults[name] => {}
+                _ if is_own => {}
                 Rule::Value(Scope::Custom) => inheritance.assignments.push(assignment.clone()),
                 Rule::Listener if suits_any_host(&theirs) => inheritance.assignments.push(assignment.clone()),
                 // By default, the node would serve what the list forbids, or networks that the issuer does not.
@@ -51,6 +64,14 @@ impl Inheritance {
             }
         }
         inheritance
+    }
+
+    /// Returns a sentence for each copied setting that differs between the host's settings `before` and `after`.
+    pub fn overwritten(&self, before: &Settings, after: &Settings) -> Vec<String> {
+        let names = self.assignments.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0));
+        let values = names.filter_map(|name| Some((name, before.get(name)?, after.get(name)?)));
+        let changed = values.filter(|(_, old, new)| old != new);
+        changed.map(|(name, old, new)| format!("Changed {name} from {old} to the cluster's {new}.")).collect()
     }
 }
 
@@ -76,6 +97,23 @@ mod tests {
         assert_eq!(inherit("node.id=a limits.max_peers=5000", "announce.threads=1"), Inheritance::default());
         let copied = inherit("announce.interval=10m announce.udp_listen=[]", "announce.full_scrape=true").assignments;
         assert_eq!(copied, ["announce.full_scrape=false", "announce.interval=\"10m\"", "announce.udp_listen=[]"]);
+    }
+
+    #[test]
+    fn never_opens_a_host() {
+        let Inheritance { assignments, advice } = inherit("", "acl.mode=allow");
+        assert_eq!(assignments, [""; 0]);
+        assert!(matches!(&advice[..], [advice] if advice.contains("keeps acl.mode=\"allow\"")), "{advice:?}");
+        assert_eq!(inherit("acl.mode=deny acl.torrents_file=denied", "acl.mode=allow").assignments, [""; 0]);
+        assert_eq!(inherit("acl.mode=allow", "").assignments, ["acl.mode=\"allow\""]);
+    }
+
+    #[test]
+    fn names_what_it_overwrites() {
+        let [issuer, host] = ["announce.interval=10m", "announce.interval=20m"]
+            .map(|flag| tidings_config::load(None, [], &[flag.into()]).unwrap());
+        let sentences = Inheritance::new(&Inheritance::offer(&issuer), &host).overwritten(&host, &issuer);
+        assert_eq!(sentences, ["Changed announce.interval from \"20m\" to the cluster's \"10m\"."]);
     }
 
     #[test]

@@ -417,7 +417,7 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         }
     };
     let inheritance = Inheritance::new(&enrollment.settings, &draft.settings);
-    assignments.extend(inheritance.assignments);
+    assignments.extend(inheritance.assignments.clone());
     assignments.push(assignment("cluster.seeds", enrollment.seeds));
     let host = node.advertise_host(Some(local_ip))?;
     let setup = node.setup(file, &host, assignments)?;
@@ -431,7 +431,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
     let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };
-    let advice: String = inheritance.advice.iter().flat_map(|line| [line, "\n"]).collect();
+    let overwritten = inheritance.overwritten(&draft.settings, &setup.settings);
+    let advice: String = overwritten.iter().chain(&inheritance.advice).flat_map(|line| [line, "\n"]).collect();
     Ok(format!("{}{nat_hint}{advice}{START_HINT}\n", setup.summary()))
 }
 
