@@ -89,6 +89,9 @@ pub struct AclSummary {
     pub name: AclName,
     /// Number of entries.
     pub entries: usize,
+    /// Number of entries that were removed since the last replacement. The list remembers them until the next one.
+    #[serde(default)]
+    pub removed: usize,
     /// Number of changes stored on this node. Automatic compaction reduces it.
     pub changes: usize,
 }

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Maximum number of info hashes in `GET /api/v1/counts/{info_hashes}`.
+pub const MAX_COUNTED_TORRENTS: usize = 100;
+
 /// Response of `GET /api/v1/swarms`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct SwarmsReport {

@@ -1,5 +1,6 @@
 //! `tidings acl`: shows and edits the cluster-wide access control lists.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,19 +8,23 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
-use tidings_api::{AclAction, AclName, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, NodeReport};
-use tidings_protocol::{InfoHash, Torrent};
+
+use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE, NodeReport};
+use tidings_common::text::printable;
+use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, utc};
 use tidings_tracker::access::{read_list, read_networks, read_torrents, without_comment};
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
 use tidings_tracker::tables::acl::normalize_entry;
-use walkdir::WalkDir;
 
 use super::admin::{AdminArgs, Note};
+use super::torrent_folder::{TorrentFolder, check_readable, is_torrent_file};
 
 /// Longer than the default, because a replacement can rebuild a list of millions of entries.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A list remembers removed entries until it is rewritten, which an import does once they exceed this fraction of it.
+const REWRITE_DIVISOR: usize = 8;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -65,6 +70,7 @@ enum Action {
     ///
     /// The file has one entry per line and may be gzipped; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
     /// Torrents may also be given as a torrent file, a magnet link, or a folder, which is searched for *.torrent files.
+    /// If a torrent file in a folder cannot be read, the others are added, nothing is removed, and the exit code is 3.
     /// An interrupted import is safe to repeat.
     Import(Import),
 }
@@ -83,7 +89,7 @@ struct EditArgs {
 struct Import {
     list: AclName,
     file: PathBuf,
-    /// Remove all entries that are not in the file, and clear the list's history
+    /// Remove all entries that are not in the file
     #[arg(long)]
     replace: bool,
     /// Empty the list if the file has no entries
@@ -155,14 +161,22 @@ fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
 }
 
 fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
+    read_pages(node, list, |entries| print_part(&entries.iter().flat_map(|entry| [entry, "\n"]).collect::<String>()))
+}
+
+/// Passes a list to `visit`, a page at a time, for as long as that wants more.
+fn read_pages(
+    node: &AdminArgs,
+    list: AclName,
+    mut visit: impl FnMut(Vec<String>) -> Result<Reader, Failure>,
+) -> Result<(), Failure> {
     let mut after: Option<String> = None;
     loop {
         let page = node.call(async |client| client.acl(list, after.as_deref(), MAX_ACL_PAGE).await)?;
-        let lines: String = page.entries.iter().flat_map(|entry| [entry, "\n"]).collect();
-        if print_part(&lines)? == Reader::Gone || !page.has_more {
+        after = page.entries.last().cloned();
+        if visit(page.entries)? == Reader::Gone || !page.has_more {
             return Ok(());
         }
-        after = page.entries.into_iter().next_back();
     }
 }
 
@@ -178,7 +192,7 @@ impl EditArgs {
                 entries.push(normalize_entry(list, argument).map_err(|error| Failure::Settings(anyhow!(error)))?);
             }
         }
-        report(&send(node, list, &options.request(action, entries, None))?, action, options.json)?;
+        options.apply(node, list, action, &entries)?.print(options.json)?;
         if arguments.iter().filter_map(|text| Torrent::parse(text)).any(|torrent| torrent.hybrid_info_hash.is_none()) {
             eprintln!("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
         }
@@ -190,92 +204,110 @@ impl EditArgs {
 impl Import {
     fn run(self, node: &AdminArgs) -> Result<(), Failure> {
         let Self { list, file, replace, allow_empty, options } = self;
-        let entries = read(list, &file).map_err(Failure::Settings)?;
-        if entries.is_empty() && !allow_empty {
+        let (entries, unreadable) =
+            read(list, &file).map_err(|error| Failure::Settings(anyhow!(printable(&format!("{error:#}")))))?;
+        if entries.is_empty() && unreadable.is_empty() && !allow_empty {
             let hint = if replace { "; to empty the list, add --allow-empty" } else { "" };
-            return Err(Failure::Settings(anyhow!("{} has no entries{hint}", file.display())));
+            return Err(Failure::Settings(anyhow!("{} has no entries{hint}", printable(&file.to_string_lossy()))));
         }
-        let mut parts: Vec<_> = entries.chunks(MAX_CHANGE_ROWS).collect();
-        if parts.is_empty() {
-            parts.push(&[]);
-        }
-        let count = parts.len();
-        if options.dry_run && replace && count > 1 {
-            return Err(Failure::Settings(anyhow!(
-                "--dry-run with --replace supports at most {MAX_CHANGE_ROWS} entries"
-            )));
-        }
-        let replacement = (replace && count > 1).then_some(0);
-        let mut total = AclResponse { name: list, changed: 0, entries: 0, dry_run: options.dry_run, replacement };
-        let last_action = if replace { AclAction::Replace } else { AclAction::Add };
-        // The progress bar is drawn only on a terminal.
-        for (part, number) in parts.into_iter().progress().zip(1..) {
-            // Only the last part removes entries, so retained entries stay in effect throughout.
-            let action = if number == count { last_action } else { AclAction::Add };
-            let request = options.request(action, part.to_vec(), total.replacement);
-            let done = send(node, list, &request).map_err(|failure| match count {
-                1 => failure,
-                _ => failure.context(format!("the import stopped at part {number} of {count}, and can be repeated")),
-            })?;
-            total = AclResponse { changed: total.changed + done.changed, ..done };
-        }
-        report(&AclResponse { replacement: None, ..total }, last_action, options.json)?;
+        // A file that cannot be read may be that of a listed torrent.
+        let effect = if replace && unreadable.is_empty() {
+            options.replace(node, list, &entries)?
+        } else {
+            options.apply(node, list, AclAction::Add, &Vec::from_iter(HashSet::<String>::from_iter(entries)))?
+        };
+        effect.print(options.json)?;
         warn_if_ineffective(node, list);
-        Ok(())
+        check_readable(&unreadable, "the import is incomplete and has removed nothing")
     }
 }
 
 impl ChangeOptions {
-    fn request(&self, action: AclAction, entries: Vec<String>, replacement: Option<u64>) -> AclRequest {
-        let Self { note: Note { reason, by }, dry_run, .. } = self.clone();
-        AclRequest { action, entries, author: by, reason, dry_run, replacement }
+    /// Makes a list equal to `entries`, by sending only the difference.
+    fn replace(&self, node: &AdminArgs, list: AclName, entries: &[String]) -> Result<Effect, Failure> {
+        let mut missing: HashSet<&str> = entries.iter().map(String::as_str).collect();
+        let size = missing.len();
+        let mut surplus = Vec::new();
+        read_pages(node, list, |listed| {
+            surplus.extend(listed.into_iter().filter(|entry| !missing.remove(entry.as_str())));
+            Ok(Reader::Open)
+        })?;
+        let missing: Vec<String> = missing.into_iter().map(str::to_owned).collect();
+        let mut lists = node.call(async |client| client.acls().await)?.lists.into_iter();
+        let remembered = lists.find(|it| it.name == list).map_or(0, |it| it.removed) + surplus.len();
+        if remembered > size / REWRITE_DIVISOR && !self.dry_run {
+            self.apply(node, list, AclAction::Replace, entries)?;
+        } else if !self.dry_run {
+            self.apply(node, list, AclAction::Add, &missing)?;
+            self.apply(node, list, AclAction::Remove, &surplus)?;
+        }
+        Ok(self.effect(list, AclAction::Replace, [missing.len(), surplus.len()], size))
+    }
+
+    /// Applies an action, in as many requests as its `entries` need.
+    fn apply(&self, node: &AdminArgs, list: AclName, action: AclAction, entries: &[String]) -> Result<Effect, Failure> {
+        let parts: Vec<_> = if entries.is_empty() { vec![entries] } else { entries.chunks(MAX_CHANGE_ROWS).collect() };
+        let count = parts.len();
+        let mut replacement = (action == AclAction::Replace && count > 1).then_some(0);
+        let mut changed = 0;
+        let mut size = 0;
+        // The progress bar is drawn only on a terminal.
+        for (part, number) in parts.into_iter().progress().zip(1..) {
+            // Only the last part of a replacement removes entries, so retained entries stay in effect throughout.
+            let action = if replacement.is_some() && number < count { AclAction::Add } else { action };
+            let Self { note: Note { reason, by: author }, dry_run, .. } = self.clone();
+            let request = AclRequest { action, entries: part.to_vec(), author, reason, dry_run, replacement };
+            let sent =
+                node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, &request).await);
+            let done = sent.map_err(|failure| match count {
+                1 => failure,
+                _ => failure.context(format!("the import stopped at part {number} of {count}, and can be repeated")),
+            })?;
+            changed += done.changed;
+            // In a dry run, each part finds the list as it was before the first.
+            size = if dry_run && number > 1 && action == AclAction::Add { size + done.changed } else { done.entries };
+            replacement = done.replacement;
+        }
+        Ok(self.effect(list, action, if action == AclAction::Remove { [0, changed] } else { [changed, 0] }, size))
+    }
+
+    fn effect(&self, name: AclName, action: AclAction, [added, removed]: [usize; 2], entries: usize) -> Effect {
+        Effect { action, name, added, removed, changed: added + removed, entries, dry_run: self.dry_run }
     }
 }
 
-fn read(list: AclName, file: &Path) -> anyhow::Result<Vec<String>> {
+/// Returns the entries as a node lists them, and a message for each file of a folder that cannot be read.
+fn read(list: AclName, file: &Path) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let mut texts = Vec::new();
     match list {
+        AclName::AllowedTorrents | AclName::DeniedTorrents if file.is_dir() => {
+            let TorrentFolder { torrents, unreadable } = TorrentFolder::read(file);
+            let hashes = torrents.iter().flat_map(|(_, torrent)| torrent.info_hashes());
+            return Ok((hashes.map(|hash| hash.to_string()).collect(), unreadable));
+        }
         AclName::AllowedTorrents | AclName::DeniedTorrents => {
-            texts.extend(find_torrents(file)?.iter().map(|hash| hex::encode(hash.0)));
+            let hashes = match file.to_str().and_then(Torrent::parse).filter(|_| !file.exists()) {
+                Some(torrent) => torrent.info_hashes().collect(),
+                None if is_torrent_file(file) => Torrent::read(file)?.info_hashes().collect(),
+                None => read_torrents(file, "the file")?,
+            };
+            texts.extend(hashes.iter().map(ToString::to_string));
         }
-        AclName::BlockedNetworks => texts.extend(read_networks(file, "the file")?.iter().map(ToString::to_string)),
-        AclName::BlockedClients => read_list(file, "the file", "a peer id prefix", |line| {
-            // A user agent prefix may contain spaces.
-            let text = str::from_utf8(without_comment(line)).ok().filter(|text| normalize_entry(list, text).is_ok());
-            texts.extend(text.map(str::to_owned));
-            text.is_some()
-        })?,
-    }
-    Ok(texts)
-}
-
-/// Returns the hashes in a magnet link, a list, a torrent file, or a folder and its subfolders.
-fn find_torrents(source: &Path) -> anyhow::Result<Vec<InfoHash>> {
-    if let Some(torrent) = source.to_str().and_then(Torrent::parse).filter(|_| !source.exists()) {
-        return Ok(torrent.info_hashes().collect());
-    }
-    if !source.is_dir() && !is_torrent_file(source) {
-        return Ok(read_torrents(source, "the file")?);
-    }
-    // Editors, rsync and macOS leave hidden files beside the real ones.
-    let is_visible =
-        |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().as_encoded_bytes().starts_with(b".");
-    let mut hashes = Vec::new();
-    for entry in WalkDir::new(source).follow_links(true).into_iter().filter_entry(is_visible) {
-        let path = entry?.into_path();
-        if is_torrent_file(&path) {
-            hashes.extend(Torrent::read(&path)?.info_hashes());
+        AclName::BlockedNetworks => {
+            texts.extend(read_networks(file, "the file")?.iter().map(ToString::to_string));
+        }
+        AclName::BlockedClients => {
+            let add = |line: &[u8]| {
+                // A user agent prefix may contain spaces.
+                let entry =
+                    str::from_utf8(without_comment(line)).ok().and_then(|text| normalize_entry(list, text).ok());
+                texts.extend(entry.clone());
+                entry.is_some()
+            };
+            read_list(file, "the file", "a peer id prefix", add)?;
         }
     }
-    Ok(hashes)
-}
-
-pub(crate) fn is_torrent_file(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("torrent")) && !path.is_dir()
-}
-
-fn send(node: &AdminArgs, list: AclName, request: &AclRequest) -> Result<AclResponse, Failure> {
-    node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, request).await)
+    Ok((texts, Vec::new()))
 }
 
 /// The change has been applied, so a failure of this query is not an error.
@@ -291,16 +323,37 @@ fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
     }
 }
 
-fn report(response: &AclResponse, action: AclAction, json: bool) -> Result<(), Failure> {
-    if json {
-        return print_json(response);
+/// What a command has done to a list, or would do.
+#[derive(serde::Serialize)]
+struct Effect {
+    #[serde(skip)]
+    action: AclAction,
+    name: AclName,
+    added: usize,
+    removed: usize,
+    /// The sum of both.
+    changed: usize,
+    /// The size of the list afterwards.
+    entries: usize,
+    dry_run: bool,
+}
+
+impl Effect {
+    fn print(&self, json: bool) -> Result<(), Failure> {
+        if json {
+            return print_json(self);
+        }
+        let (count, verb) = match self.action {
+            AclAction::Add => (self.added, "added".into()),
+            AclAction::Remove => (self.removed, "removed".into()),
+            AclAction::Replace => (self.added, format!("added and {} removed", self.removed)),
+        };
+        let (would_be, has) = if self.dry_run { ("would be ", "would have") } else { ("", "has") };
+        print(&format!(
+            "{} {would_be}{verb}; {} {has} {}.\n",
+            counted(count, "entry", "entries"),
+            self.name,
+            self.entries
+        ))
     }
-    let verb = match action {
-        AclAction::Add => "added",
-        AclAction::Remove => "removed",
-        AclAction::Replace => "changed",
-    };
-    let (would_be, has) = if response.dry_run { ("would be ", "would have") } else { ("", "has") };
-    let changed = counted(response.changed, "entry", "entries");
-    print(&format!("{changed} {would_be}{verb}; {} {has} {}.\n", response.name, response.entries))
 }

@@ -21,6 +21,7 @@ mod private;
 mod probe;
 mod serve;
 mod status;
+mod torrent_folder;
 mod trace;
 
 use std::io::{self, Write};

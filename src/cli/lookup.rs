@@ -3,22 +3,26 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tidings_api::{TraceReport, trace_tree};
+use serde_json::json;
+use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, TraceReport, trace_tree};
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::lookup::{self, Watch};
-use tidings_tools::output::{Reader, counted, print, print_json, print_part};
+use tidings_tools::output::{Reader, aligned_columns, counted, print, print_json, print_part, printable};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::waterfall;
 
-use crate::acl::is_torrent_file;
 use crate::admin::AdminArgs;
+use crate::torrent_folder::{TorrentFolder, check_readable, is_torrent_file};
 
 const HELP: &str = "\
 Asks all nodes which lists and rules apply, and what they have refused in the last hour. For a torrent, shows what an
 announce gets, which peers are withheld and why. For a client or user, lists its swarms. Give both to see what that
 client gets. Addresses, users and --trace need the API token.
+
+For a folder, lists the name, info hash, seeders, leechers and downloads of each torrent file in it. A hybrid torrent
+has two swarms, and gets the greater of each count.
 
 With announce.webtorrent, an info hash may also be the 20 characters that a WebTorrent client sends. Put -- before one
 that starts with a hyphen.
@@ -28,16 +32,18 @@ A wrong passkey names no user, so look up the client's address or the torrent in
 Examples:
   tidings lookup 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed
   tidings lookup 'UQV+J5MkDFsukboZoy10'
+  tidings lookup /srv/torrents --json
   tidings lookup 203.0.113.7
   tidings lookup 5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed 203.0.113.7
   tidings lookup ann --trace --for 30m
 
-Exit codes: 0 success; 1 node unreachable; 2 invalid usage, subject, settings or token.";
+Exit codes: 0 success; 1 node unreachable; 2 invalid usage, subject, settings or token; 3 a file in the folder is
+unreadable.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// An info hash, a magnet link, a torrent file, a client's IP address, or a user's name or ID
+    /// An info hash, a magnet link, a torrent file or a folder of them, a client's IP address, or a user's name or ID
     subject: String,
     /// A client or user if the subject is a torrent, or the reverse
     other: Option<String>,
@@ -56,6 +62,9 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn run(mut self) -> Result<(), Failure> {
+        if Path::new(&self.subject).is_dir() && self.other.is_none() && !self.trace {
+            return self.list_folder();
+        }
         for subject in [&mut self.subject].into_iter().chain(&mut self.other) {
             let path = Path::new(subject);
             let torrent = if is_torrent_file(path) { Some(Torrent::read(path)?) } else { Torrent::parse(subject) };
@@ -67,6 +76,41 @@ impl Args {
         }
         let node = self.node.node()?;
         block_on(self.show(&node))?
+    }
+
+    fn list_folder(&self) -> Result<(), Failure> {
+        let TorrentFolder { torrents, unreadable } = TorrentFolder::read(Path::new(&self.subject));
+        let hashes: Vec<_> =
+            torrents.iter().flat_map(|(_, it)| it.info_hashes()).map(|hash| hash.to_string()).collect();
+        let mut counts = Vec::new();
+        for hashes in hashes.chunks(MAX_COUNTED_TORRENTS) {
+            let path = format!("/api/v1/counts/{}", hashes.join(","));
+            counts.extend(self.node.call(async |client| client.get::<Vec<RegionCounts>>(&path).await)?);
+        }
+        let mut counts = counts.into_iter();
+        let mut objects = Vec::new();
+        let mut rows = Vec::new();
+        for (file, torrent) in &torrents {
+            let swarms: Vec<_> = counts.by_ref().take(torrent.info_hashes().count()).collect();
+            let greatest = |count: fn(&RegionCounts) -> u64| swarms.iter().map(count).max().unwrap_or(0);
+            let seeders = greatest(|it| it.seeders);
+            let leechers = greatest(|it| it.leechers);
+            let downloads = greatest(|it| it.completed);
+            let file = printable(&file.to_string_lossy());
+            let name = printable(torrent.name.as_ref().unwrap_or(&file));
+            let info_hash = torrent.info_hash.to_string();
+            objects.push(json!({
+                "name": name, "file": file, "info_hash": info_hash,
+                "seeders": seeders, "leechers": leechers, "downloads": downloads,
+            }));
+            rows.push([name, info_hash, seeders.to_string(), leechers.to_string(), downloads.to_string()]);
+        }
+        if self.json {
+            print_json(&objects)?;
+        } else {
+            print(&aligned_columns(&["NAME", "INFO HASH", "SEEDERS", "LEECHERS", "DOWNLOADS"], &rows, &[2, 3, 4]))?;
+        }
+        check_readable(&unreadable, "the list is incomplete")
     }
 
     async fn show(&self, node: &AdminTarget) -> Result<(), Failure> {
@@ -81,10 +125,7 @@ impl Args {
         let watched = if report.torrent.is_some() { &report.subject } else { &self.subject };
         let watch = Watch::start(node, watched).await?;
         if self.json {
-            return watch
-                .stream(self.duration, |trace| print_part(&format!("{}\n", serde_json::json!(trace))))
-                .await
-                .map(drop);
+            return watch.stream(self.duration, |trace| print_part(&format!("{}\n", json!(trace)))).await.map(drop);
         }
         let duration = humantime::format_duration(self.duration);
         print(&format!("\nTracing its announces on {} for {duration}.\n", watch.report.nodes.join(", ")))?;

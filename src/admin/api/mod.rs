@@ -69,6 +69,7 @@ crate::routes!(
     plans::publish_plan,
     replay::replay,
     site::report_site,
+    swarm::get_counts,
     swarm::get_swarm,
     swarms::list_swarms,
     traces::list_traces,

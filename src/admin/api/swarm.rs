@@ -1,8 +1,8 @@
-//! `/api/v1/swarms/{info_hash}`: counts and holders of one swarm. Peer addresses are never exposed.
+//! `/api/v1/swarms/{info_hash}` and `/api/v1/counts/…`: counts and holders of swarms. Peer addresses are never exposed.
 
 use axum::response::Response;
 use futures_util::future::join_all;
-use tidings_api::{RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
+use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
@@ -32,6 +32,24 @@ const MAX_AGE_SAMPLES: usize = 10_000;
 )]
 pub(super) async fn get_swarm(state: SharedState, Segment(hex): Segment) -> Result<Response, ApiError> {
     Ok(ok(&find(&state.context, &hex).await?))
+}
+
+/// Get the counts of torrents as a scrape gives them, in the order of the request.
+#[utoipa::path(
+    get,
+    path = "/api/v1/counts/{info_hashes}",
+    params(("info_hashes" = String, Path, pattern = "^[0-9A-Fa-f]{40}(,[0-9A-Fa-f]{40}){0,99}$")),
+    responses(
+        (status = OK, body = Vec<RegionCounts>),
+        (status = BAD_REQUEST, description = "Not 1 to 100 info hashes, separated by commas"),
+        (status = SERVICE_UNAVAILABLE, description = "An owner is unavailable"),
+    )
+)]
+pub(super) async fn get_counts(state: SharedState, Segment(list): Segment) -> Result<Response, ApiError> {
+    // Further hashes stay in the last part, which is then invalid.
+    let info_hashes = list.splitn(MAX_COUNTED_TORRENTS, ',').map(str::parse);
+    let counts = state.context.router.scrape(&info_hashes.collect::<Result<Vec<InfoHash>, _>>()?).await?;
+    Ok(ok(&counts.into_iter().map(report).collect::<Vec<_>>()))
 }
 
 /// Looks up a swarm on this node and at its owner in every region.
@@ -83,12 +101,12 @@ async fn webrtc_swarm(context: &Context, info_hash: InfoHash) -> Option<WebTorre
 async fn fill_counts(region: &mut RegionHolders, context: &Context, info_hash: &InfoHash, local: Counts) {
     let is_local = region.owner == context.settings.node.id;
     let counts = if is_local { Some(local) } else { fanout::scrape(context, &region.owner, info_hash).await };
-    region.counts = counts.map(|counts| RegionCounts {
-        seeders: counts.seeders.into(),
-        leechers: counts.leechers.into(),
-        partial_seeds: counts.partial_seeds.into(),
-        completed: counts.completed.into(),
-    });
+    region.counts = counts.map(report);
+}
+
+fn report(counts: Counts) -> RegionCounts {
+    let [seeders, leechers, partial_seeds, completed] = <[u32; 4]>::from(counts).map(u64::from);
+    RegionCounts { seeders, leechers, partial_seeds, completed }
 }
 
 fn is_empty(region: &RegionHolders) -> bool {

@@ -59,7 +59,7 @@ enum Action {
 
 /// Resolves an info hash, a magnet link or the path of a torrent file.
 pub(super) fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
-    let Torrent { info_hash, hybrid_info_hash, is_private } = Torrent::resolve(torrent)?;
+    let Torrent { info_hash, hybrid_info_hash, is_private, .. } = Torrent::resolve(torrent)?;
     if is_private == Some(false) {
         let _ = writeln!(
             io::stderr(),

@@ -191,7 +191,8 @@ struct AclTable<S: Schema> {
 impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
     fn summary(&self) -> AclSummary {
         let snapshot = self.table.snapshot();
-        AclSummary { name: self.name, entries: snapshot.row_count(), changes: snapshot.change_count() }
+        let removed = snapshot.tombstone_count();
+        AclSummary { name: self.name, entries: snapshot.row_count(), removed, changes: snapshot.change_count() }
     }
 
     fn history(&self) -> Vec<AclChange> {

@@ -1,9 +1,13 @@
 //! What the operator of a closed tracker meets in the first week.
 
 use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use serde_json::Value;
 use tempfile::TempDir;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::binary::command;
@@ -36,8 +40,13 @@ impl Site {
     }
 
     fn run(&self, arguments: &str) -> String {
+        self.outcome(arguments).1
+    }
+
+    /// Returns the exit code and the output of a command.
+    fn outcome(&self, arguments: &str) -> (i32, String) {
         let arguments = format!("{arguments} --admin {} --token-file data/admin-token", self.tracker.admin);
-        command(None).current_dir(&self.dir).args(arguments.split(' ')).outcome().1
+        command(None).current_dir(&self.dir).args(arguments.split(' ')).outcome()
     }
 
     fn announce(&self, info_hash: &[u8; 20]) -> http::Reply {
@@ -53,17 +62,75 @@ fn ignored_list_is_reported() {
 }
 
 #[test]
-fn folder_is_imported_whole_or_not_at_all() {
+fn import_adds_what_it_can_read_and_then_removes_nothing() {
+    let site = Site::closed("");
+    let folder = site.dir.path();
+    site.run(&format!("acl add allowed-torrents {}", "01".repeat(20)));
+    let torrent = Torrent::new("", false);
+    torrent.write(&folder.join("good.torrent"));
+    // These are no torrent files, and stop nothing.
+    symlink("missing.iso", folder.join("latest.iso")).unwrap();
+    symlink(".", folder.join("distro")).unwrap();
+    UnixListener::bind(folder.join("socket.torrent")).unwrap();
+    let unreadable = ["empty.torrent", "cut\x07.torrent"].map(|name| folder.join(name));
+    fs::write(&unreadable[0], "").unwrap();
+    fs::write(&unreadable[1], "d4:info").unwrap();
+
+    let (code, text) = site.outcome("acl import allowed-torrents . --replace");
+    assert!(code == 3 && text.contains("empty.torrent") && text.contains("cut\u{fffd}.torrent"), "{code}: {text}");
+    assert!(site.announce(&torrent.info_hash).is_served() && site.announce(&[1; 20]).is_served());
+    for path in unreadable {
+        fs::remove_file(path).unwrap();
+    }
+    symlink("/not/mounted", folder.join("archive")).unwrap();
+    assert_eq!(site.outcome("acl import allowed-torrents . --replace").0, 3);
+    fs::remove_file(folder.join("archive")).unwrap();
+    assert_eq!(site.outcome("acl import allowed-torrents . --replace").0, 0);
+    assert!(site.announce(&torrent.info_hash).is_served() && !site.announce(&[1; 20]).is_served());
+    assert!(site.run("lookup good.torrent").contains(&hex::encode(torrent.info_hash)));
+}
+
+#[test]
+fn replacement_stores_and_reports_only_the_difference() {
+    let site = Site::closed("");
+    let import = |numbers: Range<u32>, flags: &str| {
+        let lines = String::from_iter(numbers.map(|number| format!("{number:040x}\n")));
+        fs::write(site.dir.path().join("releases"), lines).unwrap();
+        site.run(&format!("acl import allowed-torrents releases --replace{flags}"))
+    };
+    let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+    import(0..1000, "");
+    let preview = import(3..1010, " --dry-run");
+    assert_eq!(preview, "10 entries would be added and 3 removed; allowed-torrents would have 1007.\n");
+    let report = json(import(3..1010, " --json"));
+    assert_eq!(["added", "removed", "entries"].map(|key| report[key].as_u64()), [10, 3, 1007].map(Some));
+    let history = json(site.run("acl history allowed-torrents --json"));
+    assert_eq!([0, 1].map(|at| history[at]["entries"].as_u64()), [Some(3), Some(10)]);
+
+    // The memory of removed entries stays a fraction of the list.
+    for day in 1..8 {
+        import(50 * day..1000 + 50 * day, "");
+        let list = &json(site.run("acl show --json"))["lists"][1];
+        assert!(list["entries"] == 1000 && list["removed"].as_u64().unwrap() <= 125, "{list}");
+    }
+}
+
+#[test]
+fn folder_is_listed_with_its_counts() {
     let site = Site::closed("");
     let torrent = Torrent::new("", false);
     torrent.write(&site.dir.path().join("good.torrent"));
-    fs::write(site.dir.path().join("bad.torrent"), "d4:info").unwrap();
-    assert!(site.run("acl import allowed-torrents . --replace").contains("bad.torrent is damaged"));
-    assert!(!site.announce(&torrent.info_hash).is_served());
-    fs::remove_file(site.dir.path().join("bad.torrent")).unwrap();
-    site.run("acl import allowed-torrents . --replace");
-    assert!(site.announce(&torrent.info_hash).is_served());
-    assert!(site.run("lookup good.torrent").contains(&hex::encode(torrent.info_hash)));
+    site.run("acl import allowed-torrents .");
+    for (port, progress) in [(6881, ""), (6881, "&left=0&event=completed"), (6882, ""), (6883, "")] {
+        http::announce(site.tracker.http[0], &torrent.info_hash, port, progress);
+    }
+    let hash = hex::encode(torrent.info_hash);
+    let listed: Value = serde_json::from_str(&site.run("lookup . --json")).unwrap();
+    assert_eq!([&listed[0]["file"], &listed[0]["info_hash"]], ["./good.torrent", &hash]);
+    assert_eq!(["seeders", "leechers", "downloads"].map(|key| listed[0][key].as_u64()), [1, 2, 1].map(Some));
+    let table = site.run("lookup .");
+    let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!(row, [listed[0]["name"].as_str().unwrap(), &hash, "1", "2", "1"]);
 }
 
 #[test]

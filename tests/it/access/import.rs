@@ -44,18 +44,19 @@ fn size(dir: &TempDir, admin: SocketAddr) -> [u64; 2] {
     ["entries", "changes"].map(|key| lists["lists"][0][key].as_u64().unwrap())
 }
 
-/// Starts a proxy that forwards one connection and refuses the rest.
-fn one_connection_proxy(admin: SocketAddr) -> SocketAddr {
+/// Starts a proxy that forwards some connections and refuses the rest.
+fn failing_proxy(admin: SocketAddr, connections: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     spawn(move || {
-        let (mut client, _) = listener.accept().unwrap();
-        drop(listener);
-        let mut node = TcpStream::connect(admin).unwrap();
-        let mut requests = client.try_clone().unwrap();
-        let mut to_node = node.try_clone().unwrap();
-        spawn(move || copy(&mut requests, &mut to_node));
-        copy(&mut node, &mut client)
+        for client in listener.incoming().take(connections) {
+            let mut client = client.unwrap();
+            let mut node = TcpStream::connect(admin).unwrap();
+            let mut requests = client.try_clone().unwrap();
+            let mut to_node = node.try_clone().unwrap();
+            spawn(move || copy(&mut requests, &mut to_node));
+            spawn(move || copy(&mut node, &mut client));
+        }
     });
     address
 }
@@ -64,25 +65,30 @@ fn one_connection_proxy(admin: SocketAddr) -> SocketAddr {
 fn reimport_never_lifts_a_denial() {
     let dir = TempDir::new().unwrap();
     let tracker = start(&dir);
-    let mut file = NamedTempFile::new().unwrap();
-    let lines: String = (0..ENTRIES).map(|number| hex::encode(hash(number)) + "\n").collect();
-    file.write_all(lines.as_bytes()).unwrap();
-    let import = |admin| import(&dir, admin, file.path(), &[]);
+    let import = |admin, entries| {
+        let mut file = NamedTempFile::new().unwrap();
+        let lines: String = (0..entries).map(|number| hex::encode(hash(number)) + "\n").collect();
+        file.write_all(lines.as_bytes()).unwrap();
+        import(&dir, admin, file.path(), &[])
+    };
     let is_denied = || {
         // The last entry of the file.
         let reply = http::announce(tracker.http[0], &hash(ENTRIES - 1), 7000, "");
         reply.contains(b"does not serve this torrent")
     };
-    assert_eq!(import(tracker.admin).unwrap(), format!("{ENTRIES} entries changed; denied-torrents has {ENTRIES}.\n"));
+    // Removing this many entries rewrites the list.
+    let surplus = ENTRIES / 4;
+    import(tracker.admin, ENTRIES + surplus).unwrap();
     assert!(is_denied());
 
-    let error = import(one_connection_proxy(tracker.admin)).unwrap_err();
-    assert!(error.contains("stopped at part 2 of 2, and can be repeated"), "{error}");
+    let mut errors =
+        (1..100).map(|connections| import(failing_proxy(tracker.admin, connections), ENTRIES).unwrap_err());
+    assert!(errors.any(|error| error.contains("stopped at part 2 of 2, and can be repeated")));
     assert!(is_denied(), "an interrupted import has removed entries");
 
     let check = || assert!(is_denied(), "the import briefly removed an entry");
-    let again = traffic::beside(Duration::ZERO, [check], || import(tracker.admin));
-    assert_eq!(again.unwrap(), format!("0 entries changed; denied-torrents has {ENTRIES}.\n"));
+    let again = traffic::beside(Duration::ZERO, [check], || import(tracker.admin, ENTRIES));
+    assert_eq!(again.unwrap(), format!("0 entries added and {surplus} removed; denied-torrents has {ENTRIES}.\n"));
     assert_eq!(size(&dir, tracker.admin), [u64::from(ENTRIES), 2]);
 }
 
@@ -99,6 +105,6 @@ fn emptying_a_list_requires_a_flag() {
     assert!(error.contains("add --allow-empty"), "{error}");
     assert_eq!(size(&dir, tracker.admin), [1, 1]);
     let emptied = import(&dir, tracker.admin, empty.path(), &["--allow-empty"]).unwrap();
-    assert_eq!(emptied, "1 entry changed; denied-torrents has 0.\n");
+    assert_eq!(emptied, "0 entries added and 1 removed; denied-torrents has 0.\n");
     assert_eq!(size(&dir, tracker.admin), [0, 1]);
 }

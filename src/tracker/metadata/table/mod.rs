@@ -131,6 +131,11 @@ impl<S: Schema> TableSnapshot<S> {
         self.log.live_rows
     }
 
+    /// Number of keys whose last write is a deletion.
+    pub(crate) fn tombstone_count(&self) -> usize {
+        self.log.tombstones
+    }
+
     /// Number of changes in the stored log, which depends on when this node last compacted it.
     pub fn change_count(&self) -> usize {
         self.log.changes

@@ -1,0 +1,60 @@
+//! Folders of torrent files, which other programs may be writing to.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use tidings_protocol::Torrent;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::printable;
+use walkdir::{DirEntry, WalkDir};
+
+/// The torrents in a folder and its subfolders, sorted by path.
+#[derive(Default)]
+pub(crate) struct TorrentFolder {
+    pub torrents: Vec<(PathBuf, Torrent)>,
+    /// An error message for each torrent file or subfolder that cannot be read.
+    pub unreadable: Vec<String>,
+}
+
+impl TorrentFolder {
+    pub(crate) fn read(folder: &Path) -> Self {
+        // Editors, rsync and macOS leave hidden files beside the real ones.
+        let is_visible =
+            |entry: &DirEntry| entry.depth() == 0 || !entry.file_name().as_encoded_bytes().starts_with(b".");
+        let mut found = Self::default();
+        for entry in WalkDir::new(folder).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible) {
+            match entry {
+                // Opening a named pipe would wait for its writer.
+                Ok(entry) if entry.file_type().is_file() && is_torrent_file(entry.path()) => {
+                    match Torrent::read(entry.path()) {
+                        Ok(torrent) => found.torrents.push((entry.into_path(), torrent)),
+                        Err(error) => found.unreadable.push(error.to_string()),
+                    }
+                }
+                Err(error) if may_hide_torrents(&error) => found.unreadable.push(error.to_string()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        found
+    }
+}
+
+/// A link to an enclosing folder hides nothing, nor does a dangling link such as `latest.iso`. One with a name such as
+/// `archive` or `12.1` may lead to a folder on a disk that is not mounted.
+fn may_hide_torrents(error: &walkdir::Error) -> bool {
+    let (Some(path), Some(cause)) = (error.path(), error.io_error()) else { return error.loop_ancestor().is_none() };
+    let is_dangling = path.is_symlink() && !path.exists() && cause.kind() != ErrorKind::PermissionDenied;
+    let is_file = path.extension().is_some_and(|it| it.as_encoded_bytes().iter().any(u8::is_ascii_alphabetic));
+    is_torrent_file(path) || !(is_dangling && is_file)
+}
+
+pub(crate) fn is_torrent_file(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("torrent")) && !path.is_dir()
+}
+
+/// Fails with exit code 3 if anything is `unreadable`, and names it after the `consequence`.
+pub(crate) fn check_readable(unreadable: &[String], consequence: &str) -> Result<(), Failure> {
+    let lines: String = unreadable.iter().map(|error| format!("\n  {}", printable(error))).collect();
+    if lines.is_empty() { Ok(()) } else { Err(Failure::Unfinished(anyhow!("{consequence}:{lines}"))) }
+}
