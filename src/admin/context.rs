@@ -64,7 +64,7 @@ pub struct Context {
     pub cluster: Option<ClusterView>,
     /// `None` on a standalone node.
     pub replication: Option<Arc<Replication>>,
-    pub tables: Tables,
+    pub tables: Arc<Tables>,
     pub workers: WorkerRegistry,
     /// The cluster-wide HTTPS certificate.
     pub certificate: Arc<SharedCertificate>,

@@ -43,6 +43,7 @@ impl Server {
     pub fn start(listener: TcpListener, context: Arc<Context>, tokens: Tokens) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
+        tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
         let worker = context.workers.group();
         let state = Arc::new(AdminState::new(context, tokens, worker.stop_token()));
         let stopping = state.stopping.clone();

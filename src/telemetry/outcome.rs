@@ -180,7 +180,7 @@ reasons! {
     EmergencyRateLimit, "emergency_rate_limit", Failed, Policy, "the node is over emergency.max_requests_per_second";
     Late, "late", Failed, Fault, "it waited for more than a minute on a node that was paused, so its client has long given up";
     Timeout, "timeout", Failed, Fault, "the owner did not reply in time";
-    Loading, "loading", Failed, Fault, "the node was still loading the users and torrents";
+    Loading, "loading", Failed, Fault, "the node was still loading the access lists, or the users and torrents";
     Unrecorded, "unrecorded", Failed, Fault, "no node could store the announce for accounting";
     Lost, "lost", Failed, Fault, "its owner crashed or the node stopped";
 }

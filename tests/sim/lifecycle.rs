@@ -1,4 +1,4 @@
-//! A private tracker under faults and operations. `SIM_SEEDS` sets the number of seeds, and `SIM_SEED` runs one and
+//! A private and a public tracker under faults and operations. `SIM_SEEDS` sets the number of seeds, and `SIM_SEED` runs one and
 //! prints its log.
 //!
 //! Planted bugs are process-global, so each test needs its own process, as under cargo-nextest.
@@ -14,11 +14,11 @@ use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::sim::lifecycle::{
     CLUSTERS_APART, CONVERGED, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, GREEN_IS_RIGHT, Operation, RESTORED_WHOLE, Report,
-    SCRUBBED, STAYS_REVOKED, has_failing_disks, run,
+    SCRUBBED, STAYS_REVOKED, has_failing_disks, public, run,
 };
 
 /// Runs the seeds below `end` on all cores.
-fn sweep(end: u64) -> Vec<(u64, Report)> {
+fn sweep<T: Send>(end: u64, run: fn(u64) -> T) -> Vec<(u64, T)> {
     let next = AtomicU64::new(0);
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Relaxed)).take_while(|seed| *seed < end);
@@ -38,7 +38,7 @@ fn operations_seed_sweep() {
         println!("{}", report.log.join("\n"));
         return assert_eq!(report.violations, []);
     }
-    let reports = sweep(env_number("SIM_SEEDS", choose(20, 1000)));
+    let reports = sweep(env_number("SIM_SEEDS", choose(20, 1000)), run);
     let mut figures = Figures::default();
     let mut violations = 0;
     for (seed, report) in &reports {
@@ -65,6 +65,27 @@ fn operations_seed_sweep() {
         figures.check(name, count, "> 0", count > 0);
     }
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "slow"]
+fn operations_in_public_mode_lose_no_list_entry() {
+    let mut results = sweep(env_number("SIM_SEEDS", choose(20, 1000)), public::run);
+    results.retain(|(_, result)| result.is_err());
+    assert_eq!(results, []);
+}
+
+#[test]
+#[ignore = "needs fault-injection"]
+fn lost_lists_and_nodes_that_are_ready_without_them_are_detected() {
+    for (bug, invariant) in
+        [(&faults::LEAVE_AT_ONCE, public::LISTS_SURVIVE), (&faults::TRUST_EMPTY_DISK, GREEN_IS_RIGHT)]
+    {
+        bug.set(true);
+        let is_detected = (0..100).any(|seed| public::run(seed).is_err_and(|it| it.invariant == invariant));
+        bug.set(false);
+        assert!(is_detected, "no seed has violated \"{invariant}\"");
+    }
 }
 
 #[track_caller]

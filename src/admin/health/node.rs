@@ -11,7 +11,7 @@ use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
-use super::kind::{Kind, Raised};
+use super::kind::{Kind, RESTART_GRACE, Raised};
 use crate::context::Context;
 use crate::load::Load;
 use crate::metrics;
@@ -61,7 +61,10 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
     }
     let lists = context.http.access.lists();
-    if lists.ignores_allow_list() {
+    if lists.is_loading() {
+        let cause = format!("{me} asks clients to retry until it has copied the access lists from another node");
+        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+    } else if lists.ignores_allow_list() {
         raised.own(Kind::AllowList, format!("{me} ignores allowed-torrents, because acl.mode is not \"allow\""));
     } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {
         raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));

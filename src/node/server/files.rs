@@ -60,6 +60,7 @@ impl Files {
         if let Some(dir) = &data_dir {
             dir.claim(claim.label)?;
         }
+        tracing::debug!(event = "files_loaded", "files loaded");
         Ok(Self { on_reload, lists, data_dir, keys, secret, claim, tls })
     }
 }

@@ -49,7 +49,9 @@ use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
 use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::lifecycle::TableCopy;
 use tidings_tracker::workers::{WorkerRegistry, Workers};
+use tokio::time::Instant;
 
 use self::claim::ClaimedIdentity;
 use self::cluster::Keys;
@@ -96,6 +98,8 @@ pub struct Node {
     snapshots: Option<Snapshots>,
     threads: Threads,
     cluster: Option<Cluster>,
+    /// `None` without a cluster.
+    table_copy: Option<TableCopy>,
     private: Option<Arc<dyn PrivateMode>>,
     admin: Option<admin::Server>,
     /// The issuer and certificate renewal. Stopped first, so that no node joins through one that is leaving.
@@ -142,7 +146,6 @@ impl Node {
         let identify = async || Ok(Identity::new(&settings, &files.secret, claim.label, &*clock, &mut warnings).await?);
         let identity = retry.attempt(identify).await?;
         let tokens = load_tokens(&settings, &mut warnings)?;
-        tracing::debug!(event = "files_loaded", "files loaded");
 
         let (sockets, admin_listener) = bind_sockets(&settings, identity.as_ref(), &retry, &mut warnings).await?;
         let join_listener = retry.attempt(async || Ok(sockets::bind_join(settings.cluster.join_listen)?)).await?;
@@ -172,13 +175,15 @@ impl Node {
         let control_loop = Arc::new(EventLoop::new("control".into()));
         background::spawn_process_workers(&background, &core, &control_loop, files.tls, settings.private.enabled);
         let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
-        let webtorrent = start_webtorrent(features, &settings, &core, access, &threads);
+        let webtorrent = start_webtorrent(features, &settings, &core, access.clone(), &threads);
 
         // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
         // pulls fetch only what is not on disk.
         let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts, &background).await?;
         let cluster = start_cluster(&settings, &core, identity, files.keys, &restarts, webtorrent.clone()).await?;
-        let (private, accounting) = join(&settings, &core, &tables, key, cluster.as_ref(), &claim, private).await?;
+        let table_copy = cluster.as_ref().map(|cluster| cluster.attach_tables(&tables, access, &settings));
+        let joining = cluster.as_ref().zip(table_copy.as_ref());
+        let (private, accounting) = join(&settings, &core, &tables, key, joining, &claim, private).await?;
         if let Some(webtorrent) = webtorrent.clone() {
             webtorrent.spawn_renewal(&background);
         }
@@ -186,7 +191,6 @@ impl Node {
         let authorizer = private.clone().map(|it| it as _);
         let frontends = Frontends::new(&settings, &core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
         threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor, cluster.as_ref())?;
-        tracing::debug!(event = "frontends_serving", tls = frontends.http.tls.is_some(), "frontends serving");
 
         let context = Arc::new(admin::Context {
             settings,
@@ -223,7 +227,6 @@ impl Node {
         background::spawn_node_workers(&background, &context, cluster.as_ref());
         attach_reports(&context, cluster.as_ref());
         let admin = admin_listener.map(|it| admin::Server::start(it, context.clone(), tokens)).transpose()?;
-        tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
 
         Ok(Self {
             enrollment: crate::enrollment::start(&context, join_listener),
@@ -234,6 +237,7 @@ impl Node {
             snapshots,
             threads,
             cluster,
+            table_copy,
             private,
             admin,
             background,
@@ -343,8 +347,13 @@ impl Node {
             tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
         }
         let mut unconfirmed = 0;
-        if let Some(cluster) = &self.cluster {
-            unconfirmed += cluster.withdraw(departure, self.snapshots.is_some()).await;
+        if let Some((cluster, table_copy)) = self.cluster.as_ref().zip(self.table_copy.as_ref()) {
+            let began = Instant::now();
+            let can_write = self.snapshots.as_ref().is_some_and(|it| it.status().writes.error().is_none());
+            unconfirmed += cluster.withdraw(departure, can_write).await;
+            if self.private.is_none() && !cluster.hand_over_tables(table_copy, began).await {
+                report_unconfirmed_tables(self.snapshots.is_some(), departure);
+            }
         }
         let stop_serving = async {
             self.background.stop().await;
@@ -361,15 +370,15 @@ impl Node {
         self.accounting.stop().await;
 
         if let Some(cluster) = self.cluster {
-            report_handover(unconfirmed, self.snapshots.is_some(), departure);
             if departure == Departure::Stop && !cluster.view().links.all().iter().any(|link| link.is_routable()) {
                 cluster::discovery::mark_stopped_alone(&self.context.settings, &*self.context.clock);
             }
             cluster.stop().await;
         }
-        if let Some(snapshots) = self.snapshots {
-            snapshots.finish().await;
-            tracing::debug!(event = "snapshots_finished", "final snapshot finished");
+        let has_snapshot = OptionFuture::from(self.snapshots.map(Snapshots::finish)).await == Some(true);
+        tracing::debug!(event = "snapshots_finished", has_snapshot, "final snapshot finished");
+        if self.table_copy.is_some() {
+            report_handover(unconfirmed, has_snapshot, departure);
         }
 
         // After a timeout, the owners are dropped with their threads.
@@ -391,8 +400,8 @@ fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
         tracing::warn!(
             event = "peers_lost",
             records = unconfirmed,
-            "no other node has confirmed these peers, and node.data_dir is not set; unless another node has them, they \
-             are lost until their next announce"
+            "no other node has confirmed these peers, and node.data_dir is not set or cannot be written; unless another \
+             node has them, they are lost until their next announce"
         );
     } else if departure == Departure::Leave {
         tracing::warn!(
@@ -407,6 +416,19 @@ fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
             "no other node has confirmed these peers; they stay on disk"
         );
     }
+}
+
+/// Warns that no other node has confirmed the tables, unless they stay on the disk of a node that is expected back.
+fn report_unconfirmed_tables(has_disk: bool, departure: Departure) {
+    let fate = match (has_disk, departure) {
+        (false, _) => "node.data_dir is not set, so what no other node has is lost",
+        (true, Departure::Leave) => "keep this node's data directory",
+        (true, _) => return,
+    };
+    tracing::warn!(
+        event = "tables_unconfirmed",
+        "no other node has confirmed the access lists and other tables; {fate}"
+    );
 }
 
 /// A node runs without an admin token if the default path is unusable, as on a read-only file system.
@@ -509,25 +531,25 @@ async fn start_cluster(
 async fn join(
     settings: &Settings,
     core: &Core,
-    tables: &Tables,
+    tables: &Arc<Tables>,
     cluster_key: &[u8; 16],
-    cluster: Option<&Cluster>,
+    cluster: Option<(&Cluster, &TableCopy)>,
     claim: &ClaimedIdentity,
     files: Option<Box<dyn PrivateFiles>>,
 ) -> Result<(Option<Arc<dyn PrivateMode>>, Workers), StartError> {
-    let metadata = cluster.map(|cluster| cluster.attach_tables(tables));
+    let with_service = cluster.map(|(cluster, copy)| (cluster, &copy.service));
     let workers = core.workers.group();
-    let node =
-        NodeParts { settings, core, tables, cluster_key, cluster: cluster.zip(metadata.as_ref()), workers: &workers };
+    let node = NodeParts { settings, core, tables, cluster_key, cluster: with_service, workers: &workers };
     let private = OptionFuture::from(files.map(|files| files.start(node))).await.transpose()?;
     if private.is_some() {
         background::spawn_heap(&workers, core, private.clone());
     }
-    if let Some(cluster) = cluster {
+    if let Some((cluster, table_copy)) = cluster {
         match cluster.wait_until_joined(settings).await {
             Err(ClusterError::Refused(conflict)) if claim.may_yield(&conflict, tables) => {}
             result => result?,
         }
+        cluster.load_tables(table_copy).await;
         // Not earlier, so that a node that is refused stores nothing.
         cluster.attach_roster(tables, settings);
         tracing::debug!(event = "cluster_built", "cluster components started");
@@ -570,14 +592,15 @@ async fn open_tables(
     claim: &ClaimedIdentity,
     access: &Arc<Access>,
     core: &Core,
-) -> Result<(Tables, Option<Box<dyn PrivateFiles>>), StartError> {
+) -> Result<(Arc<Tables>, Option<Box<dyn PrivateFiles>>), StartError> {
     let clock = core.common.clock.clone();
     let access = access.clone();
     let metadata = match claim.volume.clone() {
         Some(volume) => Metadata::on_volume(volume, clock.clone(), rand::random()),
         None => Metadata::new(None, clock.clone(), rand::random()),
     };
-    run_blocking(move || features.open_tables(metadata, &access, &clock)).await
+    let (tables, private) = run_blocking(move || features.open_tables(metadata, &access, &clock)).await?;
+    Ok((Arc::new(tables), private))
 }
 
 /// Starts the snapshot thread and waits for the restore. Returns `None` without a data directory.

@@ -119,6 +119,7 @@ impl Threads {
         cluster: Option<&Cluster>,
     ) -> io::Result<()> {
         let Frontends { udp, http } = frontends;
+        tracing::debug!(event = "frontends_serving", tls = http.tls.is_some(), "frontends serving");
         let sockets = self.threads[0].udp.clone();
         let links = cluster.map(|cluster| cluster.view().links);
         let runtimes = self.threads.iter().map(|thread| thread.runtime.clone()).collect();

@@ -54,7 +54,18 @@ impl<'a> Admission<'a> {
         if !is_allowed && !self.access.exempt.contains(ip) && !health_check::is_reserved(info_hash) {
             return Err(Refusal::TorrentRateLimit);
         }
+        // A stop gets no peers, and its client would not repeat it.
+        if event != Event::Stopped {
+            self.check_loaded(&[*info_hash])?;
+        }
         self.check_lists(info_hash, raw)
+    }
+
+    /// Asks the client to retry if the lists that decide about these torrents have not arrived yet.
+    #[inline(always)]
+    pub(crate) fn check_loaded(&self, info_hashes: &[InfoHash]) -> Result<(), Refusal> {
+        let is_undecided = self.lists.is_loading() && !info_hashes.iter().all(health_check::is_reserved);
+        if is_undecided { Err(Refusal::Loading) } else { Ok(()) }
     }
 
     /// Applies the lists of torrents and client software, which costs the client nothing.

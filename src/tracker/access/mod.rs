@@ -114,6 +114,12 @@ impl AccessLists {
         !self.replicated.denied.contains(info_hash) && is_allowed()
     }
 
+    /// Whether the cluster's lists have yet to arrive, so that nothing can be decided from these.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.replicated.is_loading
+    }
+
     /// Whether `allowed-torrents` has entries that `acl.mode` gives no effect.
     pub fn ignores_allow_list(&self) -> bool {
         !self.is_closed() && !self.replicated.allowed.is_empty()
@@ -175,7 +181,7 @@ impl Listing for AccessLists {
     fn keeps_count(&self, info_hash: &InfoHash) -> bool {
         // A list without entries is more likely to be late or lost than to be meant.
         let is_listed = self.files.torrents.permits(info_hash) || self.replicated.allowed.contains(info_hash);
-        (is_listed || self.allows_nothing()) && !health_check::is_probe(info_hash)
+        (is_listed || self.allows_nothing() || self.is_loading()) && !health_check::is_probe(info_hash)
     }
 }
 
@@ -244,6 +250,12 @@ impl Access {
             lists
         });
         self.publish_change();
+    }
+
+    pub(crate) fn set_loading(&self, is_loading: bool) {
+        if self.lists().is_loading() != is_loading {
+            self.update_replicated(|lists| lists.is_loading = is_loading);
+        }
     }
 
     fn publish_change(&self) {

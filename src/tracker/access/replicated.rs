@@ -21,6 +21,8 @@ pub(crate) struct ReplicatedLists {
     pub allowed: LayeredHashes,
     pub blocked: NetworkIndex,
     pub clients: RowMap<String, ()>,
+    /// The node is still waiting for the lists of its cluster, so these may lack any entry.
+    pub is_loading: bool,
 }
 
 impl ReplicatedLists {

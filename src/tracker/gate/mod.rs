@@ -248,6 +248,7 @@ impl<'a> Gate<'a> {
                     return Authorization { user, verdict: verdict.map(|()| None) };
                 }
                 self.charge(sender, Cost::Scrape(info_hashes.len()))
+                    .and_then(|()| self.admission.check_loaded(info_hashes))
             }
             Operation::TlsHandshake => match self.charge(sender, Cost::Request) {
                 // A user may follow, whom strangers at the same address must not shut out.

@@ -188,9 +188,21 @@ impl Metadata {
     pub fn mark_complete(&self) -> Result<(), MetadataError> {
         self.accept_loss()?;
         self.shared.store.lock()?.mark_complete()?;
-        self.is_complete.store(true, Relaxed);
-        self.shared.changed.notify_one();
+        self.assume_complete();
         Ok(())
+    }
+
+    /// Declares the tables complete until the node stops.
+    pub(crate) fn assume_complete(&self) {
+        if !self.is_complete.swap(true, Relaxed) {
+            self.shared.changed.notify_one();
+        }
+    }
+
+    /// Whether any table has been written, and none is in the middle of its first pull.
+    pub(crate) fn has_history(&self) -> bool {
+        let is_unfinished = |table: &Arc<dyn Replica>| table.is_partial() && table.state().0.max_stamp() == 0;
+        self.written_tables().next().is_some() && !self.tables.values().any(is_unfinished)
     }
 
     /// Makes all later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.

@@ -23,6 +23,8 @@ use crate::workers::Workers;
 /// Interval between rounds of digests while nothing changes. Bounds the delay before catch-up after a reconnect. A node
 /// that stays connected gets the same digests only in every other round.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a node that lacks the tables and has heard from no other, because its clients are waiting.
+const FIRST_DIGEST_INTERVAL: Duration = Duration::from_millis(100);
 /// Coalesces the digests of a burst of writes.
 const MIN_DIGEST_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that a node may take to serve a request, not counting the transfer.
@@ -159,6 +161,19 @@ impl MetadataService {
         queues.any(|(_, queue)| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
     }
 
+    /// Whether the first pull of a table since startup has found more than a page of changes, and is still going on.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        let mut first_pulls =
+            self.queues.iter().filter(|(_, it)| it.is_pulling.load(Relaxed) && !it.has_synced.load(Relaxed));
+        first_pulls.any(|(table, _)| self.metadata.tables[table].is_partial())
+    }
+
+    /// Whether the latest digests of `node` equal this one's, for all tables whose name `matters`.
+    pub(crate) fn agrees_with(&self, node: &NodeId, matters: impl Fn(&str) -> bool) -> bool {
+        let Some(digests) = self.remotes.lock().get(node).map(|remote| remote.digests.clone()) else { return false };
+        self.metadata.tables.iter().all(|(name, table)| !matters(name) || digests.get(*name) == Some(&table.digest()))
+    }
+
     /// Whether all `expected` nodes are sending their digests, and every node's digest of `table` equals this one's.
     pub fn is_current(&self, table: &str, mut expected: impl Iterator<Item = NodeId>) -> bool {
         let now = self.metadata.shared.clock.uptime();
@@ -231,7 +246,9 @@ impl MetadataService {
             }
             let shared = &self.metadata.shared;
             let earliest = Instant::now() + MIN_DIGEST_INTERVAL;
-            let _ = timeout(shared.clock.until_tick(DIGEST_INTERVAL), shared.changed.notified()).await;
+            let is_waiting = !self.metadata.is_complete() && self.remotes.lock().is_empty();
+            let interval = if is_waiting { FIRST_DIGEST_INTERVAL } else { DIGEST_INTERVAL };
+            let _ = timeout(shared.clock.until_tick(interval), shared.changed.notified()).await;
             sleep_until(earliest).await;
         }
     }
@@ -289,6 +306,10 @@ impl MetadataService {
             remotes.retain(|_, remote| now.duration_since(remote.heard_at) < SILENCE);
             let remote = remotes.entry(from.clone()).or_default();
             remote.heard_at = now;
+            // A node that has just started is waiting for this one's digests.
+            if !digests.contains_key(COMPLETE) && (remote.is_complete || remote.digests.is_empty()) {
+                self.metadata.shared.changed.notify_one();
+            }
             remote.digests.clone_from(digests);
             remote.is_complete = digests.contains_key(COMPLETE);
             if differing.is_empty() {

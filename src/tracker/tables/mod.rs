@@ -3,6 +3,7 @@
 pub mod acl;
 mod certificate;
 mod emergency;
+pub mod lifecycle;
 mod plans;
 pub mod roster;
 #[cfg(test)]

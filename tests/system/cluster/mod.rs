@@ -16,6 +16,7 @@ mod gateway;
 mod internal_ports;
 mod join;
 mod late_requests;
+mod lists;
 mod membership;
 mod misconfigured_nodes;
 mod network_partition;

@@ -25,11 +25,12 @@ use tidings_api::{ManagerStatus, MemberState};
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
-use tidings_cluster::{Conflict, KeyDir, Members, Membership, SealedTransport};
+use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
+use tidings_tracker::access::Access;
 use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::partition::{
     Gossip, HandoverRound, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes,
@@ -37,9 +38,10 @@ use tidings_tracker::partition::{
 };
 use tidings_tracker::router;
 use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::lifecycle::{Origin, TableCopy};
 use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -281,22 +283,45 @@ impl Cluster {
     }
 
     /// Starts replicating the tables.
-    pub(crate) fn attach_tables(&self, tables: &Tables) -> MetadataService {
+    pub(crate) fn attach_tables(&self, tables: &Arc<Tables>, access: Arc<Access>, settings: &Settings) -> TableCopy {
+        let origin = match settings.cluster.issuer {
+            _ if settings.private.enabled => Origin::Private,
+            Some(_) => Origin::Joined,
+            None => Origin::MayBeFirst,
+        };
         let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
-        self.services.register(service.clone());
-        service
+        let me = settings.node.id.as_str().into();
+        let copy = TableCopy { me, origin, tables: tables.clone(), access, service, links: self.links.clone() };
+        copy.open();
+        self.services.register(copy.service.clone());
+        copy
+    }
+
+    /// Waits up to three seconds for tables that the node lacks, which spares its first clients a retry, and then keeps
+    /// following them.
+    pub(crate) async fn load_tables(&self, copy: &TableCopy) {
+        if copy.origin != Origin::Private {
+            let _ = timeout(JOIN_TIMEOUT, poll_until(|| !copy.update())).await;
+        }
+        self.workers.spawn("table-loading", copy.clone(), TableCopy::run);
+    }
+
+    /// Waits until a node that stays has the tables, or until `cluster.leave_timeout` has passed since `began`.
+    pub(crate) async fn hand_over_tables(&self, copy: &TableCopy, began: Instant) -> bool {
+        let is_staying = |id: &NodeId| self.status.proven.load().get(id).is_some_and(|it| !it.stopping && !it.leaving);
+        copy.hand_over(is_staying, began + self.leave_timeout).await
     }
 
     /// Starts keeping the roster current, which writes to the tables.
-    pub(crate) fn attach_roster(&self, tables: &Tables, settings: &Settings) {
+    pub(crate) fn attach_roster(&self, tables: &Arc<Tables>, settings: &Settings) {
         let role = roster::Role {
             me: settings.node.id.clone(),
             is_gateway: settings.cluster.weight == 0,
             is_private: settings.private.enabled,
         };
-        let state = (self.status.clone(), role, tables.roster.clone(), self.clock.clone());
+        let state = (self.status.clone(), role, tables.clone(), self.clock.clone());
         self.workers
-            .spawn("roster", state, |(status, role, roster, clock)| roster::maintain(status, role, roster, clock));
+            .spawn("roster", state, |(status, role, tables, clock)| roster::maintain(status, role, tables, clock));
     }
 
     /// Waits up to three seconds for the tables to be in sync, if there are other members.

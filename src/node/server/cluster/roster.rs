@@ -7,7 +7,8 @@ use std::time::Duration;
 use tidings_api::{MemberState, MemberStatus};
 use tidings_common::clock::Clock;
 use tidings_tracker::partition::SharedStatus;
-use tidings_tracker::tables::roster::{Expectation, Roster};
+use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::roster::Expectation;
 use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
 
@@ -28,8 +29,13 @@ pub(super) struct Role {
     pub is_private: bool,
 }
 
-pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, roster: Roster, clock: Arc<dyn Clock>) {
+pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, tables: Arc<Tables>, clock: Arc<dyn Clock>) {
     let Role { me, is_gateway, is_private } = role;
+    let Tables { roster, metadata, .. } = &*tables;
+    // At its next start, a public node takes its own row as a sign that it has had the tables.
+    while !is_private && !metadata.is_complete() && !metadata.is_damaged() {
+        sleep(CHECK_INTERVAL).await;
+    }
     let mut checks_with_obsolete_row = 0;
     loop {
         let members = &status.now.load_full().members;

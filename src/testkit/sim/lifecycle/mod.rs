@@ -12,6 +12,7 @@ mod net;
 mod node;
 mod operations;
 mod oracle;
+pub mod public;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -165,7 +166,7 @@ impl Simulation {
             skipped_days: 0,
             has_wrong_clocks,
             is_reckless: seed.is_multiple_of(3),
-            network: Network::default(),
+            network: Network::with_buffers(1 << 20),
             cuts: BTreeSet::new(),
             connected_since: BTreeMap::new(),
             working_since: [Uptime::ZERO; NODES],

@@ -16,16 +16,15 @@ use tidings_cluster::link::net::{Listener, Net, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 
-const BUFFER_BYTES: usize = 1 << 20;
-
 type Accepted = (Box<dyn Stream>, SocketAddr);
 
 /// Clones refer to the same network.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Network(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
+    buffer_bytes: usize,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Accepted>>,
     /// Pairs of nodes, in both orders.
     connected: BTreeSet<(usize, usize)>,
@@ -36,6 +35,11 @@ pub(super) fn address(node: usize) -> SocketAddr {
 }
 
 impl Network {
+    /// Each connection carries at most `buffer_bytes` in each direction and step.
+    pub(super) fn with_buffers(buffer_bytes: usize) -> Self {
+        Self(Arc::new(Mutex::new(State { buffer_bytes, ..State::default() })))
+    }
+
     pub(super) fn set_connected(&self, connected: BTreeSet<(usize, usize)>) {
         self.0.lock().connected = connected;
     }
@@ -61,7 +65,7 @@ impl Net for Interface {
         Box::pin(async move {
             network.check(pair)?;
             let end = |inner| Box::new(Connection { inner, network: network.clone(), pair }) as Box<dyn Stream>;
-            let (near, far) = duplex(BUFFER_BYTES);
+            let (near, far) = duplex(network.0.lock().buffer_bytes);
             let listener = network.0.lock().listeners.get(&pair.1).cloned();
             let is_accepted = listener.is_some_and(|listener| listener.send((end(far), address(pair.0))).is_ok());
             if is_accepted { Ok(end(near)) } else { Err(io::ErrorKind::ConnectionRefused.into()) }

@@ -13,6 +13,7 @@ use tidings_cluster::NodeId;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, RemoteNode, Security, Services, VERSIONS};
 use tidings_cluster::rpc::Hello;
 use tidings_common::clock::{Clock, Uptime};
+use tidings_common::identity::Label;
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
 use tidings_private::directory::Directory;
@@ -38,6 +39,21 @@ const OPTIONS: Options = Options {
 
 pub(super) fn id(node: usize) -> NodeId {
     format!("n{node}").as_str().into()
+}
+
+pub(super) fn hello(node: usize, incarnation: u64, label: Label) -> Hello {
+    Hello {
+        cluster: "sim".into(),
+        node: id(node).to_string(),
+        region: "eu".into(),
+        incarnation,
+        versions: VERSIONS,
+        partitions: 16,
+        replicas: 2,
+        peer_ttl: 2400,
+        secret: 7,
+        label,
+    }
 }
 
 /// A machine, whether or not its node is running.
@@ -94,18 +110,7 @@ impl Host {
         let clock = self.clock();
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("no I/O");
 
-        let hello = Hello {
-            cluster: "sim".into(),
-            node: settings.node.id.clone(),
-            region: "eu".into(),
-            incarnation: self.starts,
-            versions: VERSIONS,
-            partitions: 16,
-            replicas: 2,
-            peer_ttl: 2400,
-            secret: 7,
-            label,
-        };
+        let hello = hello(self.number, self.starts, label);
         let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
         let services = Arc::new(Services::new(|_| true));
         let interface = network.interface(self.number);

@@ -64,6 +64,9 @@ pub(crate) trait Replica: Send + Sync {
     /// Whether the table has ever had a change. A damaged one may have.
     fn is_written(&self) -> bool;
 
+    /// Whether a pull has stored some of its pages, but not the last.
+    fn is_partial(&self) -> bool;
+
     /// Equal on replicas that are in sync, regardless of compaction.
     fn digest(&self) -> u64 {
         stable_hash(&(self.state(), self.damage().is_some()))
@@ -113,6 +116,11 @@ impl<S: Schema> Replica for Table<S> {
     fn is_written(&self) -> bool {
         let log = &self.snapshot().log;
         log.seen.max_stamp() > 0 || log.changes > 0 || log.loss.is_some()
+    }
+
+    fn is_partial(&self) -> bool {
+        let log = &self.snapshot().log;
+        Version::latest_in(&log.stored).any(|version| !version.is_covered_by(&log.seen))
     }
 
     fn damage(&self) -> Option<PathBuf> {
@@ -264,7 +272,8 @@ impl<S: Schema> Replica for Table<S> {
 impl<S: Schema> Table<S> {
     /// Returns the rows for which [`Schema::merge`] differs from the last write, given `changes` newest first.
     fn merged_rows(&self, changes: &[Change<S>]) -> Result<Vec<Row<S>>> {
-        if faults::LAST_WRITE_WINS.is_on() {
+        // The entries of a list have no value to merge, and a list can have millions.
+        if size_of::<S::Value>() == 0 || faults::LAST_WRITE_WINS.is_on() {
             return Ok(Vec::new());
         }
         let (updates, _) = self.resolve_conflicts(changes)?;

@@ -132,14 +132,17 @@ impl Snapshots {
         &self.control.status
     }
 
-    /// Writes the last changes and stops the thread. Times out after ten seconds.
-    pub async fn finish(self) {
+    /// Writes the last changes and stops the thread. Returns whether that succeeded within ten seconds.
+    pub async fn finish(self) -> bool {
         let errors = self.control.status.errors.load(Relaxed);
         self.control.stop(Stop::AfterSync);
         let ended = timeout(FINISH_TIMEOUT, self.exited.cancelled()).await;
-        if ended.is_err() || self.control.status.errors.load(Relaxed) != errors {
+        let status = &self.control.status;
+        let is_complete = ended.is_ok() && status.errors.load(Relaxed) == errors && status.writes.error().is_none();
+        if !is_complete {
             tracing::warn!("cannot complete the snapshot; the next start will lack the latest changes");
         }
+        is_complete
     }
 }
 
