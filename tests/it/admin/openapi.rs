@@ -38,6 +38,7 @@ fn responses_match_openapi_document() {
 
     for path in described {
         let target = path.replace("{info_hash}", &HASH.to_string()).replace("{id}", &trace);
+        let target = target.replace("{info_hashes}", &format!("{HASH},{HASH}"));
         let target = target.replace("/lookup", &format!("/lookup?subject={HASH}"));
         let has_get = document["paths"][path].get("get").is_some();
         if path.starts_with("/api/v1/acl")
@@ -53,7 +54,8 @@ fn responses_match_openapi_document() {
             let (status, mut response) = get_json(admin, &target);
             assert_eq!(status, 200, "{path}: {response:#}");
             assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
-            response.as_object_mut().unwrap().insert("invented".into(), Value::Null);
+            let object = if response.is_array() { &mut response[0] } else { &mut response };
+            object.as_object_mut().unwrap().insert("invented".into(), Value::Null);
             assert_eq!(violations(&document, path, &response).len(), 1, "undocumented fields must be detected");
         } else {
             assert_eq!(request(admin, &format!("GET {path}")).0, 405, "{path}");
