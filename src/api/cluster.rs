@@ -70,8 +70,9 @@ pub struct ManagerStatus {
 }
 
 /// State of a member, as seen by the reporting node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum MemberState {
     /// Alive and reachable.
     Up,
@@ -95,14 +96,8 @@ impl MemberState {
     }
 
     /// Returns the name used in JSON and metric labels.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::Unreachable => "unreachable",
-            Self::Leaving => "leaving",
-            Self::Left => "left",
-            Self::Down => "down",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

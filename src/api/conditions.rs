@@ -47,8 +47,11 @@ pub struct ConditionGroup<'a> {
 }
 
 /// Urgency of a [`Condition`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum Severity {
     /// Clients are affected, or data has fewer copies than it should.
     Error,
@@ -58,11 +61,8 @@ pub enum Severity {
 
 impl Severity {
     /// Returns the name used in JSON and metric labels.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warning => "warning",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

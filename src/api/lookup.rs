@@ -99,8 +99,9 @@ impl ClientSwarm {
 }
 
 /// What a lookup or a watch is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum SubjectKind {
     /// A torrent, given as an info hash of 40 hex digits or as a magnet link.
     Torrent,
@@ -112,12 +113,8 @@ pub enum SubjectKind {
 
 impl SubjectKind {
     /// Returns the name used in JSON.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Torrent => "torrent",
-            Self::Client => "client",
-            Self::User => "user",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

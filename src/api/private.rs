@@ -7,8 +7,9 @@ use utoipa::ToSchema;
 pub const MAX_PRIVATE_BATCH: usize = 10_000;
 
 /// What a user may do.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum UserAccess {
     /// Download and seed.
     #[default]
@@ -21,12 +22,8 @@ pub enum UserAccess {
 
 impl UserAccess {
     /// Returns the name for people.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::SeedOnly => "seed-only",
-            Self::Disabled => "disabled",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -652,8 +652,9 @@ pub enum Conversion {
 }
 
 /// The data residency policy of a region (`cluster.replicate`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Replicate {
     /// Peer records are replicated to all regions.
     #[default]
@@ -666,15 +667,6 @@ pub enum Replicate {
 
 impl Replicate {
     pub const ALL: [Self; 3] = [Self::Full, Self::Counts, Self::None];
-
-    /// Returns the value as written in the configuration.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::Counts => "counts",
-            Self::None => "none",
-        }
-    }
 }
 
 /// The acknowledgement level for announces (`cluster.ack`).

@@ -17,9 +17,12 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Category of a notification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+// These names are the values of the payload's `subject`.
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub(crate) enum Subject {
     /// A PoP was preferred or depreferenced.
+    #[strum(serialize = "site")]
     Pop,
     /// The health of a tracker address changed.
     Address,
@@ -46,17 +49,6 @@ enum Item {
 }
 
 impl Subject {
-    /// Value of the payload's `subject` field.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Pop => "site",
-            Self::Address => "address",
-            Self::Records => "records",
-            Self::Certificate => "certificate",
-            Self::Plan => "plan",
-        }
-    }
-
     /// Related section, relative to `docs/guide/`.
     const fn section(self) -> &'static str {
         match self {
@@ -127,7 +119,7 @@ async fn send(client: &Client, url: &Url, subject: Subject, text: &str) {
     // Slack, Mattermost and Rocket.Chat display `text`; Discord displays `content`. The other fields are for scripts.
     let display = format!("{text} Runbook: {}", subject.link());
     let body = json!({
-        "text": display, "content": display, "subject": subject.name(), "message": text, "runbook": subject.link(),
+        "text": display, "content": display, "subject": subject.into_str(), "message": text, "runbook": subject.link(),
     });
     for attempt in 0..MAX_ATTEMPTS {
         let failure = match client.post(url.clone()).json(&body).timeout(REQUEST_TIMEOUT).send().await {

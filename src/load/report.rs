@@ -31,7 +31,7 @@ impl fmt::Display for PhaseReport {
         }
         writeln!(f, "{:>11}", "max")?;
         let all = t.all_latencies();
-        let rows = RequestKind::ALL.map(|kind| (kind.name(), t.latency(kind)));
+        let rows = RequestKind::ALL.map(|kind| (kind.into_str(), t.latency(kind)));
         for (name, latency) in rows.into_iter().chain([("requests", &all)]).filter(|(_, latency)| !latency.is_empty()) {
             write!(f, "  {name:<10}{:>12}{:>12.0}", latency.len(), latency.len() as f64 / seconds)?;
             for (_, quantile) in QUANTILES {

@@ -15,7 +15,8 @@ const MAX_MESSAGES: usize = 5;
 /// Upper bound of the histograms. Longer latencies are clamped.
 const MAX_LATENCY: Nanos = 120_000_000_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub(crate) enum RequestKind {
     Connect,
     Announce,
@@ -24,14 +25,6 @@ pub(crate) enum RequestKind {
 
 impl RequestKind {
     pub(crate) const ALL: [Self; 3] = [Self::Connect, Self::Announce, Self::Scrape];
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::Announce => "announce",
-            Self::Scrape => "scrape",
-        }
-    }
 }
 
 impl From<&Job> for RequestKind {

@@ -47,7 +47,7 @@ pub enum PkiError {
     InvalidKeyFile { dir: PathBuf, name: &'static str },
     #[error("{0} is corrupt: expected a serial number, a node ID and an expiry time on each line")]
     CorruptLedger(PathBuf),
-    #[error("--step {} is out of order: the next step is {}", requested.name(), next.name())]
+    #[error("--step {} is out of order: the next step is {}", requested.into_str(), next.into_str())]
     StepOutOfOrder { requested: Step, next: Step },
     #[error("the file has several keys but does not record the last rotation step; specify --step")]
     AmbiguousStep,

@@ -25,7 +25,8 @@ pub struct Rotation {
 }
 
 /// One of the three steps of a rotation without downtime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Step {
     /// Accept the new key without using it yet
     Add,
@@ -91,14 +92,6 @@ impl SharedKey {
 }
 
 impl Step {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Add => "add",
-            Self::Use => "use",
-            Self::Drop => "drop",
-        }
-    }
-
     /// Returns this step, unless the operator requested a different one.
     pub(super) fn check_requested(self, requested: Option<Self>) -> Result<Self, PkiError> {
         match requested {
@@ -150,7 +143,7 @@ impl KeyFile {
 
     fn to_text(&self) -> String {
         let lines: String = self.keys.iter().map(|key| format!("{key}\n")).collect();
-        let mark = self.last.map(|step| format!("{STEP_MARKER}{}\n", step.name())).unwrap_or_default();
+        let mark = self.last.map(|step| format!("{STEP_MARKER}{}\n", step.into_str())).unwrap_or_default();
         format!("{}{lines}{mark}", self.prefix)
     }
 

@@ -8,7 +8,9 @@ use tidings_protocol::PeerAddr;
 use tidings_protocol::client::{HttpError, ReplyError, UdpError};
 
 /// Failure of a probe phase.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+// These names are stable, in JSON and in the metric label `reason`.
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum ProbeError {
     #[error("timed out after {}", millis(.0))]
     Timeout(Duration),
@@ -28,24 +30,29 @@ pub enum ProbeError {
     #[error("wrong transaction id: {0}")]
     TransactionId(String),
     #[error("unexpected response type for {0} request")]
+    #[strum(serialize = "wrong_kind")]
     Kind(&'static str),
     #[error("refused: {0}")]
     Refused(String),
     #[error("interval: the announce interval is zero")]
+    #[strum(serialize = "interval")]
     ZeroInterval,
     /// Seeder, leecher or download counts differ from the announced swarm.
     #[error("wrong counts: {0}")]
     Counts(String),
     #[error("unexpected peer: {0:?} was returned, but never announced to this swarm")]
+    #[strum(serialize = "unexpected_peer")]
     Unexpected(PeerAddr),
     /// A returned peer has the announced port but an implausible address.
     #[error("wrong address: {returned:?} was returned, but announced from {ip}")]
+    #[strum(serialize = "wrong_address")]
     Address {
         returned: PeerAddr,
         /// Source address of the announce.
         ip: IpAddr,
     },
     #[error("missing peer: port {0} was announced, but not returned")]
+    #[strum(serialize = "missing_peer")]
     Missing(u16),
     #[error("stale response: the peer list may be out of date")]
     Stale,
@@ -63,31 +70,6 @@ pub enum ProbeError {
     /// Replication was not checked because the given target had already failed.
     #[error("not tried: {0} failed")]
     NotTried(String),
-}
-
-impl ProbeError {
-    /// Stable identifier used in JSON output and in the `reason` metric label.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::Timeout(_) => "timeout",
-            Self::Late { .. } => "late",
-            Self::Loss(_) => "loss",
-            Self::Unreachable(_) => "unreachable",
-            Self::Tls(_) => "tls",
-            Self::Malformed(_) => "malformed",
-            Self::TransactionId(_) => "transaction_id",
-            Self::Kind(_) => "wrong_kind",
-            Self::Refused(_) => "refused",
-            Self::ZeroInterval => "interval",
-            Self::Counts(_) => "counts",
-            Self::Unexpected(_) => "unexpected_peer",
-            Self::Address { .. } => "wrong_address",
-            Self::Missing(_) => "missing_peer",
-            Self::Stale => "stale",
-            Self::NotReplicated { .. } => "not_replicated",
-            Self::NotTried(_) => "not_tried",
-        }
-    }
 }
 
 /// Formats a duration in milliseconds, with one decimal below 100 ms.

@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn requires_exact_peer_list() {
-        let validate = |peers: &[&str]| expected().validate(&reply(peers)).map_err(|reason| reason.code());
+        let validate = |peers: &[&str]| expected().validate(&reply(peers)).map_err(|reason| reason.into_str());
         assert_eq!(validate(&["127.0.0.1:1"]), Ok(Some(peer("127.0.0.1:1"))));
         assert_eq!(validate(&["127.0.0.1:3", "127.0.0.1:1"]), Ok(Some(peer("127.0.0.1:1"))));
         assert_eq!(validate(&[]), Err("missing_peer"));
@@ -160,7 +160,7 @@ mod tests {
         let validate = |change: fn(&mut Reply)| {
             let mut reply = reply(&["127.0.0.1:1"]);
             change(&mut reply);
-            expected().validate(&reply).map(|_| warnings(&reply, 2).len()).map_err(|reason| reason.code())
+            expected().validate(&reply).map(|_| warnings(&reply, 2).len()).map_err(|reason| reason.into_str())
         };
         assert_eq!(validate(|_| {}), Ok(0));
         assert_eq!(validate(|reply| reply.seeders = Some(0)), Err("counts"));

@@ -142,7 +142,7 @@ impl Exporter {
         let start = self.clock.uptime();
         let addrs = match resolve(&spec.targets[0], spec).await {
             Ok(addrs) => addrs,
-            Err(reason) => return ProbeResult::failed(reason.code(), self.clock.uptime().duration_since(start)),
+            Err(reason) => return ProbeResult::failed(reason.into_str(), self.clock.uptime().duration_since(start)),
         };
         let probes = addrs.into_iter().take(MAX_ADDRESSES).map(|addr| async move {
             let spec = Spec { address: Some(addr), ..spec.clone() };

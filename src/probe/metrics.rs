@@ -43,7 +43,7 @@ impl ProbeResult {
             outcome.elapsed += phase.elapsed;
             *outcome.phases.entry(phase.name).or_default() += phase.elapsed;
         }
-        outcome.reasons.extend(probe.report.failures().map(|(_, reason)| reason.code()));
+        outcome.reasons.extend(probe.report.failures().map(|(_, reason)| reason.into_str()));
         outcome.retransmissions = probe.report.retransmissions();
         outcome.loss = probe.report.loss;
         if let Some(session) = &probe.session {
@@ -68,7 +68,7 @@ impl ProbeResult {
                 }
                 Err(reason) => {
                     all.passed = false;
-                    all.reasons.insert(reason.code());
+                    all.reasons.insert(reason.into_str());
                 }
             }
         }

@@ -100,7 +100,7 @@ impl Round<'_> {
                 "to": url(pair.to),
                 "ok": ok.is_some(),
                 "millis": ok.map(float),
-                "reason": reason.map(ProbeError::code),
+                "reason": reason.map(ProbeError::into_str),
                 "error": reason.map(ToString::to_string),
             })
         });
@@ -178,7 +178,7 @@ fn target(probe: &TargetProbe<'_>) -> Value {
             "ok": phase.failed.is_none(),
             "millis": float(&phase.elapsed),
             "retransmissions": phase.retransmissions,
-            "reason": phase.failed.as_ref().map(ProbeError::code),
+            "reason": phase.failed.as_ref().map(ProbeError::into_str),
             "error": phase.failed.as_ref().map(ToString::to_string),
         })
     });

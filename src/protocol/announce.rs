@@ -3,7 +3,8 @@
 use super::{Family, InfoHash, PeerAddr};
 
 /// The `event` of an announce (BEP 3, BEP 15, BEP 21).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Event {
     /// A periodic announce. Unknown events are parsed as this.
     #[default]
@@ -20,14 +21,8 @@ pub enum Event {
 
 impl Event {
     /// The name in logs, metrics and traces.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Started => "started",
-            Self::Completed => "completed",
-            Self::Stopped => "stopped",
-            Self::Paused => "paused",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 
@@ -135,7 +130,8 @@ impl AnnounceReply {
 }
 
 /// The role of the node that served an announce.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Source {
     /// The first holder of the partition in this region.
     Owner,
@@ -153,11 +149,6 @@ impl Source {
 
     /// The metric label value.
     pub fn label(self) -> &'static str {
-        match self {
-            Self::Owner => "owner",
-            Self::Replica => "replica",
-            Self::RemoteRegion => "remote_region",
-            Self::Stale => "stale",
-        }
+        self.into()
     }
 }

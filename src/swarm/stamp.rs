@@ -17,11 +17,13 @@ const STATE_BITS: u32 = 6;
 const COUNTER_BITS: u32 = 14;
 
 /// A peer's role in its swarm. A swarm keeps its records in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Role {
     /// Incomplete and downloading.
     Leecher,
     /// Incomplete but not downloading (BEP 21).
+    #[strum(serialize = "partial seed")]
     PartialSeed,
     /// Complete.
     Seeder,
@@ -47,16 +49,6 @@ impl Role {
         counts.leechers += u32::from(matches!(self, Self::Leecher | Self::PartialSeed));
         counts.partial_seeds += u32::from(self == Self::PartialSeed);
         counts.seeders += u32::from(self == Self::Seeder);
-    }
-
-    /// Returns the name for operators.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Leecher => "leecher",
-            Self::PartialSeed => "partial seed",
-            Self::Seeder => "seeder",
-            Self::Stopped => "stopped",
-        }
     }
 }
 

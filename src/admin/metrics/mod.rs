@@ -100,7 +100,7 @@ fn requests(out: &mut Exposition, context: &Context) {
                     if count > 0 || (is_served && is_always_exposed(transport, action, reason)) {
                         let outcome = reason.outcome().label();
                         series.push((
-                            [transport.label(), family.label(), action.label(), outcome, reason.label()],
+                            [transport.into_str(), family.label(), action.label(), outcome, reason.label()],
                             count as f64,
                         ));
                     }
@@ -141,7 +141,7 @@ fn announce_durations(out: &mut Exposition, context: &Context) {
     let durations = transports(context).flat_map(|transport| {
         FAMILIES.iter().flat_map(move |&family| {
             Source::ALL.map(move |source| {
-                let labels = [transport.label(), family.label(), source.label()];
+                let labels = [transport.into_str(), family.label(), source.label()];
                 let metrics = &context.outcomes;
                 let snapshot = metrics.durations(transport, family, source).snapshot();
                 (labels, snapshot, metrics.exemplars(transport, family, source))

@@ -80,7 +80,7 @@ impl Advertised {
             ("link", me.link.to_string()),
             ("incarnation", me.incarnation.to_string()),
             ("weight", me.weight.to_string()),
-            (REPLICATE, me.replicate.as_str().into()),
+            (REPLICATE, me.replicate.into_str().into()),
             ("partitions", me.partitions.to_string()),
             ("replicas", me.replicas.to_string()),
             ("peer_ttl", me.peer_ttl.to_string()),
@@ -157,12 +157,12 @@ fn parse<T: std::str::FromStr>(key: &'static str, text: &str) -> Result<T, Adver
 }
 
 fn replicate(text: &str) -> Option<Replicate> {
-    Replicate::ALL.into_iter().find(|replicate| replicate.as_str() == text)
+    Replicate::ALL.into_iter().find(|replicate| replicate.into_str() == text)
 }
 
 fn parse_label(text: &str) -> Option<Label> {
     let (mode, id) = text.split_once('-')?;
-    let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.as_str() == mode)?;
+    let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.into_str() == mode)?;
     Some(Label { id: id.parse().ok()?, mode })
 }
 

@@ -156,8 +156,8 @@ impl fmt::Display for Disagreement {
                 f,
                 "node {node} of this region has cluster.replicate = \"{}\" and this node \"{}\": use the same \
                  value on all nodes of a region",
-                theirs.as_str(),
-                ours.as_str()
+                theirs.into_str(),
+                ours.into_str()
             )?,
             Difference::Secret => write!(
                 f,

@@ -27,7 +27,8 @@ use crate::faults;
 pub struct ClusterId(pub u64);
 
 /// Whom a cluster serves. The greater mode is the stricter one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Mode {
     /// Anyone.
     #[default]
@@ -57,14 +58,6 @@ impl Mode {
     pub const fn new(is_private: bool) -> Self {
         if is_private { Self::Private } else { Self::Public }
     }
-
-    /// Returns `public` or `private`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Public => "public",
-            Self::Private => "private",
-        }
-    }
 }
 
 impl fmt::Display for ClusterId {
@@ -83,7 +76,7 @@ impl FromStr for ClusterId {
 
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        f.write_str(self.into_str())
     }
 }
 

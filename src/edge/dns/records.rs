@@ -1,10 +1,10 @@
 //! Provider-independent DNS records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 /// Supported record types.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum RecordType {
     A,
     Aaaa,
@@ -48,14 +48,4 @@ impl RecordSet {
 
 impl RecordType {
     pub const ALL: [Self; 3] = [Self::A, Self::Aaaa, Self::Txt];
-}
-
-impl fmt::Display for RecordType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::A => "A",
-            Self::Aaaa => "AAAA",
-            Self::Txt => "TXT",
-        })
-    }
 }

@@ -6,8 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The routes that a PoP may announce.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, strum::IntoStaticStr)]
 #[serde(rename_all = "kebab-case")]
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Routes {
     /// The fallback routes and, while the tracker is healthy, the preferred routes.
     #[default]
@@ -72,25 +73,15 @@ impl PopState {
     }
 }
 
-impl Routes {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Preferred => "preferred",
-            Self::Depreferenced => "depreferenced",
-            Self::Withdrawn => "withdrawn",
-        }
-    }
-}
-
 impl fmt::Display for PopState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, weight {}", self.routes.as_str(), self.weight)
+        write!(f, "{}, weight {}", self.routes.into_str(), self.weight)
     }
 }
 
 impl fmt::Display for PopChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let routes = self.routes.map(|routes| routes.as_str().to_owned());
+        let routes = self.routes.map(|routes| routes.into_str().to_owned());
         let parts: Vec<_> = routes.into_iter().chain(self.weight.map(|weight| format!("weight {weight}"))).collect();
         f.write_str(&parts.join(", "))
     }

@@ -16,7 +16,9 @@ use crate::outcome::{Action, Outcome, Reason};
 const ATTRIBUTES: usize = 24;
 
 /// The transport of a client request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+// These names are the values of the metric label `transport`.
+#[strum(const_into_str, serialize_all = "lowercase")]
 pub enum Transport {
     /// UDP (BEP 15).
     Udp,
@@ -29,15 +31,6 @@ pub enum Transport {
 impl Transport {
     /// All variants, in declaration order.
     pub const ALL: [Self; 3] = [Self::Udp, Self::Http, Self::WebSocket];
-
-    /// Returns the value of the metric label `transport`.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Udp => "udp",
-            Self::Http => "http",
-            Self::WebSocket => "websocket",
-        }
-    }
 
     /// Returns true if the router takes this transport's announces to their owners. Those on a WebSocket are served by
     /// the HTTP frontend's upgrade handler, which has swarms of its own.

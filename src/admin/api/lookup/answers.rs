@@ -113,7 +113,7 @@ impl Asker {
         // Over HTTP, an IPv6 peer also gets IPv4 peers.
         let transport = if is_v4 { "" } else { ", over UDP," };
         Some(match self.origin {
-            Origin::Stored => format!("its {family} {} on port {}{transport}", self.role.label(), self.peer.port()),
+            Origin::Stored => format!("its {family} {} on port {}{transport}", self.role.into_str(), self.peer.port()),
             Origin::Joining => format!("it is not in the swarm, and as a new {family} leecher{transport}"),
             Origin::Unknown => {
                 format!(

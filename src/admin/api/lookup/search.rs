@@ -162,7 +162,7 @@ async fn search_owner(
             });
             let step = step.await?;
             for (found, counts) in step.found {
-                let key = (found.info_hash, found.peer.ip(), found.role.label());
+                let key = (found.info_hash, found.peer.ip(), found.role.into_str());
                 let group = groups.entry(key).or_insert(Group { latest: found, peers: 0, counts });
                 group.peers += 1;
                 if found.age < group.latest.age {
@@ -186,7 +186,7 @@ fn describe(context: &Context, whose: PeersOf, Group { latest, peers, counts }: 
     let ip = latest.peer.ip();
     ClientSwarm {
         info_hash: latest.info_hash.to_string(),
-        role: latest.role.label().into(),
+        role: latest.role.into_str().into(),
         address: match whose {
             PeersOf::Client(_) => ip.to_string(),
             PeersOf::User(_) => context.pseudonyms.name(ip, context.clock.now()).to_string(),

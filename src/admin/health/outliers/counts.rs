@@ -144,7 +144,7 @@ struct LabelledCount {
 impl From<&Counts> for CountsReport {
     fn from(counts: &Counts) -> Self {
         let label = |(Series { class, family, reason }, count)| LabelledCount {
-            transport: class.transport.label().into(),
+            transport: class.transport.into_str().into(),
             action: class.action.label().into(),
             is_ipv6: family == Family::V6,
             reason: reason.label().into(),
@@ -158,7 +158,7 @@ impl From<&CountsReport> for Counts {
     fn from(report: &CountsReport) -> Self {
         let mut counts = Self::default();
         for LabelledCount { transport, action, is_ipv6, reason, count } in &report.series {
-            let class = Class::all().find(|it| it.transport.label() == transport && it.action.label() == action);
+            let class = Class::all().find(|it| it.transport.into_str() == transport && it.action.label() == action);
             if let (Some(class), Some(reason)) = (class, Reason::from_label(reason)) {
                 counts.add(Series { class, family: if *is_ipv6 { Family::V6 } else { Family::V4 }, reason }, *count);
             }

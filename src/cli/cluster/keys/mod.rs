@@ -261,7 +261,7 @@ impl Rotate {
              Updated {}. Nodes that joined with a token fetch {files} within two minutes; give any others a copy.\n\
              After that, send every node SIGHUP.\n{next}\n",
             step as u8 + 1,
-            step.name(),
+            step.into_str(),
             counted(nodes, "node", "nodes"),
         )
     }

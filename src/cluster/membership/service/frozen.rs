@@ -37,7 +37,8 @@ fn keys_and_values() {
     let scattered: PartitionSet = (0..64).step_by(3).map(Partition).collect();
     let mut states = vec![("keys-private.txt".to_owned(), advertised(Replicate::Counts, Mode::Private, scattered))];
     for replicate in Replicate::ALL {
-        states.push((format!("keys-{}.txt", replicate.as_str()), advertised(replicate, Mode::Public, ranges.clone())));
+        states
+            .push((format!("keys-{}.txt", replicate.into_str()), advertised(replicate, Mode::Public, ranges.clone())));
     }
     for (file, advertised) in states {
         let revoked = revocations::to_text(&[vec![1, 2], vec![3]]);

@@ -71,7 +71,7 @@ impl PullJob {
                 tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "pulled from another copy");
             }
             Err(error) => {
-                span.fail(error.kind());
+                span.fail(error.into_str());
                 let event = if handoff { "pull_failed" } else { "comparison_failed" };
                 tracing::debug!(event, %partition, %from, %error, "a pull failed");
             }

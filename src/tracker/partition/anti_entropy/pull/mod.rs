@@ -46,7 +46,9 @@ const PREFERRED_CAPACITY: usize = 4_096;
 const SPARE_CAPACITY: usize = 16;
 
 /// Error returned by [`pull`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+// These names are the values of the span attribute `error.type`.
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum PullError {
     #[error("remote node is unreachable: {0}")]
     Unreachable(String),
@@ -60,21 +62,8 @@ pub enum PullError {
     #[error("replication is backlogged")]
     Backlogged,
     #[error("pull timed out")]
+    #[strum(serialize = "timeout")]
     TimedOut,
-}
-
-impl PullError {
-    /// Returns the value for the `error.type` span attribute.
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::Unreachable(_) => "unreachable",
-            Self::Refused(_) => "refused",
-            Self::Malformed => "malformed",
-            Self::Overloaded(_) => "overloaded",
-            Self::Backlogged => "backlogged",
-            Self::TimedOut => "timeout",
-        }
-    }
 }
 
 /// The source of a pull.
@@ -233,7 +222,7 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         );
         let result = self.transfer(comparison, self.settled).instrument(span.clone()).await;
         span.record("tidings.records", self.report.merged.kept as i64);
-        result.inspect_err(|error| span.fail(error.kind()))?;
+        result.inspect_err(|error| span.fail(error.into_str()))?;
         drop(span);
 
         // A difference that survives the transfer means that the remote copy is behind, or that a digest is wrong.
