@@ -34,6 +34,7 @@
 pub mod answered_by;
 pub mod bencode;
 pub mod client;
+#[cfg(any(test, feature = "test-util"))]
 #[doc(hidden)]
 pub mod fuzz;
 pub mod health_check;

@@ -35,8 +35,6 @@ pub struct Malformed;
 #[derive(Clone, Debug, Default)]
 pub struct RecordBatch {
     bytes: Vec<u8>,
-    /// Offset of the batch in `bytes`.
-    start: usize,
     pub records: usize,
     pub entries: usize,
     /// Spans of up to 64 traced announces that changed these records.
@@ -46,11 +44,6 @@ pub struct RecordBatch {
 }
 
 impl RecordBatch {
-    /// Creates an empty batch prefixed with `head`.
-    pub fn after(head: Vec<u8>) -> Self {
-        Self { start: head.len(), bytes: head, ..Self::default() }
-    }
-
     /// Links the span of an announce that changed a record in this batch.
     pub(crate) fn caused_by(&mut self, span: TraceContext) {
         if self.causes.len() < MAX_CAUSES && !self.causes.contains(&span) {
@@ -93,7 +86,7 @@ impl RecordBatch {
 
     /// Returns the batch without its prefix. Locally encoded, so it needs no validation.
     pub fn checked(&self) -> CheckedBatch<'_> {
-        CheckedBatch(&self.bytes[self.start..])
+        CheckedBatch(&self.bytes)
     }
 
     /// Returns the encoded batch, including its prefix.
@@ -388,11 +381,10 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let now = Second::new(300);
-        let mut batch = RecordBatch::after(vec![0xAA]);
+        let mut batch = RecordBatch::default();
         batch.push(&InfoHash([9; 20]), 0x0102, &[record::<V4>(0x1122_3344, 258, 7, now)], now);
         assert!(!batch.is_empty());
-        let expected =
-            [&[0xAA, 4][..], &[9; 20], &[0x82, 2], &[1], &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0], &[2, 1], &[7; 6]];
+        let expected = [&[4][..], &[9; 20], &[0x82, 2], &[1], &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0], &[2, 1], &[7; 6]];
         assert_eq!(batch.into_bytes(), expected.concat());
     }
 

@@ -9,7 +9,6 @@ pub mod roster;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use tidings_common::clock::Clock;
@@ -34,12 +33,13 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// Opens the tables in `dir`, or in memory, and keeps `access` up to date. `writer` must be a fresh random number.
+    /// Opens the tables in `dir`, or in memory, like [`Self::open_in`]. `writer` must be a fresh random number.
     ///
     /// # Errors
     /// If the database file is locked or unreadable.
+    #[cfg(test)]
     pub fn open(
-        dir: Option<&Path>,
+        dir: Option<&std::path::Path>,
         access: &Arc<Access>,
         clock: &Arc<dyn Clock>,
         writer: u64,
@@ -47,7 +47,7 @@ impl Tables {
         Self::open_in(Metadata::new(dir, clock.clone(), writer), access, clock)
     }
 
-    /// Like [`open`](Self::open), in a given database, in which the caller may have opened further tables.
+    /// Opens the tables in a database, in which the caller may have opened further ones, and keeps `access` up to date.
     ///
     /// # Errors
     /// If the database file is locked or unreadable.

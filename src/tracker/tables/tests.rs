@@ -1,5 +1,6 @@
 //! Tests of the tables' effects on a node.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tidings_api::{AclAction, AclName, AclRequest};

@@ -82,6 +82,7 @@ impl Placement {
     }
 
     /// The regions that have members, sorted by name.
+    #[cfg(test)]
     pub fn regions(&self) -> impl ExactSizeIterator<Item = &Region> {
         self.regions.iter().map(|placement| &placement.region)
     }

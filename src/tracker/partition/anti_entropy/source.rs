@@ -95,6 +95,7 @@ impl ChunkWriter {
     }
 
     /// Creates a writer for everything that is alive at `now`.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn unfiltered(partitions: &Partitions, now: Now) -> Self {
         let mut writer = Self::new(Selection::all(), None);
         writer.prepare(partitions, now);

@@ -39,6 +39,7 @@ impl OwnerThread {
     ///
     /// # Panics
     /// Outside a tokio runtime.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn current() -> Self {
         let outbox = Arc::new(Outbox::new(Vec::new().into()));
         Self { runtime: Handle::current(), outbox, event_loop: Arc::new(EventLoop::new("current".into())) }
