@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(validate(|reply| (reply.seeders, reply.leechers) = (None, None)), Ok(0));
         assert_eq!(validate(|reply| reply.interval = 0), Err("interval"));
         assert_eq!(validate(|reply| reply.interval = 10_801), Ok(1));
-        assert_eq!(validate(|reply| reply.peers.push(peer("127.0.0.1:1"))), Ok(1));
+        assert_eq!(validate(|reply| reply.peers.push(peer("127.0.0.1:1"))), Ok(0), "a seeder may be listed twice");
         assert_eq!(validate(|reply| reply.peers.push(peer("127.0.0.1:2"))), Ok(1));
         assert_eq!(validate(|reply| reply.min_interval = Some(20_000)), Ok(1));
         assert_eq!(validate(|reply| reply.min_interval = Some(0)), Ok(0));

@@ -40,7 +40,7 @@ fn announce(node: &Node, peers: u16) {
     for swarm in 0..SWARMS {
         for number in 1..=peers {
             for ip in [Ipv4Addr::new(10, 0, 0, 1).into(), Ipv6Addr::from(0x2001_0db8 << 96 | 1).into()] {
-                let peer = PeerAddr::new(ip, number);
+                let peer = PeerAddr::new(ip, 1000 + number);
                 let announce = |event, seeder| Announce {
                     info_hash: info_hash(swarm),
                     peer,
@@ -123,9 +123,10 @@ fn restart_with_different_layout_keeps_peers() {
 }
 
 /// Whether any snapshot file has the IPv4 peer with this port.
-fn is_on_disk(data_dir: &Path, port: u8) -> bool {
+fn is_on_disk(data_dir: &Path, number: u16) -> bool {
+    let peer = [&[10, 0, 0, 1], &(1000 + number).to_be_bytes()[..]].concat();
     let read = |name| fs::read(data_dir.join("snapshot").join(name)).unwrap_or_default();
-    files(data_dir).into_iter().any(|name| read(name).windows(6).any(|bytes| bytes == [10, 0, 0, 1, 0, port]))
+    files(data_dir).into_iter().any(|name| read(name).windows(6).any(|bytes| bytes == peer))
 }
 
 #[test]
@@ -431,7 +432,7 @@ fn sigkill_keeps_peers_that_were_not_synced() {
     wait_until("the peer is written", || {
         let read = |name| fs::read(dir.path().join("snapshot").join(name)).unwrap();
         let mut published = files(dir.path()).into_iter().filter(|name| name.ends_with(".snap"));
-        published.any(|name| read(name).windows(6).any(|bytes| bytes == [127, 0, 0, 1, 0, 1]))
+        published.any(|name| read(name).windows(6).any(|bytes| bytes == [127, 0, 0, 1, 0x03, 0xe9]))
     });
     first.kill();
     let second = TrackerProcess::start(&settings);

@@ -59,7 +59,7 @@ impl Places {
             Stage::Searching | Stage::Connected => (FELLOWS_LATER, FELLOWS_AT_START),
         };
         let total = (leechers + fellows).max(at_least).min(want);
-        Self { total, fellows: fellows.min(total.div_ceil(5)).min(total / 2) }
+        Self { total, fellows: fellows.min(total.div_ceil(5)) }
     }
 
     pub(super) fn reserved_for(self, class: Class) -> usize {

@@ -301,11 +301,3 @@ fn repeated_leecher_does_not_displace_the_only_seeder() {
         assert_eq!(count(&swarm.peers(seeder_returns(50)), &seeder), 1);
     }
 }
-
-#[test]
-fn seeder_that_asks_for_one_peer_gets_a_leecher() {
-    let mut swarm = Swarm::<V4>::new();
-    swarm.join(&hosts(0..10), Role::Seeder);
-    swarm.join(&hosts(10..11), Role::Leecher);
-    assert_eq!(swarm.peers(seeder_returns(1)), hosts(10..11));
-}

@@ -7,13 +7,14 @@
 //! * All attempts carry the same time, so a duplicate is the same record, and loses to the peer's later announces.
 //! * No attempt starts while the slots are locked, because it may fail at once.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tidings_cluster::NodeIndex;
 use tidings_common::clock::Uptime;
-use tidings_protocol::{Announce, Source};
+use tidings_protocol::{Announce, Audience, Source, is_private_peer};
 use tidings_swarm::HlcTime;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
@@ -118,6 +119,14 @@ impl Forwarding {
         let family = peer.family();
         let audience = self.router.local_networks.audience(peer.ip());
         let (counts, peers) = self.cluster.stale.get(request.hash, family, audience, num_want, now)?;
-        Some(CachedReply { counts, peers })
+        // The cached reply may have been for a local client, and so may have private addresses.
+        let external = self.router.local_networks.external().get(family).filter(|_| audience != Audience::Local);
+        let usable = |peer: &[u8]| match external {
+            _ if audience.reaches(peer) => Some(peer.to_vec()),
+            Some(IpAddr::V4(ip)) if is_private_peer(peer) => Some([&ip.octets(), &peer[4..]].concat()),
+            Some(IpAddr::V6(ip)) if is_private_peer(peer) => Some([&ip.octets(), &peer[16..]].concat()),
+            _ => None,
+        };
+        Some(CachedReply { counts, peers: peers.chunks(family.stride()).filter_map(usable).flatten().collect() })
     }
 }

@@ -120,7 +120,7 @@ impl StaleCache {
         (entry.at >= self.valid_from(now)).then_some(entry.counts)
     }
 
-    /// Returns a torrent's cached counts, and up to `num_want` usable peers in compact form. They come from a reply
+    /// Returns a torrent's cached counts, and up to `num_want` unblocked peers in compact form. They come from a reply
     /// to another audience if there is none to this one.
     pub fn get(
         &self,
@@ -136,8 +136,8 @@ impl StaleCache {
         let entry = find(audience).or_else(|| AUDIENCES.into_iter().find_map(find))?;
         let bans = self.bans.list();
         let is_allowed = |peer: &&[u8]| address(peer, family).is_some_and(|ip| !bans.hides(ip, None));
-        let peers = entry.peers.chunks(family.stride()).filter(is_allowed).filter(|peer| audience.reaches(peer));
-        Some((latest(&entries, hash)?.counts, peers.take(num_want.into()).flatten().copied().collect()))
+        let peers = entry.peers.chunks(family.stride()).filter(is_allowed).take(num_want.into());
+        Some((latest(&entries, hash)?.counts, peers.flatten().copied().collect()))
     }
 }
 

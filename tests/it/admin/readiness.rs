@@ -199,7 +199,7 @@ fn peer_limits_are_enforced_and_reported() {
     assert_eq!(ready(admin)["conditions"], serde_json::json!([]));
     // Another host's seeder is still stored and returned.
     announce(2, 9_999);
-    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0, 1]));
+    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0x03, 0xe9]));
 
     for host in 4..304 {
         announce(host, host % 100);
@@ -221,5 +221,5 @@ fn peer_limits_are_enforced_and_reported() {
     assert_eq!(rejected("tidings_host_peers_rejected_total"), 50.0);
     assert!(rejected("tidings_peers_rejected_total") >= 100.0);
     assert_eq!(metrics[r#"tidings_limit_reached{limit="swarms"}"#], 0.0);
-    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0, 1]), "stored peers are still served");
+    assert!(announce(3, 9_999).contains(&[198, 18, 2, 1, 0x03, 0xe9]), "stored peers are still served");
 }

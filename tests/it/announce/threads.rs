@@ -43,12 +43,12 @@ fn replying_threads(node: &Node) -> usize {
 
 /// Returns a client that adds a peer to each swarm from `first` on in turn, and checks that none is ever missing.
 fn joining(client: Client, first: u8) -> impl FnMut() + Send {
-    let mut port: u16 = 0;
+    let mut number: u16 = 0;
     move || {
-        port += 1;
-        let swarm = (port % u16::from(SWARMS)) as u8;
-        let reply = client.announce(&Announce { info_hash: [first + swarm; 20], ..leecher(port) });
-        assert_eq!(reply.leechers, u32::from(port.div_ceil(SWARMS.into())), "swarm {swarm}");
+        number += 1;
+        let swarm = (number % u16::from(SWARMS)) as u8;
+        let reply = client.announce(&Announce { info_hash: [first + swarm; 20], ..leecher(1 + number) });
+        assert_eq!(reply.leechers, u32::from(number.div_ceil(SWARMS.into())), "swarm {swarm}");
     }
 }
 

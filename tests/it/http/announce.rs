@@ -78,7 +78,9 @@ fn ipv6_clients_also_receive_ipv4_peers() {
         client.get_with(&format!("/announce?info_hash={HASH}&{rest}"), &format!("x-forwarded-for: {ip}\r\n"))
     };
     for port in 1001..=1020 {
-        from("198.51.100.1", &format!("port={port}&left={}", u8::from(port <= 1003)));
+        // Many peers at one address would exceed its share of a small reply.
+        let ip = if port == 1001 { "198.51.100.1".into() } else { format!("203.0.{}.1", port - 1000) };
+        from(&ip, &format!("port={port}&left={}", u8::from(port <= 1003)));
     }
     for port in 1001..=1008 {
         from("2001:db8::1", &format!("port={port}&left=1"));
@@ -96,7 +98,7 @@ fn ipv6_clients_also_receive_ipv4_peers() {
         assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], expected, "{rest}");
     }
     let list = String::from_utf8_lossy(&from("2001:db8::2", "port=1001&left=1&compact=0").body).into_owned();
-    assert_eq!(["198.51.100.1", "2001:db8::1"].map(|ip| list.matches(ip).count()), [20, 8]);
+    assert_eq!(["198.51.100.1", "203.0.", "2001:db8::1"].map(|ip| list.matches(ip).count()), [1, 19, 8]);
     assert_eq!(from("198.51.100.1", "port=1001&left=1").bytes("peers").len() / 6, 19, "no IPv6 client joined them");
 }
 

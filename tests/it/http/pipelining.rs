@@ -26,7 +26,7 @@ fn reset(client: Connection) {
 
 #[track_caller]
 fn assert_peers(tracker: &Tracker, expected: i64) {
-    let stop = format!("{}&event=stopped", target(u16::MAX));
+    let stop = format!("{}&event=stopped", target(60_000));
     assert_converges("the peers", expected, || tracker.get(&stop).int("incomplete"));
 }
 

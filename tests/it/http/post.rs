@@ -25,9 +25,9 @@ fn trap_40_completed_by_post_counts() {
         ));
         client.reply()
     };
-    tracker.get(&format!("/announce?{}&left=0", query(1)));
+    tracker.get(&format!("/announce?{}&left=0", query(1001)));
     let started = request("GET", "downloaded=0&left=9&event=started", "");
-    assert!(started.body.ends_with(b"5:peersld2:ip9:127.0.0.14:porti1eeee"), "{}", started.body.escape_ascii());
+    assert!(started.body.ends_with(b"5:peersld2:ip9:127.0.0.14:porti1001eeee"), "{}", started.body.escape_ascii());
     let completed = request("POST", "downloaded=9&left=0&event=completed", "Content-Length: 0\r\n");
     assert_eq!((completed.status, completed.int("complete"), completed.int("downloaded")), (200, 2, 1));
 }
@@ -37,14 +37,14 @@ fn trap_40_post_is_served_on_every_path() {
     let tracker = Tracker::new();
     let requests = [
         // The short path.
-        format!("POST /announce?{} HTTP/1.0\r\n\r\n", query(1)),
-        format!("POST /announce?{} HTTP/1.1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n", query(2)),
+        format!("POST /announce?{} HTTP/1.0\r\n\r\n", query(1001)),
+        format!("POST /announce?{} HTTP/1.1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n", query(1002)),
         // The pipeline, with a request line that needs repair.
-        format!("POST /announce ?{}&key=\"^ HTTP/1.1\r\nContent-Length: 0\r\n\r\n", query(3)),
+        format!("POST /announce ?{}&key=\"^ HTTP/1.1\r\nContent-Length: 0\r\n\r\n", query(1003)),
         // hyper.
-        format!("POST /announce?{} HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", query(4)),
-        format!("POST /announce HTTP/1.1\r\n{FORM}Content-Length: {}\r\n\r\n{}", query(5).len(), query(5)),
-        format!("POST /announce?{} HTTP/1.1\r\n{FORM}Content-Length: 6\r\n\r\nport=6", query(1)),
+        format!("POST /announce?{} HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", query(1004)),
+        format!("POST /announce HTTP/1.1\r\n{FORM}Content-Length: {}\r\n\r\n{}", query(1005).len(), query(1005)),
+        format!("POST /announce?{} HTTP/1.1\r\n{FORM}Content-Length: 9\r\n\r\nport=1006", query(1001)),
     ];
     for (leechers, request) in (1..).zip(requests) {
         let mut client = tracker.connect();
@@ -58,8 +58,8 @@ fn posts_without_a_body_share_a_connection() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let post = |target: String| format!("POST {target} HTTP/1.1\r\nContent-Length: 0\r\n\r\n");
-    client.send(post(format!("/announce?{}", query(1))));
-    client.send(format!("GET /announce ?{} HTTP/1.1\r\n\r\n", query(2)));
+    client.send(post(format!("/announce?{}", query(1001))));
+    client.send(format!("GET /announce ?{} HTTP/1.1\r\n\r\n", query(1002)));
     client.send(post(format!("/scrape?info_hash={HASH}")));
     assert_eq!([client.reply().int("incomplete"), client.reply().int("incomplete")], [1, 2]);
     assert!(client.reply().body.ends_with(b"10:incompletei2eeee"));
@@ -68,7 +68,7 @@ fn posts_without_a_body_share_a_connection() {
 #[test]
 fn body_is_never_taken_for_a_request() {
     let tracker = Tracker::new();
-    let inner = format!("GET /announce?{} HTTP/1.1\r\n\r\n", query(2));
+    let inner = format!("GET /announce?{} HTTP/1.1\r\n\r\n", query(1002));
     let length = inner.len();
     for framing in [
         format!("Content-Length: {length}\r\n\r\n{inner}"),
@@ -77,9 +77,9 @@ fn body_is_never_taken_for_a_request() {
         format!("Content-Length: 0\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{inner}\r\n0\r\n\r\n"),
     ] {
         let mut client = tracker.connect();
-        client.exchange(format!("POST /announce?{} HTTP/1.1\r\n{framing}", query(1)));
+        client.exchange(format!("POST /announce?{} HTTP/1.1\r\n{framing}", query(1001)));
         client.wait_closed();
-        assert_eq!(tracker.get(&format!("/announce?{}", query(1))).int("incomplete"), 1, "{framing}");
+        assert_eq!(tracker.get(&format!("/announce?{}", query(1001))).int("incomplete"), 1, "{framing}");
     }
 }
 
@@ -87,14 +87,18 @@ fn body_is_never_taken_for_a_request() {
 fn form_at_another_path_is_an_announce() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
-    client.send(format!("POST /tracker HTTP/1.1\r\n{FORM}Content-Length: {}\r\n\r\n{}", query(1).len(), query(1)));
+    client.send(format!(
+        "POST /tracker HTTP/1.1\r\n{FORM}Content-Length: {}\r\n\r\n{}",
+        query(1001).len(),
+        query(1001)
+    ));
     assert_eq!(client.reply().int("incomplete"), 1);
 }
 
 #[test]
 fn form_is_bounded_in_size_and_time() {
     let tracker = Tracker::new();
-    let form = format!("{}&padding={}", query(1), "a".repeat(8 << 10));
+    let form = format!("{}&padding={}", query(1001), "a".repeat(8 << 10));
     for path in ["/announce", "/scrape"] {
         let mut client = tracker.connect();
         client.send(format!("POST {path} HTTP/1.1\r\n{FORM}Content-Length: 1000000\r\n\r\n{form}"));

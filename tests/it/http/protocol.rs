@@ -14,12 +14,13 @@ use tidings_tracker::frontend::http::HttpOptions;
 
 use super::harness::{HASH, Tracker, context, options};
 
-fn target(port: u16) -> String {
+fn target(number: u16) -> String {
+    let port = 1000 + number;
     format!("/announce?info_hash={HASH}&port={port}&left=1")
 }
 
-fn request(port: u16) -> String {
-    format!("GET {} HTTP/1.1\r\nHost: tracker\r\n\r\n", target(port))
+fn request(number: u16) -> String {
+    format!("GET {} HTTP/1.1\r\nHost: tracker\r\n\r\n", target(number))
 }
 
 #[test]
@@ -253,7 +254,7 @@ fn serves_concurrent_h2c_streams() {
             assert_eq!((reply.status().as_u16(), reply.version()), (200, hyper::Version::HTTP_2));
         }
     });
-    assert_eq!(tracker.get(&target(1)).int("incomplete"), 200);
+    assert_eq!(tracker.get(&target(1001)).int("incomplete"), 200);
 }
 
 #[test]

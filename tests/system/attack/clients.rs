@@ -24,8 +24,8 @@ pub fn announce_expected_peers(tracker: SocketAddr) {
 }
 
 fn assert_expected_peers(peers: &[SocketAddr]) {
-    let found = peers.iter().filter(|peer| EXPECTED_PORTS.contains(&peer.port()));
-    assert_eq!(found.count(), EXPECTED_PORTS.len(), "expected peers are missing: {peers:?}");
+    let is_listed = |port: &u16| peers.iter().any(|peer| peer.port() == *port);
+    assert!(EXPECTED_PORTS.iter().all(is_listed), "expected peers are missing: {peers:?}");
 }
 
 /// The latencies of all requests of some clients.

@@ -43,8 +43,8 @@ fn count_leechers(cluster: &Cluster, swarms: u8, node: &str) -> u32 {
 #[ignore = "slow"]
 fn forwarded_announce_gets_what_its_client_needs() {
     let mut cluster = Cluster::new(Network::loopback(), &["announce.trusted_proxies=[\"127.0.0.0/8\"]"]);
-    cluster.start_node("eu-1");
-    start_gateway(&mut cluster, &["eu-1"]);
+    cluster.start_nodes(&["eu-1", "eu-2"]);
+    start_gateway(&mut cluster, &["eu-1", "eu-2"]);
     let announce = |client: &str, announce| http::announce_for(client, cluster.announce("eu-3"), &announce);
     // The swarm has seeders, but none that an IPv4 client on the internet is sure to reach.
     for seeder in ["10.0.0.1", "2001:db8::1"] {

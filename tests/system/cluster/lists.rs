@@ -53,12 +53,20 @@ fn downloads(cluster: &Cluster, node: &str) -> f64 {
 #[test]
 #[ignore = "needs root, ip"]
 fn list_survives_nodes_without_disks_that_restart_in_turn() {
-    let mut cluster = Cluster::start_on(narrow_network(), &["eu-1", "us-1"], &[]);
+    let mut cluster = Cluster::new(narrow_network(), &[]);
+    let start = |cluster: &mut Cluster, node| {
+        fs::create_dir_all(cluster.data_dir(node)).unwrap();
+        let token = format!("admin.token_file={}", cluster.data_dir(node).join("admin-token").display());
+        cluster.start_node_with(node, &[token]);
+    };
+    start(&mut cluster, "eu-1");
+    start(&mut cluster, "us-1");
+    cluster.wait_ready();
     import(&cluster, "eu-1", "denied-torrents");
     for node in ["eu-1", "us-1"] {
         cluster.stop(node);
         assert_eq!(cluster.count_log_lines(node, "tables_unconfirmed"), 0);
-        cluster.start_node(node);
+        start(&mut cluster, node);
         cluster.wait_for_readyz(node);
         assert_eq!(cluster.json(node, "acl show")["lists"][0]["entries"], entries(), "{node}");
     }
@@ -118,7 +126,8 @@ fn counts_survive_a_join_and_an_immediate_leave() {
 
     cluster.launch("us-1", &[]);
     wait_until("both are up", || cluster.members_up("eu-1") == 2);
-    cluster.leave("eu-1");
+    cluster.try_run("eu-1", "cluster leave", "").unwrap();
+    assert!(cluster.wait_for_exit("eu-1").success());
     cluster.wait_for_readyz("us-1");
     assert_eq!(cluster.json("us-1", "acl show")["lists"][1]["entries"], entries());
     assert_converges("downloads", 100.0, || downloads(&cluster, "us-1"));
@@ -127,7 +136,8 @@ fn counts_survive_a_join_and_an_immediate_leave() {
 /// Starts each download on one side of a cut, and completes it on either side.
 fn check_counts_through_a_cut(duration: Duration) {
     let nodes = ["eu-1", "us-1"];
-    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &["acl.mode=allow"]);
+    let settings = ["acl.mode=allow", "announce.trusted_proxies=[\"10.77.0.0/16\"]"];
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &settings);
     cluster.launch_nodes(&nodes);
     run_acl(&cluster, "eu-1", &["add", "allowed-torrents", &hex::encode(torrent(0))]);
     wait_until("us-1 has the list", || cluster.json("us-1", "acl show")["lists"][1]["entries"] == 1);
@@ -135,7 +145,7 @@ fn check_counts_through_a_cut(duration: Duration) {
     for number in 0..60 {
         let sides = [nodes[number % 2], nodes[number / 2 % 2]];
         for (node, step) in sides.into_iter().zip(download(torrent(0), 7000 + number as u16)) {
-            assert!(announce(&cluster, node, &step).is_served());
+            assert!(cluster.at(node, |addr| http::announce_for("198.51.100.1", addr, &step)).is_served());
         }
         sleep(duration / 60);
     }
