@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, TraceReport, trace_tree};
+use tidings_common::text::printable;
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::lookup::{self, Watch};
-use tidings_tools::output::{Reader, aligned_columns, counted, print, print_json, print_part, printable};
+use tidings_tools::output::{Reader, aligned_columns, counted, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::waterfall;

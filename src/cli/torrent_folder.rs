@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use tidings_common::text::printable;
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::printable;
 use walkdir::{DirEntry, WalkDir};
 
 /// The torrents in a folder and its subfolders, sorted by path.

@@ -14,5 +14,6 @@ pub mod identity;
 pub mod record_log;
 pub mod systemd;
 pub mod task;
+pub mod text;
 pub mod tls;
 pub mod volume;

@@ -41,11 +41,6 @@ pub fn counted(count: usize, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
-/// Replaces the control characters in foreign text, which could otherwise command the terminal.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
-}
-
 /// Formats seconds since the Unix epoch as a UTC time.
 pub fn utc(unix_seconds: u64) -> String {
     // humantime cannot format years above 9999.

@@ -4,11 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::{fs, io};
 
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, OrderStatus,
-    RetryPolicy,
+    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder,
+    OrderStatus, RetryPolicy,
 };
 use tidings_common::files;
+use tidings_common::text::printable;
+use tidings_probe::{TrustError, client_config};
 
 use super::CertificateSettings;
 use super::lease::Lease;
@@ -29,8 +35,10 @@ pub enum OrderError {
     Dns(#[from] DnsError),
     #[error("the CA does not offer DNS-01 challenges")]
     Dns01Unsupported,
-    #[error("DNS-01 validation failed (order status {0:?})")]
-    Status(OrderStatus),
+    #[error("DNS-01 validation failed: {0}")]
+    Invalid(String),
+    #[error("cannot use certificate.ca_file")]
+    Roots(#[from] TrustError),
     #[error("cannot access the ACME account in certificate.state_dir")]
     Account(#[from] io::Error),
     #[error("corrupt ACME account in certificate.state_dir")]
@@ -92,10 +100,24 @@ async fn solve_challenges(
         challenge.set_ready().await?;
         step("ready");
     }
-    match order.poll_ready(retry_policy).await? {
-        OrderStatus::Ready => Ok(()),
-        status => Err(OrderError::Status(status)),
+    match order.poll_ready(retry_policy).await {
+        Ok(OrderStatus::Ready) => Ok(()),
+        Err(error) if order.state().status != OrderStatus::Invalid => Err(error.into()),
+        _ => Err(OrderError::Invalid(rejection(order).await?)),
     }
+}
+
+/// Returns the CA's reason for an invalid order. It is in a challenge, as RFC 8555 makes the order's own one optional.
+async fn rejection(order: &mut instant_acme::Order) -> Result<String, OrderError> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        let state = authorization.refresh().await?;
+        if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
+            return Ok(printable(&format!("{}: {problem}", state.identifier())));
+        }
+    }
+    Ok(order.state().error.as_ref().map_or("the CA gives no reason".into(), |problem| printable(&problem.to_string())))
 }
 
 /// Polls for half of the order timeout, which leaves time to remove the challenge records.
@@ -108,20 +130,25 @@ pub(super) fn account_file(settings: &CertificateSettings, directory: &str) -> P
     settings.state_dir.join(format!("{name}.json"))
 }
 
+/// Trusts every certificate in `ca_file`, whereas `Account::builder_with_root` would read only the first.
+fn builder(settings: &CertificateSettings) -> Result<AccountBuilder, OrderError> {
+    if settings.ca_file.as_os_str().is_empty() {
+        return Ok(Account::builder()?);
+    }
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    let mut https = HttpsConnector::from((tcp, client_config(Some(&settings.ca_file), false)?));
+    https.enforce_https();
+    Ok(Account::builder_with_http(Box::new(Client::builder(TokioExecutor::new()).build(https))))
+}
+
 /// Loads the account for a CA, registering one on first use.
 pub(super) async fn account(settings: &CertificateSettings, directory: &str) -> Result<Account, OrderError> {
-    let builder = || {
-        if settings.ca_file.as_os_str().is_empty() {
-            Account::builder()
-        } else {
-            Account::builder_with_root(&settings.ca_file)
-        }
-    };
     let path = account_file(settings, directory);
     match fs::read(&path) {
         Ok(text) => {
             let credentials: AccountCredentials = serde_json::from_slice(&text)?;
-            return Ok(builder()?.from_credentials(credentials).await?);
+            return Ok(builder(settings)?.from_credentials(credentials).await?);
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error.into()),
@@ -130,7 +157,7 @@ pub(super) async fn account(settings: &CertificateSettings, directory: &str) -> 
     files::make_dir(&settings.state_dir)?;
     let contact: Vec<_> = settings.contact.iter().map(String::as_str).collect();
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder()?.create(&new, directory.to_owned(), None).await?;
+    let (account, credentials) = builder(settings)?.create(&new, directory.to_owned(), None).await?;
     files::replace(&path, &serde_json::to_vec(&credentials)?)?;
     Ok(account)
 }

@@ -216,6 +216,23 @@ fn renewal_survives_agent_crashes() {
 }
 
 #[test]
+#[ignore = "needs root, knotd, named, setpriv, pebble"]
+fn failed_validation_gives_the_reason_of_a_ca_whose_root_is_not_the_first() {
+    let cluster = start(&["eu-1"]);
+    let dir = cluster.dir.path();
+    // The CA asks a server that never gets the challenge, as after a wrong delegation.
+    let servers = [0, 1].map(|number| Server::new(dir, number));
+    let authority = Authority::start(dir, 0, servers[1].addr, 86_400, 0);
+    tls::self_signed(dir, "another-ca.test");
+    let roots = [dir.join("cert.pem"), authority.roots.clone()].map(|path| fs::read(path).unwrap());
+    let authority = Authority { roots: dir.join("roots.pem"), ..authority };
+    fs::write(&authority.roots, roots.concat()).unwrap();
+    let settings = agent_settings(&cluster, "eu-1", &servers[..1], &authority, 60);
+    let (code, text) = edge_command().args(["certificate", "run", "--once", "--config"]).arg(settings).outcome();
+    assert!(code != 0 && text.contains(&format!("validation failed: {NAME}")) && text.contains("TXT"), "{text}");
+}
+
+#[test]
 #[ignore = "acceptance"]
 fn rotation_replaces_key_and_optionally_revokes() {
     let nodes = &SIX_NODES[1..4];
