@@ -33,10 +33,11 @@ const HELP: &str = "\
 Without --target or --listen, asks a node's admin API for all nodes and their listeners, and probes each node over UDP
 and plain HTTP.
 
-Each target goes through five phases: connect, announce (a seeder), re-announce (a leecher, which must receive exactly
-that seeder), scrape and stopped. The info hash is random, so every response can be validated exactly. With several
-targets of one address family, a peer announced to one must be returned by all the others. Over UDP, 64 more requests
-measure loss, and the probe fails if over four get no reply. A pass with any loss or retransmission is called lossy.
+Each address of each target goes through five phases: connect, announce (a seeder), re-announce (a leecher, which must
+receive exactly that seeder), scrape and stopped. An address to which this machine has no route is named, and fails
+nothing. The info hash is random, so every response can be validated exactly. With several addresses of one family, a
+peer announced to one must be returned by all the others. Over UDP, 64 more requests measure loss, and the probe fails
+if over four get no reply. A pass with any loss or retransmission is called lossy.
 
 Examples:
   Check every node of a cluster:

@@ -70,7 +70,7 @@ impl Checker {
 
     /// Runs one round and returns each URL with the ids of the nodes that served it.
     async fn probe(&mut self, clock: &dyn Clock) -> Result<Vec<(String, Vec<String>)>, CheckError> {
-        let mut round = Round::new(&self.spec, clock, &mut self.random);
+        let mut round = Round::resolve(&self.spec, clock, &mut self.random).await;
         round.run().await;
         let (passed, summary) = round.verdict();
         let nodes = |probe: &TargetProbe<'_>| {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tidings_common::text::printable;
 use tidings_protocol::PeerAddr;
 use tidings_protocol::client::{HttpError, ReplyError, UdpError};
 
@@ -103,8 +104,8 @@ impl From<HttpError> for ProbeError {
     fn from(error: HttpError) -> Self {
         match error {
             HttpError::Io(error) => error.into(),
-            HttpError::Tls(error) => Self::Tls(error.to_string()),
-            error => Self::Malformed(error.to_string()),
+            HttpError::Tls(error) => Self::Tls(printable(&error.to_string())),
+            error => Self::Malformed(printable(&error.to_string())),
         }
     }
 }
@@ -112,8 +113,8 @@ impl From<HttpError> for ProbeError {
 impl From<ReplyError> for ProbeError {
     fn from(error: ReplyError) -> Self {
         match error {
-            ReplyError::Rejected(reason) => Self::Refused(reason),
-            error => Self::Malformed(error.to_string()),
+            ReplyError::Rejected(reason) => Self::Refused(printable(&reason)),
+            error => Self::Malformed(printable(&error.to_string())),
         }
     }
 }

@@ -10,7 +10,6 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use futures_util::future::join_all;
 use itertools::Itertools;
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -29,12 +28,9 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::{ProbeResult, exposition};
 use crate::round::Round;
 use crate::spec::Spec;
-use crate::target::resolve;
 
 /// Further `/probe` requests are rejected with 503.
 const MAX_CONCURRENT_PROBES: usize = 32;
-/// Maximum number of addresses probed by the `dns` module.
-const MAX_ADDRESSES: usize = 16;
 /// Includes the time to run the requested probe.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -92,12 +88,13 @@ impl Exporter {
 
     /// Publishes the results of a round at `/metrics`.
     pub fn record(&self, round: &Round<'_>) {
-        let per_target = round.probes.iter().map(|probe| {
-            ((Module::for_scheme(probe.url.scheme), probe.url.to_string()), ProbeResult::from_probe(probe))
-        });
-        let mut all: Vec<_> = per_target.collect();
+        let mut all = Vec::new();
+        for addresses in round.probes.chunk_by(|one, other| one.url == other.url) {
+            let url = addresses[0].url;
+            all.push(((Module::for_scheme(url.scheme), url.to_string()), ProbeResult::from_probes(addresses)));
+        }
         if !round.pairs.is_empty() {
-            let targets: Vec<String> = round.probes.iter().map(|probe| probe.url.to_string()).collect();
+            let targets: Vec<String> = round.probes.iter().map(|probe| probe.url.to_string()).dedup().collect();
             all.push(((Module::Replication, targets.join(",")), ProbeResult::from_round(round)));
         }
         for (key, outcome) in all {
@@ -130,29 +127,11 @@ impl Exporter {
 
     async fn round(&self, spec: &Spec) -> ProbeResult {
         let mut random = StdRng::from_rng(&mut *self.random.lock());
-        let mut round = Round::new(spec, &*self.clock, &mut random);
+        let mut round = Round::resolve(spec, &*self.clock, &mut random).await;
         round.run().await;
         round.stop(false).await;
         round.measure_loss().await;
         ProbeResult::from_round(&round)
-    }
-
-    /// Probes each resolved address of the target separately.
-    async fn probe_each_address(&self, spec: &Spec) -> ProbeResult {
-        let start = self.clock.uptime();
-        let addrs = match resolve(&spec.targets[0], spec).await {
-            Ok(addrs) => addrs,
-            Err(reason) => return ProbeResult::failed(reason.into_str(), self.clock.uptime().duration_since(start)),
-        };
-        let probes = addrs.into_iter().take(MAX_ADDRESSES).map(|addr| async move {
-            let spec = Spec { address: Some(addr), ..spec.clone() };
-            (addr, self.round(&spec).await)
-        });
-        let mut all = ProbeResult::empty();
-        for (addr, outcome) in join_all(probes).await {
-            all.add_address(addr, outcome);
-        }
-        all
     }
 }
 
@@ -172,10 +151,7 @@ async fn get_probe(
     let Ok(_permit) = exporter.permits.try_acquire() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent probes\n").into_response();
     };
-    let result = match module {
-        Module::Dns => exporter.probe_each_address(&spec).await,
-        _ => exporter.round(&spec).await,
-    };
+    let result = exporter.round(&spec).await;
     metrics_response(&headers, |format| exposition(format, &exporter.vantage, &[((module, target), result)].into()))
 }
 
@@ -210,7 +186,7 @@ pub(crate) enum Module {
     Scrape,
     /// Replication between two targets, in both directions.
     Replication,
-    /// All phases on every address that the target resolves to.
+    /// All phases, over whichever transport the target has.
     Dns,
     /// TLS handshake only.
     Certificate,

@@ -1,7 +1,7 @@
 //! Probe results as Prometheus metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tidings_telemetry::exposition::{Exposition, Format};
@@ -23,8 +23,10 @@ pub(crate) struct ProbeResult {
     retransmissions: u32,
     /// Of the target with the most loss; `None` unless it was measured.
     loss: Option<Loss>,
-    /// Per-address success, for the `dns` module.
-    addresses: Vec<(SocketAddr, bool)>,
+    /// Whether each probed address has passed.
+    addresses: BTreeMap<IpAddr, bool>,
+    /// The addresses to which this machine has no route.
+    untried: BTreeSet<IpAddr>,
     /// Unix time in seconds.
     certificate_expires: Option<u64>,
     /// In seconds.
@@ -32,34 +34,18 @@ pub(crate) struct ProbeResult {
 }
 
 impl ProbeResult {
-    /// A passing result to aggregate others into.
-    pub(crate) fn empty() -> Self {
-        Self { passed: true, ..Self::default() }
-    }
-
-    pub(crate) fn from_probe(probe: &TargetProbe<'_>) -> Self {
-        let mut outcome = Self { passed: probe.has_passed(), ..Self::default() };
-        for phase in &probe.report.phases {
-            outcome.elapsed += phase.elapsed;
-            *outcome.phases.entry(phase.name).or_default() += phase.elapsed;
+    /// Aggregates probes: it passes if all do, and has the worst of each figure.
+    pub(crate) fn from_probes(probes: &[TargetProbe<'_>]) -> Self {
+        let mut all = Self { passed: true, ..Self::default() };
+        for probe in probes {
+            all.add(probe);
         }
-        outcome.reasons.extend(probe.report.failures().map(|(_, reason)| reason.into_str()));
-        outcome.retransmissions = probe.report.retransmissions();
-        outcome.loss = probe.report.loss;
-        if let Some(session) = &probe.session {
-            outcome.nodes = session.nodes.iter().map(|node| [node.node.clone(), node.region.clone()]).collect();
-            outcome.certificate_expires = session.certificate_expires();
-            outcome.certificate_lifetime = session.certificate_lifetime();
-        }
-        outcome
+        all
     }
 
     /// Aggregates all targets of a round and the replication between them.
     pub(crate) fn from_round(round: &Round<'_>) -> Self {
-        let mut all = Self::empty();
-        for probe in round.probes.iter() {
-            all.add(Self::from_probe(probe));
-        }
+        let mut all = Self::from_probes(&round.probes);
         for pair in &round.pairs {
             match &pair.outcome {
                 Ok(elapsed) => {
@@ -76,30 +62,26 @@ impl ProbeResult {
         all
     }
 
-    /// Merges the result for one resolved address.
-    pub(crate) fn add_address(&mut self, addr: SocketAddr, other: Self) {
-        self.addresses.push((addr, other.passed));
-        self.add(other);
-    }
-
-    fn add(&mut self, other: Self) {
-        self.passed &= other.passed;
-        self.elapsed = self.elapsed.max(other.elapsed);
-        for (phase, elapsed) in other.phases {
-            let slowest = self.phases.entry(phase).or_default();
-            *slowest = (*slowest).max(elapsed);
+    fn add(&mut self, probe: &TargetProbe<'_>) {
+        let report = &probe.report;
+        self.passed &= probe.has_passed();
+        self.elapsed = self.elapsed.max(report.phases.iter().map(|phase| phase.elapsed).sum());
+        for phase in &report.phases {
+            let slowest = self.phases.entry(phase.name).or_default();
+            *slowest = (*slowest).max(phase.elapsed);
         }
-        self.reasons.extend(other.reasons);
-        self.nodes.extend(other.nodes);
-        self.retransmissions += other.retransmissions;
-        self.loss = self.loss.into_iter().chain(other.loss).max_by_key(|loss| loss.lost);
-        self.certificate_expires = self.certificate_expires.into_iter().chain(other.certificate_expires).min();
-        self.certificate_lifetime = self.certificate_lifetime.max(other.certificate_lifetime);
-    }
-
-    /// A failure before the first phase.
-    pub(crate) fn failed(reason: &'static str, elapsed: Duration) -> Self {
-        Self { elapsed, reasons: [reason].into(), ..Self::default() }
+        self.reasons.extend(report.failures().map(|(_, reason)| reason.into_str()));
+        self.retransmissions += report.retransmissions();
+        self.loss = self.loss.into_iter().chain(report.loss).max_by_key(|loss| loss.lost);
+        if let Some(addr) = report.addr {
+            *self.addresses.entry(addr.ip()).or_insert(true) &= probe.has_passed();
+        }
+        self.untried.extend(&report.untried);
+        if let Some(session) = &probe.session {
+            self.nodes.extend(session.nodes.iter().map(|node| [node.node.clone(), node.region.clone()]));
+            self.certificate_expires = self.certificate_expires.into_iter().chain(session.certificate_expires()).min();
+            self.certificate_lifetime = self.certificate_lifetime.max(session.certificate_lifetime());
+        }
     }
 }
 
@@ -138,15 +120,18 @@ pub(crate) fn exposition(
     let probed = || all().filter(|(_, outcome)| !outcome.addresses.is_empty());
     let counts = probed().flat_map(|(labels, outcome)| {
         [("ipv4", true), ("ipv6", false)].map(|(family, is_ipv4)| {
-            let count = outcome.addresses.iter().filter(|(addr, _)| addr.is_ipv4() == is_ipv4).count();
+            let count = outcome.addresses.keys().filter(|ip| ip.is_ipv4() == is_ipv4).count();
             (with(&labels, family), count as f64)
         })
     });
     out.by_label(&metric::ADDRESSES, counts);
     let addresses = probed().flat_map(|(labels, outcome)| {
-        outcome.addresses.iter().map(move |(addr, passed)| (with(&labels, &addr.ip().to_string()), flag(*passed)))
+        outcome.addresses.iter().map(move |(ip, passed)| (with(&labels, &ip.to_string()), flag(*passed)))
     });
     out.by_label(&metric::ADDRESS_SUCCESS, addresses);
+    let untried = probed()
+        .flat_map(|(labels, outcome)| outcome.untried.iter().map(move |ip| (with(&labels, &ip.to_string()), 1.0)));
+    out.by_label(&metric::ADDRESS_UNTRIED, untried);
     let expiries = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_expires? as f64)));
     out.by_label(&metric::CERTIFICATE_EXPIRY, expiries);
     let lifetimes = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_lifetime? as f64)));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Uptime};
-use tidings_protocol::client::{AnnounceParams, TrackerUrl};
+use tidings_protocol::client::AnnounceParams;
 use tidings_protocol::{Event, Family};
 use tokio::time::sleep;
 
@@ -30,20 +30,19 @@ pub(crate) struct Pair {
 }
 
 /// State of one target, shared with the concurrent checks of the others.
-struct Member<'a> {
-    url: &'a TrackerUrl,
+struct Member {
+    name: String,
     identities: Identities,
     /// `None` if the target failed an earlier phase.
     family: Option<Family>,
     source: Mutex<Source>,
 }
 
-impl<'a> Member<'a> {
-    fn from_probe(probe: &TargetProbe<'a>) -> Self {
+impl Member {
+    fn from_probe(probe: &TargetProbe<'_>) -> Self {
         let family = probe.session.as_ref().filter(|_| probe.has_passed()).map(|session| session.family);
-        let url = probe.url;
         let identities = probe.identities;
-        Self { url, identities, family, source: Mutex::new(Source::Pending) }
+        Self { name: probe.to_string(), identities, family, source: Mutex::new(Source::Pending) }
     }
 }
 
@@ -66,7 +65,7 @@ pub(crate) async fn replicate(spec: &Spec, clock: &dyn Clock, probes: &mut [Targ
         for (to, target) in members.iter().enumerate().filter(|(to, _)| *to != from) {
             let failed = [source, target].into_iter().find(|member| member.family.is_none());
             if let Some(failed) = failed {
-                pairs.push(Pair { from, to, outcome: Err(ProbeError::NotTried(failed.url.to_string())) });
+                pairs.push(Pair { from, to, outcome: Err(ProbeError::NotTried(failed.name.clone())) });
             }
         }
     }
@@ -78,7 +77,7 @@ pub(crate) async fn replicate(spec: &Spec, clock: &dyn Clock, probes: &mut [Targ
 async fn visit(
     spec: &Spec,
     clock: &dyn Clock,
-    members: &[Member<'_>],
+    members: &[Member],
     at: usize,
     probe: &mut TargetProbe<'_>,
 ) -> Vec<Pair> {
@@ -116,7 +115,7 @@ async fn visit(
                     continue;
                 }
                 Source::Failed => {
-                    let outcome = Err(ProbeError::NotTried(source.url.to_string()));
+                    let outcome = Err(ProbeError::NotTried(source.name.clone()));
                     pairs.push(Pair { from, to: at, outcome });
                     continue;
                 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::error::{ProbeError, millis};
@@ -13,15 +14,15 @@ use crate::target::{Phase, TargetProbe};
 impl Round<'_> {
     /// Describes each failed phase and replication pair.
     fn failures(&self) -> Vec<String> {
-        let url = |at: usize| self.probes[at].url;
+        let probe = |at: usize| &self.probes[at];
         let phases = self.probes.iter().flat_map(|probe| {
-            probe.report.failures().map(move |(name, reason)| format!("{name} at {}: {reason}", probe.url))
+            probe.report.failures().map(move |(name, reason)| format!("{name} at {probe}: {reason}"))
         });
         let pairs = self.pairs.iter().filter_map(|pair| {
             let reason = pair.outcome.as_ref().err()?;
             // The failed target is already listed.
             let was_tried = !matches!(reason, ProbeError::NotTried(_));
-            was_tried.then(|| format!("replication from {} to {}: {reason}", url(pair.from), url(pair.to)))
+            was_tried.then(|| format!("replication from {} to {}: {reason}", probe(pair.from), probe(pair.to)))
         });
         phases.chain(pairs).collect()
     }
@@ -33,7 +34,7 @@ impl Round<'_> {
             return (false, failures.join("; "));
         }
         let mut text = match &self.probes[..] {
-            [probe] => format!("{} passed in {}", probe.url, millis(&self.elapsed)),
+            [probe] => format!("{probe} passed in {}", millis(&self.elapsed)),
             probes => format!("all {} targets passed in {}", probes.len(), millis(&self.elapsed)),
         };
         let slowest = self.pairs.iter().filter_map(|pair| pair.outcome.as_ref().ok()).max();
@@ -41,7 +42,11 @@ impl Round<'_> {
             text += &format!(", replication within {}", millis(slowest));
         }
         for probe in self.probes.iter().filter(|probe| probe.report.unanswered() > 0) {
-            text += &format!(", with loss at {} ({})", probe.url, losses(probe));
+            text += &format!(", with loss at {probe} ({})", losses(probe));
+        }
+        let untried = self.probes.iter().flat_map(|probe| &probe.report.untried).unique().join(", ");
+        if !untried.is_empty() {
+            text += &format!(", but this machine has no route to try {untried}");
         }
         (true, text)
     }
@@ -59,6 +64,9 @@ impl Round<'_> {
                 let result = word(loss.failure().is_none(), loss.lost);
                 let _ = writeln!(out, "  {:<13}{result:<17}{loss}", "loss");
             }
+            for ip in &probe.report.untried {
+                let _ = writeln!(out, "  {:<13}this machine has no route to {ip}", "not tried");
+            }
             for warning in &probe.report.warnings {
                 let _ = writeln!(out, "  {:<13}{warning}", "warning");
             }
@@ -66,9 +74,9 @@ impl Round<'_> {
         if !self.pairs.is_empty() {
             let _ = writeln!(out, "replication");
         }
-        let width = self.probes.iter().map(|probe| probe.url.to_string().len()).max().unwrap_or(0);
+        let width = self.probes.iter().map(|probe| probe.to_string().len()).max().unwrap_or(0);
         for pair in &self.pairs {
-            let [from, to] = [pair.from, pair.to].map(|at| self.probes[at].url.to_string());
+            let [from, to] = [pair.from, pair.to].map(|at| self.probes[at].to_string());
             let shown = match &pair.outcome {
                 Ok(elapsed) => format!("ok    {:>9}", millis(elapsed)),
                 Err(reason) => format!("FAILED  {reason}"),
@@ -91,13 +99,13 @@ impl Round<'_> {
 
     /// Renders the object printed by `tidings probe --json`.
     pub fn json(&self) -> Value {
-        let url = |at: usize| self.probes[at].url.to_string();
+        let name = |at: usize| self.probes[at].to_string();
         let pairs = self.pairs.iter().map(|pair| {
             let ok = pair.outcome.as_ref().ok();
             let reason = pair.outcome.as_ref().err();
             json!({
-                "from": url(pair.from),
-                "to": url(pair.to),
+                "from": name(pair.from),
+                "to": name(pair.to),
                 "ok": ok.is_some(),
                 "millis": ok.map(float),
                 "reason": reason.map(ProbeError::into_str),
@@ -125,11 +133,6 @@ fn heading(probe: &TargetProbe<'_>) -> String {
     let mut text = probe.url.to_string();
     if let Some(addr) = probe.report.addr {
         text += &format!(" at {addr}");
-        match probe.report.others {
-            0 => {}
-            1 => text += " (of 2 addresses)",
-            others => text += &format!(" (of {} addresses)", others + 1),
-        }
     }
     for node in probe.session.iter().flat_map(|session| &session.nodes) {
         text += &format!(", node {} in {}", node.node, node.region);
@@ -188,6 +191,7 @@ fn target(probe: &TargetProbe<'_>) -> Value {
         "ok": probe.has_passed(),
         "address": probe.report.addr.map(|addr| addr.to_string()),
         "other_addresses": probe.report.others,
+        "untried_addresses": probe.report.untried,
         "nodes": nodes.map(|node| json!({"node": node.node, "region": node.region})).collect::<Vec<_>>(),
         "seen_as": probe.report.seen_as.map(|ip| ip.to_string()),
         "phases": phases.collect::<Vec<_>>(),

@@ -26,7 +26,7 @@ pub struct Round<'a> {
     pub(crate) at_millis: u64,
     pub(crate) elapsed: Duration,
     pub(crate) trace: Option<Trace>,
-    /// In the order of `spec.targets`.
+    /// One for each address, in the order of `spec.targets`.
     pub(crate) probes: Vec<TargetProbe<'a>>,
     pub(crate) pairs: Vec<Pair>,
 }
@@ -39,30 +39,36 @@ impl<'a> Round<'a> {
         random: &mut StdRng,
         cancel: &CancellationToken,
     ) -> Option<Self> {
-        let mut round = Self::new(spec, clock, random);
+        let mut round = cancel.run_until_cancelled(Self::resolve(spec, clock, random)).await?;
         let completed = cancel.run_until_cancelled(round.run()).await.is_some();
         round.stop(!completed).await;
         cancel.run_until_cancelled(round.measure_loss()).await?;
         completed.then_some(round)
     }
 
-    pub(crate) fn new(spec: &'a Spec, clock: &'a dyn Clock, random: &mut StdRng) -> Self {
+    /// Begins a round by resolving the targets.
+    pub(crate) async fn resolve(spec: &'a Spec, clock: &'a dyn Clock, random: &mut StdRng) -> Self {
+        let now = clock.now();
+        let mut addresses = Vec::new();
+        let resolved = join_all(spec.targets.iter().map(|url| Report::for_each_address(url, spec, clock))).await;
+        for (url, reports) in spec.targets.iter().zip(resolved) {
+            addresses.extend(reports.into_iter().map(|report| (url, report)));
+        }
         let trace = spec.trace.then(|| Trace::new(random));
-        let mut identities = identities(spec.targets.len(), random);
+        let mut identities = identities(addresses.len(), random);
         if spec.health_check {
             for identities in identities.iter_mut() {
                 identities.use_health_check_swarm(random);
             }
         }
-        let probes = spec.targets.iter().zip(identities).map(|(url, identities)| TargetProbe {
+        let probes = addresses.into_iter().zip(identities).map(|((url, report), identities)| TargetProbe {
             url,
             identities,
             session: None,
-            report: Report::default(),
+            report,
             first_id: TransactionId(random.random()),
         });
         let probes = probes.collect();
-        let now = clock.now();
         let start = now.uptime;
         let at_millis = now.wall_millis;
         Self { spec, clock, start, at_millis, elapsed: Duration::ZERO, trace, probes, pairs: Vec::new() }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use tidings_common::clock::{Clock, Uptime};
+use tidings_common::text::printable;
 use tidings_protocol::answered_by::{AnsweredBy, NODE_HEADER, PROBE_HEADER, REGION_HEADER, WHICH_NODE};
 use tidings_protocol::client::{
     AnnounceParams, HttpClient, HttpReply, RetryPolicy, Scheme, Tls, TrackerUrl, UdpClient, announce_target,
@@ -301,7 +302,7 @@ async fn connection_id(
 }
 
 fn refused(message: &[u8]) -> ProbeError {
-    ProbeError::Refused(String::from_utf8_lossy(message).into_owned())
+    ProbeError::Refused(printable(&String::from_utf8_lossy(message)))
 }
 
 fn read_udp_announce(response: Response<'_>) -> Result<Reply, ProbeError> {
@@ -332,7 +333,7 @@ fn read_http_announce(reply: &HttpReply, family: Family) -> Result<Reply, ProbeE
         seeders: announced.seeders,
         leechers: announced.leechers,
         peers: [announced.peers, announced.peers6].iter().flatten().flat_map(udp::Peers::iter).collect(),
-        warning: announced.warning.map(|text| text.into_owned()),
+        warning: announced.warning.map(|text| printable(&text)),
         stale: announced.stale || reply.header("x-tidings-stale") == Some("true"),
     })
 }

@@ -1,6 +1,5 @@
 //! Probe parameters, including the TLS configuration for HTTPS targets.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +25,6 @@ pub struct Limits {
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub targets: Vec<TrackerUrl>,
-    /// Overrides name resolution. Only meaningful with a single target.
-    pub address: Option<SocketAddr>,
     /// Stop after the connect phase.
     pub only_connect: bool,
     /// Skip the re-announce phase: announce one seeder, then scrape.
@@ -54,7 +51,6 @@ impl Spec {
     pub fn new(targets: Vec<TrackerUrl>, limits: Limits) -> Self {
         Self {
             targets,
-            address: None,
             only_connect: false,
             only_scrape: false,
             health_check: false,

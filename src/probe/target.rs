@@ -1,8 +1,10 @@
-//! Per-target probe phases, from name resolution to the scrape.
+//! Per-target probe phases, for each address of its name.
 
-use std::net::{IpAddr, SocketAddr};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use itertools::Itertools;
 use tidings_common::clock::Clock;
 use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl};
 use tidings_protocol::udp::TransactionId;
@@ -20,23 +22,28 @@ use crate::spec::Spec;
 /// response looks like that is repeated this often.
 const MAX_LAG_RETRIES: u32 = 3;
 const LAG_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The most addresses of one name that are probed.
+const MAX_ADDRESSES: usize = 16;
 
-/// One target and its state in the round.
+/// One address of a target, and its state in the round.
 pub(crate) struct TargetProbe<'a> {
     pub url: &'a TrackerUrl,
     pub identities: Identities,
-    /// Set once the target is resolved.
+    /// Set once a socket is open.
     pub session: Option<Session<'a>>,
     pub report: Report,
     pub first_id: TransactionId,
 }
 
-/// The results of one target.
-#[derive(Debug, Default)]
+/// The results of one address of a target.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
+    /// `None` if the target's name does not resolve.
     pub addr: Option<SocketAddr>,
-    /// Number of resolved addresses that were not probed.
+    /// The number of other addresses that the name has.
     pub others: usize,
+    /// Those of them to which this machine has no route.
+    pub untried: Vec<IpAddr>,
     /// This host's address as reported by the tracker.
     pub seen_as: Option<IpAddr>,
     pub phases: Vec<Phase>,
@@ -47,7 +54,7 @@ pub(crate) struct Report {
 }
 
 /// The outcome of a phase.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Phase {
     pub name: &'static str,
     pub elapsed: Duration,
@@ -83,13 +90,7 @@ impl<'a> TargetProbe<'a> {
         let url = self.url;
         let report = &mut self.report;
         let Identities { seeder, leecher, .. } = self.identities;
-        let addrs = report.phase(clock, "resolve", resolve(url, spec)).await?;
-        if url.host.parse::<IpAddr>().is_ok() {
-            // There was nothing to resolve.
-            report.phases.clear();
-        }
-        let addr = *addrs.first()?;
-        (report.addr, report.others) = (Some(addr), addrs.len() - 1);
+        let addr = report.addr?;
         let slot = &mut self.session;
         let first_id = self.first_id;
         let connect = async {
@@ -149,7 +150,33 @@ impl<'a> TargetProbe<'a> {
     }
 }
 
+/// The URL, and the address if its name has several.
+impl fmt::Display for TargetProbe<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.report.addr {
+            Some(addr) if self.report.others > 0 => write!(f, "{} ({})", self.url, addr.ip()),
+            _ => write!(f, "{}", self.url),
+        }
+    }
+}
+
 impl Report {
+    /// Resolves a target, and starts a report for each address that this machine can try, or one for the failure.
+    pub(crate) async fn for_each_address(url: &TrackerUrl, spec: &Spec, clock: &dyn Clock) -> Vec<Self> {
+        let mut report = Self::default();
+        let Some(mut addrs) = report.phase(clock, "resolve", resolve(url, spec)).await else { return vec![report] };
+        if url.host.parse::<IpAddr>().is_ok() {
+            // There was nothing to resolve.
+            report.phases.clear();
+        }
+        report.others = addrs.len() - 1;
+        // If none has a route, the target fails with the kernel's reason.
+        if addrs.iter().any(has_route) {
+            report.untried = addrs.extract_if(.., |addr| !has_route(addr)).map(|addr| addr.ip()).collect();
+        }
+        addrs.into_iter().map(|addr| Self { addr: Some(addr), ..report.clone() }).collect()
+    }
+
     /// Returns each failure with the name of its phase. Loss comes first, because it explains timeouts.
     pub(crate) fn failures(&self) -> impl Iterator<Item = (&'static str, ProbeError)> {
         let loss = self.loss.and_then(Loss::failure).map(|error| ("loss", error));
@@ -239,19 +266,22 @@ impl LagRetries {
     }
 }
 
-/// Resolves a target to a non-empty list of addresses of the requested family.
+/// Whether this machine can send to `addr`. Connecting a UDP socket sends nothing.
+fn has_route(addr: &SocketAddr) -> bool {
+    let any = if addr.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(addr)).is_ok()
+}
+
+/// Resolves a target to between 1 and 16 addresses of the requested family.
 ///
 /// # Errors
 /// Fails if the lookup fails, times out or finds no such address.
 pub async fn resolve(url: &TrackerUrl, spec: &Spec) -> Result<Vec<SocketAddr>, ProbeError> {
-    if let Some(address) = spec.address {
-        return Ok(vec![address]);
-    }
     let lookup = timeout(spec.limits.timeout, tokio::net::lookup_host((url.host.as_str(), url.port)));
     let found = lookup.await.map_err(|_| ProbeError::Timeout(spec.limits.timeout))?;
     let found = found.map_err(|error| ProbeError::Unreachable(format!("cannot resolve {}: {error}", url.host)))?;
     let in_family = |addr: &SocketAddr| spec.family.is_none_or(|family| (family == Family::V4) == addr.is_ipv4());
-    let addrs: Vec<_> = found.filter(in_family).collect();
+    let addrs: Vec<_> = found.filter(in_family).unique().take(MAX_ADDRESSES).collect();
     if addrs.is_empty() {
         return Err(ProbeError::Unreachable(format!("{} has no address of the requested family", url.host)));
     }

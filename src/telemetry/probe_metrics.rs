@@ -38,12 +38,17 @@ pub const NODE: Metric = gauge(
 pub const ADDRESSES: Metric = gauge(
     "tidings_probe_addresses",
     &["vantage", "module", "target", "family"],
-    "Number of addresses that the target resolves to.",
+    "Number of the target's addresses that were probed.",
 );
 pub const ADDRESS_SUCCESS: Metric = gauge(
     "tidings_probe_address_success",
     &["vantage", "module", "target", "address"],
     "Whether the last probe of a resolved address passed.",
+);
+pub const ADDRESS_UNTRIED: Metric = gauge(
+    "tidings_probe_address_untried",
+    &["vantage", "module", "target", "address"],
+    "1 for an address of the target that was not probed, because the prober has no route to it.",
 );
 pub const CERTIFICATE_EXPIRY: Metric = gauge(
     "tidings_probe_certificate_expiry_timestamp_seconds",

@@ -131,6 +131,15 @@ fn distinguishes_errors_from_wrong_response_types() {
 }
 
 #[test]
+fn prints_no_control_characters_of_a_tracker() {
+    let responder = HttpResponder::start(|_, _| Some(response(b"d14:failure reason7:go\x07awaye")));
+    let output = probe(&format!("--target {}", responder.url()));
+    for text in [output.out, output.err] {
+        assert!(text.contains("go\u{fffd}away") && !text.contains('\x07'), "{text:?}");
+    }
+}
+
+#[test]
 fn detects_wrong_udp_peers() {
     // Peers follow the 20-byte header.
     fails_udp("announce", "unexpected_peer", |_, reply| Some([&reply[..], &[10, 9, 8, 7, 1, 2]].concat()));

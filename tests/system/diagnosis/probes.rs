@@ -1,10 +1,13 @@
 //! `tidings probe` of a whole cluster.
 
+use std::fs;
+
 use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::{Namespaces, Network};
-use tidings_testkit::wait::wait_for_ok;
+use tidings_testkit::process::Run;
+use tidings_testkit::wait::{wait_for, wait_for_ok};
 
 use super::operator::{FOUR_NODES, HttpsFiles};
 use super::{Fault, assert_line, wait_for_line};
@@ -71,4 +74,30 @@ fn says_what_it_leaves_out_on_a_private_tracker() {
     let cluster = Cluster::private(Network::loopback(), &["eu-1", "eu-2"], &[]);
     let text = wait_for_line(&cluster, "eu-1", "probe", &["all 4 targets passed"]);
     assert_line(&text, &["The tracker is private", "peer lists are not checked"]);
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
+fn tries_every_address_of_a_name() {
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &[]);
+    cluster.launch_nodes(&["eu-1", "us-1"]);
+    let namespaces = cluster.network.namespaces();
+    // The namespaces have no IPv6 route.
+    namespaces.set_hosts(&["10.77.1.1", "10.77.2.1", "2001:db8::1"].map(|ip| (ip, "tracker.test")));
+    fs::write(format!("/etc/netns/{}/host.conf", namespaces.region("eu").name()), "multi on\n").unwrap();
+    let probe = || {
+        let mut command = cluster.network.command("eu", &cluster.binary);
+        command.args(["probe", "--target", "udp://tracker.test:6969"]).outcome()
+    };
+    let text = wait_for("the probe passes", || Some(probe()).filter(|(code, _)| *code == 0)).1;
+    assert_line(&text, &["all 2 targets passed", "no route to try 2001:db8::1"]);
+
+    for ip in ["10.77.1.1", "10.77.2.1"] {
+        let drop =
+            |verb| namespaces.iptables("eu", &[verb, "INPUT", "-p", "udp", "-s", ip, "--sport", "6969", "-j", "DROP"]);
+        drop("-A");
+        let (code, text) = probe();
+        assert!(code == 1 && text.contains(&format!("connect at udp://tracker.test:6969 ({ip}): timed out")), "{text}");
+        drop("-D");
+    }
 }
