@@ -7,7 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::{fs, io};
 
-use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 
 use super::kernel;
 
@@ -17,38 +17,11 @@ pub const UDP_RECEIVE_BUFFER: i32 = 8 << 20;
 /// Maximum connections waiting to be accepted.
 pub(crate) const TCP_BACKLOG: i32 = 1024;
 
-/// What the kernel queues for a UDP socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Intake {
-    /// The size of the receive buffer, in bytes.
-    pub(crate) buffer: i32,
-    /// Whether half of the connects are dropped at random. That leaves room for the announces of clients on whose
-    /// connects work has already been spent.
-    pub(crate) halves_connects: bool,
-}
-
-impl Intake {
-    pub(crate) const FULL: Self = Self { buffer: UDP_RECEIVE_BUFFER, halves_connects: false };
-
-    /// Best effort: an undersized buffer shows up in the kernel's drop counters, and the filter only saves work.
-    pub(crate) fn apply(self, socket: &impl AsFd) {
-        use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_LEN, BPF_RET, SKF_AD_OFF, SKF_AD_RANDOM};
-        /// With the UDP header.
-        const CONNECT_BYTES: u32 = 24;
-
-        let _ = kernel::set_receive_buffer(socket.as_fd(), self.buffer);
-        // if length == CONNECT_BYTES && random & 1 { drop } else { accept }
-        let filter = [
-            SockFilter::new((BPF_LD | BPF_LEN) as u16, 0, 0, 0),
-            SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, 3, CONNECT_BYTES),
-            SockFilter::new((BPF_LD | BPF_ABS) as u16, 0, 0, (SKF_AD_OFF + SKF_AD_RANDOM).cast_unsigned()),
-            SockFilter::new((BPF_JMP | BPF_JSET) as u16, 0, 1, 1),
-            SockFilter::new(BPF_RET as u16, 0, 0, 0),
-            SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),
-        ];
-        let socket = SockRef::from(socket);
-        let _ = if self.halves_connects { socket.attach_filter(&filter) } else { socket.detach_filter() };
-    }
+/// Sets the size of a UDP socket's receive buffer, in bytes.
+///
+/// Best effort: an undersized buffer shows up in the kernel's drop counters.
+pub(crate) fn resize_receive_buffer(socket: &impl AsFd, bytes: i32) {
+    let _ = kernel::set_receive_buffer(socket.as_fd(), bytes);
 }
 
 /// Binds a non-blocking UDP socket. With `reuse_port`, several sockets can share `addr` and the kernel distributes
@@ -58,7 +31,7 @@ impl Intake {
 /// Returns the OS error, such as [`io::ErrorKind::AddrInUse`].
 pub fn udp(addr: SocketAddr, reuse_port: bool) -> io::Result<UdpSocket> {
     let socket = bound(addr, Type::DGRAM, Protocol::UDP, reuse_port)?;
-    Intake::FULL.apply(&socket);
+    resize_receive_buffer(&socket, UDP_RECEIVE_BUFFER);
     // Linux emulations may lack these options, which replies of normal size do not need.
     let _ = kernel::allow_fragments(socket.as_fd(), addr.is_ipv6());
     if addr.ip().is_unspecified() {

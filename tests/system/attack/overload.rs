@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::traffic;
-use tidings_testkit::udp_client::{Client, be32, leecher};
+use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, be32, head, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::throttle::{serving_cpu_time, throttle};
@@ -54,5 +54,22 @@ fn burst_is_served_and_standing_queue_is_shed() {
             }
             prompt_in_a_row >= 20
         });
+
+        // A connect has the same chance as the announces that fill the queue.
+        let mut answered = [0; 2];
+        for transaction in 0..2_000 {
+            let mut pair = [head(CONNECT_MAGIC, CONNECT, transaction), leecher(2).bytes(observer.id, transaction)];
+            pair.rotate_left(transaction as usize % 2);
+            for request in pair {
+                observer.socket.send(&request).unwrap();
+            }
+            std::thread::sleep(Duration::from_millis(2));
+            let mut reply = [0; 8];
+            while observer.socket.recv(&mut reply).is_ok() {
+                answered[usize::from(be32(&reply) != CONNECT)] += 1;
+            }
+        }
+        let [connects, announces] = answered;
+        assert!(announces > 0 && 4 * connects > 3 * announces, "{connects} connects and {announces} announces");
     });
 }

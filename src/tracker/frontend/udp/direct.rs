@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::SockRef;
 use tidings_common::clock::{Now, Uptime};
 use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
 use tidings_common::task::BoxFuture;
@@ -23,6 +24,7 @@ use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, P
 use super::overload::Overload;
 use super::repeats::Repeats;
 use crate::access::Pool;
+use crate::net::bind::resize_receive_buffer;
 use crate::net::outbox::{Outbox, OutboxWriter};
 use crate::net::{BatchReceiver, Endpoint, yield_once};
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
@@ -118,7 +120,9 @@ impl UdpFrontend {
         let sockets = self.sockets.clone();
         let socket = &sockets[self.index];
         // The service manager may have kept the socket of an overloaded process.
-        self.overload.intake().apply(socket);
+        resize_receive_buffer(socket, self.overload.buffer());
+        // Release 0.3.0 attached a filter to it, which drops connects.
+        let _ = SockRef::from(socket).detach_filter();
         // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
@@ -212,10 +216,10 @@ impl UdpFrontend {
         let is_drained = count < self.receiver.capacity();
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
-        let intake = self.overload.intake();
+        let buffer = self.overload.buffer();
         self.overload.observe(if is_drained { Duration::ZERO } else { self.receiver.waited(0) }, now.uptime);
-        if self.overload.intake() != intake {
-            self.overload.intake().apply(&self.sockets[self.index]);
+        if self.overload.buffer() != buffer {
+            resize_receive_buffer(&self.sockets[self.index], self.overload.buffer());
         }
         let mut start = 0;
         while start < count {

@@ -2,7 +2,8 @@
 //!
 //! Like CoDel (RFC 8289), it judges the queue by how long its datagrams have waited, and leaves a burst alone. The
 //! kernel does the dropping, because under a flood even reading and discarding would take all of the thread's time. A
-//! datagram that has been queued is therefore always answered.
+//! datagram that has been queued is therefore always answered. The drops do not depend on the kind of request, because
+//! junk could imitate whichever kind was spared.
 //!
 //! Intervals are measured between arrivals. A burst or a pause raises the delay once, and it falls from then on,
 //! however long the node needs to catch up. Only overload keeps it up in one interval after another.
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use tidings_common::clock::Uptime;
 
-use crate::net::bind::{Intake, UDP_RECEIVE_BUFFER};
+use crate::net::bind::UDP_RECEIVE_BUFFER;
 
 /// A shorter delay is no sign of overload.
 const LATE: Duration = Duration::from_millis(100);
@@ -38,9 +39,9 @@ pub(super) enum Overload {
         waited: Duration,
         intervals: u32,
     },
-    /// The receive buffer was `resized`, and the `last_late` datagram was read, at these uptimes.
+    /// The receive `buffer`, in bytes, was `resized`, and the `last_late` datagram was read, at these uptimes.
     Shedding {
-        intake: Intake,
+        buffer: i32,
         resized: Uptime,
         last_late: Uptime,
     },
@@ -53,27 +54,28 @@ impl Overload {
         let suspected = |intervals| Self::Suspected { arrived: arrival, waited: delay, intervals };
         *self = match *self {
             Self::Shedding { last_late, .. } if now > last_late + RECOVERY => Self::None,
-            Self::Shedding { mut intake, mut resized, last_late } => {
+            Self::Shedding { mut buffer, mut resized, last_late } => {
                 // Earlier datagrams do not show the effect of the present size.
                 if arrival > resized + TARGET {
-                    intake.buffer = resize(intake.buffer, delay);
+                    buffer = resize(buffer, delay);
                     resized = now;
                 }
-                intake.halves_connects = delay >= LATE;
-                Self::Shedding { intake, resized, last_late: if delay >= LATE { now } else { last_late } }
+                Self::Shedding { buffer, resized, last_late: if delay >= LATE { now } else { last_late } }
             }
             _ if delay < LATE => Self::None,
             Self::None => suspected(0),
             Self::Suspected { arrived, .. } if arrival < arrived + INTERVAL => return,
             Self::Suspected { waited, .. } if delay + MIN_FALL < waited => suspected(0),
             Self::Suspected { intervals, .. } if intervals + 1 < STANDING_INTERVALS => suspected(intervals + 1),
-            Self::Suspected { .. } => Self::Shedding { intake: Intake::FULL, resized: Uptime::ZERO, last_late: now },
+            Self::Suspected { .. } => {
+                Self::Shedding { buffer: UDP_RECEIVE_BUFFER, resized: Uptime::ZERO, last_late: now }
+            }
         };
     }
 
-    /// Returns what the kernel should queue.
-    pub(super) fn intake(&self) -> Intake {
-        if let Self::Shedding { intake, .. } = *self { intake } else { Intake::FULL }
+    /// Returns the size that the receive buffer should have, in bytes.
+    pub(super) fn buffer(&self) -> i32 {
+        if let Self::Shedding { buffer, .. } = *self { buffer } else { UDP_RECEIVE_BUFFER }
     }
 }
 
@@ -105,16 +107,16 @@ mod tests {
 
     #[test]
     fn buffer_shrinks_to_the_target_delay_until_the_overload_ends() {
-        let delay = |overload: Overload| Duration::from_micros(overload.intake().buffer as u64);
+        let delay = |overload: Overload| Duration::from_micros(overload.buffer() as u64);
         let mut overload = Overload::None;
         for millis in 10_000..20_000 {
             overload.observe(delay(overload), Uptime::from_millis(millis));
         }
-        assert!(delay(overload).abs_diff(TARGET) < Duration::from_millis(1) && overload.intake().halves_connects);
+        assert!(delay(overload).abs_diff(TARGET) < Duration::from_millis(1));
         overload.observe(Duration::ZERO, Uptime::from_secs(20));
-        assert!(!overload.intake().halves_connects);
+        assert!(overload.buffer() < UDP_RECEIVE_BUFFER);
         overload.observe(Duration::ZERO, Uptime::from_secs(22));
-        assert_eq!(overload.intake(), Intake::FULL);
+        assert_eq!(overload.buffer(), UDP_RECEIVE_BUFFER);
     }
 
     #[test]
