@@ -100,13 +100,22 @@ impl Forwarding {
         for mut request in requests {
             self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
             request.source = Source::Stale;
-            if let Some(trace) = request.trace(SamplingReason::Failed, self.times, &self.router.outcomes) {
+            if !self.is_unclaimed(&request)
+                && let Some(trace) = request.trace(SamplingReason::Failed, self.times, &self.router.outcomes)
+            {
                 trace.fail(ErrorType::NoHolder);
             }
             let cached = self.cached_reply(&request, now);
             here.push((request, cached));
         }
         self.router.send_to_owners(here, self.times);
+    }
+
+    /// Whether all nodes run, and none holds the partition yet. That is how a cluster starts, and no failure.
+    fn is_unclaimed(&self, request: &AnnounceRequest) -> bool {
+        let table = &self.cluster.routes.load().table;
+        table.candidates(self.router.owners.partition(request.hash)).is_empty()
+            && table.nodes().iter().all(|node| node.alive && !node.is_stopping)
     }
 
     fn cached_reply(&self, request: &AnnounceRequest, now: Uptime) -> Option<CachedReply> {

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tidings_api::{Condition, NodesReport, Severity};
-use tidings_testkit::cluster::{Cluster, Cycle, NO_HEDGING};
+use tidings_testkit::cluster::{Cluster, Cycle, NO_HEDGING, SIX_NODES};
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::figures::{choose, is_full_scale};
 use tidings_testkit::network::{Namespaces, Network};
+use tidings_testkit::route::Route;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::{http, traffic};
 
@@ -35,6 +36,42 @@ fn paused_node() {
     fault.blames_only(&cluster, "eu-3", &["eu-2"]);
     cluster.resume("eu-2");
     wait_until_healthy(&cluster, "eu-1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn resumed_node_is_not_called_down_again() {
+    let mut cluster = public(Network::loopback(), &["eu-1", "eu-2", "eu-3"], &[]);
+    cluster.signal("eu-2", Signal::STOP);
+    std::thread::sleep(Duration::from_secs(10));
+    cluster.resume("eu-2");
+    std::thread::sleep(Duration::from_secs(10));
+    for node in ["eu-1", "eu-3"] {
+        assert_eq!(["member_down", "member_recovered"].map(|event| cluster.count_log_lines(node, event)), [1, 1]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn new_cluster_has_no_failed_traces() {
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
+    cluster.launch("eu-1", &[]);
+    let tracker = cluster.announce("eu-1");
+    let client = move || {
+        if let Some(client) = Client::over(Route::to(tracker)) {
+            client.is_served(&leecher(6881));
+        }
+    };
+    traffic::beside(Duration::from_millis(20), [client], || {
+        // Each new member makes the others wait a little longer before they claim their partitions.
+        for node in &SIX_NODES[1..] {
+            std::thread::sleep(Duration::from_millis(400));
+            cluster.launch(node, &[]);
+        }
+        cluster.wait_ready();
+    });
+    let (_, text) = run(&cluster, "eu-1", "trace --failed");
+    assert!(!text.contains("no_holder"), "{text}");
 }
 
 #[test]

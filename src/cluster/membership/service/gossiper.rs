@@ -1,7 +1,7 @@
 //! Adapter for chitchat: startup, publishing the local state and reading remote states. It remembers dead nodes for
 //! longer than chitchat does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use crate::membership::view::{GossipId, ObservedNode};
 
 /// A node is dead after this many mean heartbeat intervals of silence. Healthy networks reach 6.5.
 pub const PHI_THRESHOLD: u32 = 8;
+/// The least silence that counts, in gossip intervals. See [`Heartbeats`].
+const MIN_SILENCE: u32 = 4;
 /// Longer gaps are excluded from the mean heartbeat interval.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Every restart leaves a dead generation, which chitchat lists in each digest and keeps contacting. It is therefore
@@ -99,7 +101,7 @@ pub(super) fn facts_digests(chitchat: &Chitchat) -> BTreeMap<NodeId, u64> {
 
 /// Returns all node states except the local node's current generation.
 pub(super) fn observations(chitchat: &Chitchat) -> Vec<ObservedNode> {
-    let live: std::collections::HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+    let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
     let others = chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id());
     others
         .map(|(id, state)| ObservedNode {
@@ -109,6 +111,31 @@ pub(super) fn observations(chitchat: &Chitchat) -> Vec<ObservedNode> {
             advertised: Advertised::read(&id.node_id, |key| state.get(key)),
         })
         .collect()
+}
+
+/// Puts a floor under the timeout of the failure detector.
+///
+/// After a pause, chitchat makes up all missed rounds at once. The other nodes then expect heartbeats at that pace, and
+/// would call the node dead again as soon as it has caught up.
+#[derive(Default)]
+pub(super) struct Heartbeats {
+    /// The latest heartbeat of each live node, and when it was first seen.
+    latest: HashMap<GossipId, (u64, Uptime)>,
+}
+
+impl Heartbeats {
+    /// Keeps each live node in `observed` alive until it has been silent for a few gossip intervals.
+    pub(super) fn update(&mut self, observed: &mut [ObservedNode], gossip_interval: Duration, now: Uptime) {
+        let before = std::mem::take(&mut self.latest);
+        for node in observed {
+            let known = before.get(&node.start);
+            let heard = known.filter(|(heartbeat, _)| *heartbeat == node.heartbeat).map_or(now, |(_, at)| *at);
+            node.alive |= known.is_some() && now.duration_since(heard) < gossip_interval * MIN_SILENCE;
+            if node.alive {
+                self.latest.insert(node.start.clone(), (node.heartbeat, heard));
+            }
+        }
+    }
 }
 
 pub(super) struct DeadNodes {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::gossiper::{DeadNodes, Gossiper, facts_digests, observations, start};
+use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, observations, start};
 use super::{MembershipConfig, MembershipError, Seed, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;
@@ -38,6 +38,7 @@ pub(super) struct Worker {
     members: watch::Sender<Arc<Members>>,
     conflict: watch::Sender<Option<Conflict>>,
     view: View,
+    heartbeats: Heartbeats,
     dead_nodes: DeadNodes,
     guard: PauseGuard,
     /// The origin of the times of `guard`, `view` and `restarts`, which follow tokio's clock rather than the node's.
@@ -62,6 +63,7 @@ impl Worker {
     ) -> Self {
         Self {
             view: View::new(config.me.clone(), config.advertise),
+            heartbeats: Heartbeats::default(),
             dead_nodes: DeadNodes::new(config.me.id.clone()),
             guard: PauseGuard::new(period(&config), Uptime::ZERO),
             started: Instant::now(),
@@ -199,6 +201,7 @@ impl Worker {
             *before = revoked;
             changed
         });
+        self.heartbeats.update(&mut observed, self.config.gossip_interval, now);
         self.dead_nodes.update(&mut observed, now);
         self.live_addrs = observed.iter().filter(|node| node.alive).map(|node| node.start.gossip).collect();
         let before = self.members.borrow().clone();
