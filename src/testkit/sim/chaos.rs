@@ -96,6 +96,7 @@ impl Chaos {
         let has_exited = |node: &usize, _: &mut Duration| self.world.nodes.lock()[node].running.is_none();
         for (node, down) in self.stopping.extract_if(.., has_exited) {
             sim.crash(plan::name(node));
+            self.world.stopped.lock().insert(node);
             self.active.push((now + down, ActiveFault::Down(node, false), None));
         }
     }
@@ -196,6 +197,7 @@ impl Chaos {
         self.connect(sim);
         if let Event::Crash { node, .. } = event {
             sim.crash(plan::name(node));
+            self.world.stopped.lock().insert(node);
             self.stopping.remove(&node);
             custody::excuse_loss(&self.world, node);
             let mut nodes = self.world.nodes.lock();
@@ -215,6 +217,7 @@ impl Chaos {
             ActiveFault::Down(node, _) => {
                 self.connect(sim);
                 self.world.trace(format!("{} starts", plan::name(*node)));
+                self.world.stopped.lock().remove(node);
                 sim.bounce(plan::name(*node));
             }
             ActiveFault::Stall(node) => {
@@ -254,6 +257,8 @@ impl Chaos {
         let any_active = |test: &dyn Fn(&ActiveFault) -> bool| self.active.iter().any(|(_, active, _)| test(active));
         let stalled = |node: usize| any_active(&|it| matches!(it, ActiveFault::Stall(other) if *other == node));
         let silent = |node: usize| any_active(&|it| matches!(it, ActiveFault::Down(other, true) if *other == node));
+        let mut cuts = self.world.cuts.lock();
+        cuts.clear();
         for (at, (a, region_a)) in nodes.iter().enumerate() {
             let a_name = plan::name(*a);
             for (b, region_b) in &nodes[at + 1..] {
@@ -276,6 +281,9 @@ impl Chaos {
                 let cut = |from: usize, to: usize| {
                     apart || any_active(&|it| matches!(it, ActiveFault::Cut(x, y) if *x == from && *y == to))
                 };
+                if cut(*a, *b) || cut(*b, *a) {
+                    cuts.insert([*a, *b]);
+                }
                 if cut(*a, *b) {
                     sim.partition_oneway(a_name.as_str(), b_name.as_str());
                 }

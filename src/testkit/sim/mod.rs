@@ -62,6 +62,10 @@ pub struct World {
     pub nodes: Mutex<BTreeMap<usize, NodeState>>,
     /// The node at each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
+    /// The pairs of nodes between which packets are lost in at least one direction. The lower number comes first.
+    cuts: Mutex<BTreeSet<[usize; 2]>>,
+    /// The nodes whose host runs without their process.
+    stopped: Mutex<BTreeSet<usize>>,
     pub tickets: Tickets,
     wan: Wan,
     /// Decides which packets a sickness loses.
@@ -149,6 +153,8 @@ impl World {
             sick_random: Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x51c)),
             event_queues: Mutex::default(),
             addresses: Mutex::default(),
+            cuts: Mutex::default(),
+            stopped: Mutex::default(),
             plan,
             time: Mutex::default(),
             trace: Mutex::default(),

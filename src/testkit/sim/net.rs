@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -15,12 +16,15 @@ use tidings_cluster::rpc::{
     Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, decode, parse,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::invariants::{availability, fencing, no_spurious_repair, single_hop};
 use super::{World, sickness, wan};
 
 pub const PORT: u16 = 7072;
+/// TCP repeats an unanswered SYN after this time, and then doubles it (RFC 6298).
+const SYN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transport of one node incarnation.
 #[derive(Clone)]
@@ -57,8 +61,16 @@ impl Net for SimNet {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let net = self.clone();
         Box::pin(async move {
-            if net.world.node_at(addr.ip()).is_some_and(|node| net.world.link_port(node) != addr.port()) {
-                return Err(io::ErrorKind::ConnectionRefused.into());
+            // turmoil has these two the wrong way round: it refuses across a cut, and a crashed host gives no answer.
+            if let Some(remote) = net.world.node_at(addr.ip()) {
+                let mut delay = SYN_TIMEOUT;
+                while net.world.cuts.lock().contains(&[net.node.min(remote), net.node.max(remote)]) {
+                    sleep(delay).await;
+                    delay *= 2;
+                }
+                if net.world.stopped.lock().contains(&remote) || net.world.link_port(remote) != addr.port() {
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
             }
             let stream = TcpStream::connect((addr.ip(), PORT)).await?;
             Ok(net.wrap(stream, addr, false))
