@@ -68,7 +68,7 @@ impl PullJob {
                     tracing::warn!(event = "digest_rebuilt", %partition, "digest did not match its records; rebuilt");
                 }
                 let event = if handoff { "pull_finished" } else { "comparison_finished" };
-                tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "pulled from another copy");
+                tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "compared a partition with another copy");
             }
             Err(error) => {
                 span.fail(error.into_str());
