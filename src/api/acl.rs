@@ -159,6 +159,9 @@ pub struct AclResponse {
     pub entries: usize,
     /// Whether the change was only simulated.
     pub dry_run: bool,
+    /// Why one of the entries has no effect, as a clause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// Continuation token for the next request of a multi-part replacement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<u64>,

@@ -263,6 +263,9 @@ impl ChangeOptions {
                 1 => failure,
                 _ => failure.context(format!("the import stopped at part {number} of {count}, and can be repeated")),
             })?;
+            if let Some(warning) = done.warning {
+                eprintln!("warning: {warning}");
+            }
             changed += done.changed;
             // In a dry run, each part finds the list as it was before the first.
             size = if dry_run && number > 1 && action == AclAction::Add { size + done.changed } else { done.entries };

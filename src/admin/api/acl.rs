@@ -6,7 +6,8 @@ use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
 use serde::Deserialize;
-use tidings_api::{AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
+use tidings_api::{AclAction, AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
+use tidings_tracker::access::Access;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
@@ -100,7 +101,17 @@ pub(super) async fn update_acl(
         let name = name.parse()?;
         let request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
-        Ok(state.context.tables.acls.get(name).update(request)?)
+        let blocks = name == AclName::BlockedNetworks && request.action != AclAction::Remove;
+        let warning = if blocks { overruled_block(&request.entries, &state.context.http.access) } else { None };
+        Ok(AclResponse { warning, ..state.context.tables.acls.get(name).update(request)? })
     })
     .await
+}
+
+/// Describes the first of the blocked networks that an exemption overrules.
+fn overruled_block(entries: &[String], access: &Access) -> Option<String> {
+    entries.iter().find_map(|entry| {
+        let (address, _) = entry.split_once('/').unwrap_or((entry, ""));
+        Some(format!("{entry} stays served, because {}", access.exemption(address.parse().ok()?)?))
+    })
 }

@@ -235,7 +235,14 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
             };
             if dry_run { self.table.dry_run(mutation)? } else { self.table.write_with(mutation, unchanged, audit)? }
         };
-        Ok(AclResponse { name: self.name, changed: summary.changed, entries: summary.rows, dry_run, replacement })
+        Ok(AclResponse {
+            name: self.name,
+            changed: summary.changed,
+            entries: summary.rows,
+            dry_run,
+            warning: None,
+            replacement,
+        })
     }
 }
 

@@ -196,6 +196,18 @@ fn strangers_raise_no_condition() {
 }
 
 #[test]
+fn exemption_that_overrules_a_block_is_named() {
+    let site = Site::start("");
+    for command in ["acl add blocked-networks 10.1.0.5", "lookup 10.1.0.5"] {
+        let text = site.run(command);
+        assert!(text.contains("10.0.0.0/8 is never blocked, as part of rate_limit.exempt_networks"), "{text}");
+    }
+    for command in ["acl add blocked-networks 198.51.100.5", "lookup 198.51.100.5", "lookup 10.1.0.6"] {
+        assert!(!site.run(command).contains("exempt_networks"), "{command}");
+    }
+}
+
+#[test]
 fn loopback_seeder_is_withheld_and_reported() {
     let site = Site::start("announce.trusted_proxies=['127.0.0.1']");
     let peers = |client, announce| http::compact_peers(&http::announce_for(client, site.tracker.http[0], &announce));

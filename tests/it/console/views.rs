@@ -124,7 +124,10 @@ fn assert_responses_match_schema(cluster: &tidings_testkit::cluster::Cluster) {
         let response = json(
             cluster,
             "us-1",
-            &path.replace("{info_hash}", &hash).replace("/lookup", &format!("/lookup?subject={hash}")),
+            &path
+                .replace("{info_hash}", &hash)
+                .replace("{info_hashes}", &hash)
+                .replace("/lookup", &format!("/lookup?subject={hash}")),
         );
         assert_eq!(violations(&document, path, &response), Vec::<String>::new(), "{path}: {response:#}");
     }

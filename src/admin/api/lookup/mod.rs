@@ -197,6 +197,12 @@ pub(crate) async fn find(
     if !report.verdicts.is_empty() && !unrestricted.is_empty() {
         report.notes.push(format!("the nodes disagree: nothing restricts it on {}", unrestricted.join(", ")));
     }
+    let access = &context.http.access;
+    if let Subject::Client(ip) = subject
+        && let Some((block, exemption)) = access.all_lists().blocked_by(ip).zip(access.exemption(ip))
+    {
+        report.notes.push(format!("{block}, but {exemption}"));
+    }
     if let Some(info_hash) = torrent {
         add_holders(&mut report, context, &info_hash, &parts);
         answers::merge(&mut report, &parts);
