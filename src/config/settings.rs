@@ -199,7 +199,8 @@ pub struct Announce {
     pub full_scrape: bool,
     /// Networks with public addresses that can reach private ones, such as a campus or a LAN's IPv6 prefix. Their
     /// clients also get peers with private addresses, and each of their addresses counts as a host of its own in limits.
-    /// Private networks are always local. Use the same list on all nodes.
+    /// Private networks are always local, but naming one silences `shared_address` and `hidden_seeder` for it. Use the
+    /// same list on all nodes.
     ///
     /// Example: `["198.51.100.0/24", "2001:db8:1::/48"]`
     #[serde(deserialize_with = "networks")]

@@ -97,7 +97,13 @@ impl LocalNetworks {
     /// Whether `ip` is in a local network.
     #[inline]
     pub fn contains(&self, ip: IpAddr) -> bool {
-        is_private(ip) || self.added.iter().any(|network| network.contains(&ip.to_canonical()))
+        is_private(ip) || self.names(ip)
+    }
+
+    /// Whether `ip` is in a network that the operator has added, and so knows about.
+    #[inline]
+    pub fn names(&self, ip: IpAddr) -> bool {
+        self.added.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
     /// Returns the host that `ip` belongs to.

@@ -113,7 +113,6 @@ reasons! {
     SwarmFull, "swarm_full", Ok, Policy, "the peer was not stored: the swarm has a million peers";
     HostLimit, "host_limit", Ok, Policy, "the peer was not stored: its host, prefix or user has used up its allowance (limits.max_swarm_peers_per_host, limits.max_peers_per_host), or holds too much of a node that is filling up";
     UntrustedProxy, "untrusted_proxy", Ok, Fault, "the client got a proxy's address and shares its limits: the request has a forwarding header, but its source is not in announce.trusted_proxies";
-    GatewayAddress, "gateway_address", Ok, Policy, "the peer got the address of this host's gateway, as happens behind docker-proxy or source NAT";
     Moderation, "moderation", Ok, None, "the reply had no peers: the torrent is not approved";
     DownloadSlots, "download_slots", Ok, None, "the reply had no peers: all of the user's download slots are in use";
     StopIgnored, "stop_ignored", Ok, Fault, "a stop was acknowledged, but not recorded or not applied";

@@ -108,7 +108,8 @@ kinds! {
     StaleReplies, "stale_replies", Error, Copies;
     ClientsAffected, "clients_affected", Warning, Unrelated;
     AllowList, "allow_list", Warning, Unrelated;
-    LoopbackSeeder, "loopback_seeder", Warning, Unrelated;
+    SharedAddress, "shared_address", Warning, Unrelated;
+    HiddenSeeder, "hidden_seeder", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
     EventExport, "event_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;

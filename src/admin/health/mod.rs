@@ -37,7 +37,6 @@ use crate::setup::with_values;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks for which a condition must last to be logged. Every join and restart raises brief ones.
 const LASTING_CHECKS: u32 = 10;
-const CHECKS_PER_ROUTE_READING: u64 = 60;
 
 /// The state that health rules keep between evaluations.
 #[derive(Debug, Default)]
@@ -74,13 +73,10 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     conditions
 }
 
-/// Logs the conditions that last, and supplies what requests and gossip need to know. Never returns.
+/// Logs the conditions that last, and supplies what gossip needs to know. Never returns.
 pub async fn monitor(context: Arc<Context>) {
     let mut log = ConditionLog::default();
-    for check in 0u64.. {
-        if check.is_multiple_of(CHECKS_PER_ROUTE_READING) {
-            context.outcomes.set_gateway(node::default_gateway());
-        }
+    loop {
         let conditions = conditions(&context);
         if let Some(view) = &context.cluster {
             let is_own = |condition: &Condition| condition.subject == context.settings.node.id;

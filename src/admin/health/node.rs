@@ -1,6 +1,5 @@
 //! Rules about this node's own process, disk and stores.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use bytesize::ByteSize;
 use tidings_api::{Severity, WorkerState, WorkerStatus};
 use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
+use tidings_tracker::partition::HiddenSeeder;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
 use super::kind::{Kind, RESTART_GRACE, Raised};
@@ -69,12 +69,7 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {
         raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));
     }
-    let hidden_at = context.router.owners().load().iter().filter_map(|it| *it.status().loopback_seeder_at.lock()).max();
-    if hidden_at.is_some_and(|at| now < at + context.settings.announce.interval) {
-        let cause = "a seeder announces over loopback, so other hosts cannot reach it: set announce.external_ipv4 or \
-                     announce.external_ipv6 to the address of its host";
-        raised.about(Kind::LoopbackSeeder, "cluster", cause.into());
-    }
+    check_peers(context, now, raised);
     let emergency = context.http.access.emergency().remaining(now);
     if !emergency.is_zero() {
         let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));
@@ -137,9 +132,27 @@ fn check_workers(workers: &[WorkerStatus], raised: &mut Raised<'_>) {
     }
 }
 
-/// Returns the host's IPv4 default gateway, unless `/proc` is unavailable.
-pub(super) fn default_gateway() -> Option<Ipv4Addr> {
-    let routes = procfs::net::route().ok()?;
-    let defaults = routes.iter().filter(|route| route.mask.is_unspecified() && !route.gateway.is_unspecified());
-    defaults.min_by_key(|route| route.metrics).map(|route| route.gateway)
+/// Raises conditions about replies that are served, but lead their clients nowhere.
+fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
+    let shared = context.http.access.shared_addresses.latest(now);
+    if let Some(ip) = shared {
+        let cause = format!(
+            "many different clients reach {} from the private address {ip}, so they cannot find each other: have the \
+             proxy, container runtime or NAT in front of the node keep their own addresses",
+            raised.me
+        );
+        raised.own(Kind::SharedAddress, cause);
+    }
+    let owners = context.router.owners().load();
+    let hidden = owners.iter().filter_map(|owner| *owner.status().hidden_seeder.lock());
+    // An external address would only list the strangers behind a shared one under the address of this host.
+    let hidden = hidden.filter(|it| now < it.at + context.settings.announce.interval && shared != Some(it.ip));
+    if let Some(HiddenSeeder { info_hash, ip, .. }) = hidden.max_by_key(|it| it.at) {
+        let setting = if ip.is_ipv4() { "announce.external_ipv4" } else { "announce.external_ipv6" };
+        let cause = format!(
+            "leechers of {info_hash} get no seeder, because they cannot reach the one at {ip}: if that is your own, set \
+             {setting} to its public address; if it is a proxy or tunnel, have that pass on its clients' addresses"
+        );
+        raised.about(Kind::HiddenSeeder, "cluster", cause);
+    }
 }

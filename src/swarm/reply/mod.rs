@@ -24,6 +24,8 @@ pub(crate) use shares::SHARES;
 pub(crate) use shuffle::MAX_DRAWN;
 pub(crate) use viewpoint::Viewpoint;
 
+use std::net::IpAddr;
+
 use self::shares::Shares;
 use self::shuffle::Shuffle;
 use self::size::Places;
@@ -31,6 +33,7 @@ use crate::hash::mix;
 use crate::peers::Peers;
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
+use crate::store::Withheld;
 
 /// While a leecher gets a live seeder, each class keeps this fraction of the reply for its overdue peers.
 const OVERDUE_DIVISOR: usize = 20;
@@ -103,6 +106,8 @@ pub(crate) struct Selection {
     pub live: usize,
     /// Whether a live one is what the client seeks: a seeder for a leecher, or a leecher for an uploader.
     pub is_served: bool,
+    /// The private address of a live peer that the client seeks, but cannot reach.
+    pub hidden: Option<IpAddr>,
     /// The number of peers that the client had places for.
     pub places: usize,
     /// Whether the search ended at its bound, before it had seen every peer.
@@ -126,7 +131,7 @@ impl<F: AddressFamily> Selector<F> {
     pub(crate) fn select(&mut self, peers: &Peers<F>, view: &Viewpoint<'_, F>, out: &mut Vec<u8>) -> Selection {
         let classes = classes(peers, view.requester.role);
         let places = Places::of(view, peers);
-        let mut draft = Draft { selector: self, view, classes, places };
+        let mut draft = Draft { selector: self, view, classes, places, hidden: None };
 
         // Counting shares is slow, and a random choice nearly always respects them anyway.
         let may_skip_shares = !F::LAYOUT.has_user() && view.external.is_none();
@@ -139,12 +144,14 @@ impl<F: AddressFamily> Selector<F> {
             draft.fill_within_shares();
         }
 
+        let hidden = draft.hidden;
         order::write(&mut self.chosen, view, &mut self.listed, out);
         let [sought, fellows] = CLASSES.map(|class| self.chosen.of(Group(Liveness::Live, class)).len());
         Selection {
             peers: self.chosen.len(),
             live: sought + fellows,
             is_served: sought > 0,
+            hidden,
             places: places.total,
             has_given_up: self.shuffles.iter().any(Shuffle::has_given_up),
         }
@@ -178,6 +185,8 @@ struct Draft<'a, F: AddressFamily> {
     view: &'a Viewpoint<'a, F>,
     classes: [&'a [Record<F>]; 2],
     places: Places,
+    /// See [`Selection::hidden`].
+    hidden: Option<IpAddr>,
 }
 
 impl<F: AddressFamily> Draft<'_, F> {
@@ -264,9 +273,12 @@ impl<F: AddressFamily> Draft<'_, F> {
         let has_drawn = positions.len() > 0;
         for position in positions {
             let record = &self.classes[class as usize][position];
-            if let Ok(key) = self.view.address(record) {
-                let liveness = if self.view.is_overdue(record) { Liveness::Overdue } else { Liveness::Live };
-                waiting.of(Group(liveness, class)).push(key);
+            let liveness = if self.view.is_overdue(record) { Liveness::Overdue } else { Liveness::Live };
+            let group = Group(liveness, class);
+            match self.view.address(record) {
+                Ok(key) => waiting.of(group).push(key),
+                Err(Withheld::PrivateAddress) if group == GROUPS[0] => self.hidden = Some(F::peer(record.key).ip()),
+                Err(_) => {}
             }
         }
         has_drawn

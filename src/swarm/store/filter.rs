@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use tidings_protocol::{InfoHash, health_check};
 
-use super::{AppliedAnnounce, Store};
-use crate::peers::MAX_SMALL;
+use super::Store;
 use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 
@@ -70,15 +69,6 @@ impl<F: AddressFamily> Store<F> {
     pub fn set_filter(&mut self, filter: Option<Arc<dyn PeerFilter>>) {
         self.filtering.filter = filter;
         self.filtering.is_pass_due = true;
-    }
-
-    /// Whether the announcing peer is a leecher that cannot reach one of few seeders, because that has a loopback address.
-    #[inline]
-    pub fn hides_loopback_seeder(&self, outcome: &AppliedAnnounce<F>) -> bool {
-        let Some(at) = outcome.at.filter(|_| outcome.role == Role::Leecher) else { return false };
-        let seeders = self.swarms[at].peers.with_roles(Role::Seeder, Role::Seeder);
-        let is_hidden = |record: &Record<F>| F::is_loopback(&record.key);
-        !F::is_loopback(&outcome.key) && seeders.len() <= MAX_SMALL && seeders.iter().any(is_hidden)
     }
 
     /// Applies the filter to about `budget` more records. Returns true once it has been applied to all.

@@ -1,9 +1,12 @@
 //! The peers of a reply, from the stores of one or both address families.
 
+use std::net::IpAddr;
+
 use super::Store;
 use crate::SwarmKey;
 use crate::record::{AddressFamily, Second};
 use crate::reply::{Requester, Selection, Viewpoint};
+use crate::stamp::Role;
 
 /// The peers of a reply in compact form (BEP 23, BEP 7), and what follows from them.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +17,9 @@ pub struct Reply {
     pub other_peers: Vec<u8>,
     /// See [`Requester::awaits_seeder`].
     pub awaits_seeder: bool,
+    /// Set if a leecher gets no live seeder, although there is one at this private address, which the operator has not
+    /// named as a local network.
+    pub hidden_seeder: Option<IpAddr>,
 }
 
 impl Reply {
@@ -22,6 +28,7 @@ impl Reply {
         self.peers.clear();
         self.other_peers.clear();
         self.awaits_seeder = false;
+        self.hidden_seeder = None;
     }
 }
 
@@ -53,6 +60,9 @@ impl<F: AddressFamily> Store<F> {
         }
         let is_served = own.is_served || (foreign.is_served && requester.is_likely_dual_stack());
         reply.awaits_seeder = requester.awaits_seeder(is_served);
+        if requester.role == Role::Leecher && !is_served {
+            reply.hidden_seeder = own.hidden.or(foreign.hidden).filter(|ip| !self.quota.local_networks().names(*ip));
+        }
     }
 
     /// Sets `out` to the peers of this family for `requester`. Equal arguments select the same ones from the same swarm.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::Guard;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
-use tidings_protocol::{Event, InfoHash, health_check, query, udp};
+use tidings_protocol::{Announce, Event, InfoHash, health_check, is_private, query, udp};
 
 use super::rate_limits::{Cost, Payer};
 use super::{Access, AccessLists, Refusal};
@@ -59,6 +59,17 @@ impl<'a> Admission<'a> {
             self.check_loaded(&[*info_hash])?;
         }
         self.check_lists(info_hash, raw)
+    }
+
+    /// Notes the source of an admitted announce, in case that address stands for many clients.
+    #[inline(always)]
+    pub(crate) fn note_source(&self, ip: IpAddr, announce: &Announce, raw: RawAnnounce<'_>) {
+        if is_private(ip)
+            && !self.access.local.names(ip)
+            && let Some(peer_id) = raw.peer_id()
+        {
+            self.access.shared_addresses.note(ip, announce, peer_id, self.uptime);
+        }
     }
 
     /// Asks the client to retry if the lists that decide about these torrents have not arrived yet.

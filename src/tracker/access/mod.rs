@@ -15,6 +15,7 @@ mod rate_limits;
 mod refusal;
 mod replicated;
 mod share;
+mod shared_address;
 mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -38,6 +39,7 @@ pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists};
 pub use share::{Full, Share};
+use shared_address::SharedAddresses;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_config::Settings;
@@ -59,6 +61,7 @@ pub struct Access {
     rates: RateLimits,
     emergency: Arc<Emergency>,
     stats: ClientStats,
+    pub shared_addresses: SharedAddresses,
 }
 
 /// Lists loaded from local files. A reload replaces them atomically.
@@ -206,6 +209,7 @@ impl Access {
             rates: RateLimits::new(rate_limit, seed),
             emergency,
             stats: ClientStats::new(Pseudonyms::random(rand::random), rand::random),
+            shared_addresses: SharedAddresses::new(announce.interval),
         }
     }
 
@@ -271,6 +275,12 @@ impl Access {
     /// Whether a client skips the network blocklist and the rate limits.
     pub fn is_exempt(&self, client: IpAddr) -> bool {
         self.exempt.contains(client)
+    }
+
+    /// Describes the exemption that covers `ip`, for an operator who has tried to block it.
+    pub fn exemption(&self, ip: IpAddr) -> Option<String> {
+        let network = self.exempt.network_of(ip.to_canonical())?;
+        Some(format!("{network} is never blocked, as part of rate_limit.exempt_networks or the node's own address"))
     }
 
     /// Returns the host that pays for what a client causes.

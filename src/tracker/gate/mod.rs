@@ -118,6 +118,10 @@ impl<'a> Gate<'a> {
         request.caller = Some(caller);
         match verdict {
             Ok(permit) => {
+                // An untrusted proxy has a warning of its own.
+                if let (Some(announce), Some(raw), Address::Client) = (&request.announce, raw, sender.address) {
+                    self.admission.note_source(caller.ip, announce, raw);
+                }
                 let chosen = request.action == Action::Announce && self.outcomes.traces().sample();
                 let trace = self.start_trace(&request, sender, chosen);
                 Ok(Exchange::new(self.outcomes.clone(), caller, request, permit, trace))
@@ -192,8 +196,6 @@ impl<'a> Gate<'a> {
         // Only routed announces store an address, but all clients behind a proxy would share its limits.
         if sender.address == Address::UntrustedProxy {
             self.outcomes.warn(request, Reason::UntrustedProxy, &mut trace);
-        } else if sender.caller.transport.is_routed() && self.outcomes.gateway() == Some(sender.caller.ip) {
-            self.outcomes.warn(request, Reason::GatewayAddress, &mut trace);
         }
         trace
     }

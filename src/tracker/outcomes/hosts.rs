@@ -93,7 +93,7 @@ fn may_be_proxy(caller: &Caller, reason: Reason) -> bool {
     // The source of a datagram can be forged, so an invalid one from a private address is no sign of a proxy. A refusal
     // is different: the rule that caused it also applies to any real clients behind that address.
     let is_genuine = caller.transport != Transport::Udp || reason.outcome() == Outcome::Refused;
-    matches!(reason, Reason::UntrustedProxy | Reason::GatewayAddress | Reason::BadProxy | Reason::MissingProxyHeader)
+    matches!(reason, Reason::UntrustedProxy | Reason::BadProxy | Reason::MissingProxyHeader)
         || is_genuine && is_private(caller.ip)
 }
 

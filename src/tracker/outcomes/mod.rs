@@ -9,10 +9,9 @@ mod recent;
 mod request;
 mod watch;
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tidings_common::clock::{Clock, Uptime};
@@ -59,8 +58,6 @@ pub struct Outcomes {
     forwarded_warnings: ByReason,
     durations: ByOrigin<[Histogram; Source::ALL.len()]>,
     exemplars: ByOrigin<[Exemplars; Source::ALL.len()]>,
-    /// The host's IPv4 default gateway; zero if it has none.
-    gateway: AtomicU32,
     /// Refusals, failures and warnings by torrent, client and user.
     pub recent: Recent,
     /// How refusals, failures and warnings are spread over the hosts of this node's clients.
@@ -119,7 +116,6 @@ impl Outcomes {
             forwarded_warnings: by_reason(),
             durations: Default::default(),
             exemplars: Default::default(),
-            gateway: AtomicU32::new(0),
             recent: Recent::default(),
             hosts: AffectedHosts::default(),
             watches: Watches::default(),
@@ -147,20 +143,6 @@ impl Outcomes {
 
     pub fn now(&self) -> Uptime {
         self.clock.uptime()
-    }
-
-    /// Sets the address that no real client has: a peer that appears to come from it is behind a proxy or NAT.
-    pub fn set_gateway(&self, gateway: Option<Ipv4Addr>) {
-        self.gateway.store(gateway.map_or(0, Ipv4Addr::to_bits), Relaxed);
-    }
-
-    /// Returns the host's default gateway.
-    #[inline]
-    pub fn gateway(&self) -> Option<IpAddr> {
-        match self.gateway.load(Relaxed) {
-            0 => None,
-            bits => Some(Ipv4Addr::from_bits(bits).into()),
-        }
     }
 
     /// Counts `requests` requests with the same outcome.

@@ -29,8 +29,8 @@ pub(crate) use owner::{
     ReplyWriter, RoutedReply,
 };
 pub use owner::{
-    OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor, SupervisorArguments,
-    SupervisorMessage, UdpClient,
+    HiddenSeeder, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
+    SupervisorArguments, SupervisorMessage, UdpClient,
 };
 pub use replication::{Replication, Route, Routes, SharedRoutes};
 pub use sink::{AnnounceSink, ExportedAnnounce};

@@ -2,6 +2,7 @@
 //!
 //! Each test starts its own cluster from the image `CLUSTER_IMAGE`, which `tests/run --full` and `tests/acceptance` build.
 
+mod addresses;
 mod cluster;
 mod engine;
 mod exchange;

@@ -1,5 +1,6 @@
 //! Plants faults in real clusters, and checks what an operator is then told.
 
+pub mod addresses;
 mod answers;
 mod causes;
 mod disks;

@@ -38,7 +38,6 @@ pub(super) struct Handler<'a> {
     has_probes: bool,
     /// A watch is active, or the minimum rate of traces calls for another.
     seeks_trace: bool,
-    gateway: Option<IpAddr>,
 }
 
 /// The frontend's next step for a datagram.
@@ -100,7 +99,6 @@ impl<'a> Handler<'a> {
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
             seeks_trace: context.outcomes.watches.any(now.uptime) || context.traces.is_sample_due(now.uptime),
-            gateway: context.outcomes.gateway(),
         }
     }
 
@@ -208,13 +206,15 @@ impl<'a> Handler<'a> {
             return error(Action::Announce, refusal, transaction_id, datagram.len());
         }
         let chosen = countdown.hit();
-        let may_be_traced = chosen || self.seeks_trace || self.may_have_parent(request) || self.gateway == Some(ip);
+        let may_be_traced = chosen || self.seeks_trace || self.may_have_parent(request);
         let trace = if may_be_traced {
             self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen)
         } else {
             TraceSlot::Unsampled
         };
-        Disposition::Batch(BatchedAnnounce { transaction_id, announce: self.normalize(request, ip), trace })
+        let announce = self.normalize(request, ip);
+        self.gate.admission().note_source(ip, &announce, raw);
+        Disposition::Batch(BatchedAnnounce { transaction_id, announce, trace })
     }
 
     /// Charges a public announce, and applies the access rules.

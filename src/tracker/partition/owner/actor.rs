@@ -25,7 +25,7 @@ use tidings_telemetry::trace::{BatchTimes, ReplySource};
 use tokio::sync::oneshot;
 
 use super::explain;
-use super::handle::OwnerStatus;
+use super::handle::{HiddenSeeder, OwnerStatus};
 use super::hiding::{self, Hiding};
 use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
 use super::partitions::Partitions;
@@ -324,7 +324,7 @@ impl OwnerState {
             }
             let mut request = request.take();
             let Applied { counts, write, changed, refused_by, .. } = self.apply_traced(&mut request, now);
-            let Reply { ref peers, ref other_peers, awaits_seeder } = self.reply;
+            let Reply { ref peers, ref other_peers, awaits_seeder, .. } = self.reply;
             if let Some(limit) = refused_by {
                 warn_unstored(&mut request, limit, times, outcomes);
             }
@@ -459,9 +459,10 @@ impl OwnerState {
         if let Some(requester) = &requester {
             let both_families = has_other_family && announce.takes_both_families;
             self.partitions.reply(&request.key(), requester, both_families, second, &mut self.reply);
-        }
-        if F::store(&self.partitions).hides_loopback_seeder(&outcome) && !health_check::is_probe(&announce.info_hash) {
-            *self.status.loopback_seeder_at.lock() = Some(now.uptime);
+            if let Some(ip) = self.reply.hidden_seeder.filter(|_| !health_check::is_probe(&announce.info_hash)) {
+                let hidden = HiddenSeeder { info_hash: announce.info_hash, ip, at: now.uptime };
+                *self.status.hidden_seeder.lock() = Some(hidden);
+            }
         }
         if let Some(record) = outcome.change {
             self.publish(request, record, outcome.counts.completed, now);

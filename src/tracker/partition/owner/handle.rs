@@ -1,6 +1,7 @@
 //! Owner handles with load shedding, and the registry that maps partitions to owners.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -45,12 +46,21 @@ pub struct OwnerStatus {
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
-    /// The uptime at which a leecher last went without a seeder that has a loopback address.
-    pub loopback_seeder_at: Mutex<Option<Uptime>>,
+    /// The latest one that a leecher has gone without.
+    pub hidden_seeder: Mutex<Option<HiddenSeeder>>,
     /// The sum of the completed counts in each partition, as of the owner's last tick.
     pub(crate) downloads: Mutex<BTreeMap<Partition, i64>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
+}
+
+/// A live seeder with a private address, which a leecher without any other seeder could not be given.
+#[derive(Clone, Copy, Debug)]
+pub struct HiddenSeeder {
+    pub info_hash: InfoHash,
+    pub ip: IpAddr,
+    /// When that leecher announced.
+    pub at: Uptime,
 }
 
 impl OwnerStatus {

@@ -19,7 +19,7 @@ pub(crate) use deltas::{DeltaAck, DeltaBatch};
 pub(crate) use handle::Overloaded;
 #[cfg(test)]
 pub(crate) use handle::OwnerStatus;
-pub use handle::{OwnerHandle, OwnerIndex, Owners};
+pub use handle::{HiddenSeeder, OwnerHandle, OwnerIndex, Owners};
 pub use message::UdpClient;
 pub(crate) use message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerMessage, RoutedReply};
 pub use partitions::Partitions;
