@@ -2,9 +2,12 @@
 //!
 //! Reads require the token even from the local host, because the lists reveal the targets of abuse countermeasures.
 
+use std::net::IpAddr;
+
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
+use ipnet::IpNet;
 use serde::Deserialize;
 use tidings_api::{AclAction, AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
 use tidings_tracker::access::Access;
@@ -111,7 +114,7 @@ pub(super) async fn update_acl(
 /// Describes the first of the blocked networks that an exemption overrules.
 fn overruled_block(entries: &[String], access: &Access) -> Option<String> {
     entries.iter().find_map(|entry| {
-        let (address, _) = entry.split_once('/').unwrap_or((entry, ""));
-        Some(format!("{entry} stays served, because {}", access.exemption(address.parse().ok()?)?))
+        let network = entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)).ok()?;
+        Some(format!("an exemption overrules {entry}: {}", access.exemption(network)?))
     })
 }

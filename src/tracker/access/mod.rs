@@ -277,9 +277,9 @@ impl Access {
         self.exempt.contains(client)
     }
 
-    /// Describes the exemption that covers `ip`, for an operator who has tried to block it.
-    pub fn exemption(&self, ip: IpAddr) -> Option<String> {
-        let network = self.exempt.network_of(ip.to_canonical())?;
+    /// Describes the exemption that overlaps `blocked`, for an operator who has tried to block it.
+    pub fn exemption(&self, blocked: IpNet) -> Option<String> {
+        let network = self.exempt.network_of(self.exempt.first_in(blocked)?)?;
         Some(format!("{network} is never blocked, as part of rate_limit.exempt_networks or the node's own address"))
     }
 

@@ -68,6 +68,13 @@ impl Networks {
         }
     }
 
+    /// Returns the lowest address of `network` that the set contains. This reads all ranges.
+    pub(crate) fn first_in(&self, network: IpNet) -> Option<IpAddr> {
+        let v4 = self.v4.iter().map(|(first, _)| IpAddr::V4((*first).into()));
+        let v6 = self.v6.iter().map(|(first, _)| IpAddr::V6((*first).into()));
+        [network.network()].into_iter().chain(v4).chain(v6).find(|ip| network.contains(ip) && self.contains(*ip))
+    }
+
     /// Returns the number of ranges, after adjacent ones have been merged.
     pub fn len(&self) -> usize {
         self.v4.len() + self.v6.len()

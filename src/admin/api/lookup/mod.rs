@@ -199,7 +199,8 @@ pub(crate) async fn find(
     }
     let access = &context.http.access;
     if let Subject::Client(ip) = subject
-        && let Some((block, exemption)) = access.all_lists().blocked_by(ip).zip(access.exemption(ip))
+        && let Some((block, exemption)) =
+            access.all_lists().blocked_by(ip).zip(access.exemption(ip.to_canonical().into()))
     {
         report.notes.push(format!("{block}, but {exemption}"));
     }
