@@ -1,6 +1,5 @@
 //! HTTP client for the admin API.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, Url, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidings_common::text::root_cause;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
@@ -65,14 +65,6 @@ pub enum ClientError {
     /// The response body does not have the expected JSON shape.
     #[error("not a Tidings admin API response: {0}")]
     Malformed(serde_json::Error),
-}
-
-/// reqwest's own message is a generic "error sending request".
-fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 impl ApiClient {

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use tidings_api::{ApiClient, ClientError, Listeners};
 use tidings_protocol::Family;
-use tidings_protocol::client::TrackerUrl;
+use tidings_protocol::client::{TrackerUrl, socket_to};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::loss::socket_to;
 use crate::spec::Spec;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +82,7 @@ enum Skip {
 
 async fn url(scheme: &str, addr: Option<SocketAddr>, listeners: &Listeners) -> Result<TrackerUrl, Skip> {
     let addr = addr.ok_or(Skip::NoAddress)?;
-    let source = socket_to(addr).await.and_then(|socket| socket.local_addr()).map_err(|_| Skip::NoRoute)?;
+    let source = socket_to(addr).and_then(|socket| socket.local_addr()).map_err(|_| Skip::NoRoute)?;
     if scheme == "http" && listeners.trusted_proxies.iter().any(|network| network.contains(&source.ip())) {
         return Err(Skip::TrustedProxy);
     }

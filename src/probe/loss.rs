@@ -1,11 +1,12 @@
 //! Measures the loss of UDP datagrams, which retransmission otherwise hides.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, io};
 
 use tidings_protocol::Family;
+use tidings_protocol::client::socket_to;
 use tidings_protocol::udp::{self, TransactionId};
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
@@ -30,7 +31,7 @@ pub(crate) struct Loss {
 impl Loss {
     /// Sends connect requests, each once, and waits for their replies until `timeout` after the last.
     pub(crate) async fn measure(addr: SocketAddr, first: TransactionId, timeout: Duration) -> io::Result<Self> {
-        let socket = socket_to(addr).await?;
+        let socket = UdpSocket::from_std(socket_to(addr)?)?;
         let ids = (0..SAMPLES).map(|number| TransactionId(first.0.wrapping_add(number)));
         let mut pending: HashSet<u32> = ids.clone().map(|id| id.0).collect();
         let send = async {
@@ -77,12 +78,4 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} requests got no reply ({:.0} %)", self.lost, self.sent, self.ratio() * 100.0)
     }
-}
-
-/// Returns a socket that is connected to `addr`. This sends nothing, and fails if there is no route.
-pub(crate) async fn socket_to(addr: SocketAddr) -> io::Result<UdpSocket> {
-    let any: IpAddr = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(addr).await?;
-    Ok(socket)
 }

@@ -1,12 +1,12 @@
 //! Per-target probe phases, for each address of its name.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use itertools::Itertools;
 use tidings_common::clock::Clock;
-use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl};
+use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl, socket_to};
 use tidings_protocol::udp::TransactionId;
 use tidings_protocol::{Counts, Family};
 use tokio::time::{sleep, timeout};
@@ -268,8 +268,7 @@ impl LagRetries {
 
 /// Whether this machine can send to `addr`. Connecting a UDP socket sends nothing.
 fn has_route(addr: &SocketAddr) -> bool {
-    let any = if addr.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(addr)).is_ok()
+    socket_to(*addr).is_ok()
 }
 
 /// Resolves a target to between 1 and 16 addresses of the requested family.

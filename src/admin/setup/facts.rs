@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -11,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
 use tidings_config::Settings;
+use tidings_protocol::client::socket_to;
 use toml::Value;
 
 use super::rules::{Rule, STORAGE, Scope};
@@ -190,11 +191,7 @@ pub fn add_host_facts(facts: &mut Facts) {
 
 /// Asks the kernel for one route, because a router's table can have a million.
 fn route_mtu(to: SocketAddr) -> io::Result<u32> {
-    let socket = match to {
-        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
-        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
-    }?;
-    socket.connect(to)?;
+    let socket = socket_to(to)?;
     Ok(if to.is_ipv4() { ip_mtu(&socket) } else { ipv6_mtu(&socket) }?)
 }
 

@@ -1,9 +1,9 @@
 //! The set of links of a node, reconciled with cluster membership.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ use crate::NodeId;
 use crate::rpc::Hello;
 
 /// Configuration for [`Links::start`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LinkConfig {
     /// This node's identity and settings, sent in every handshake.
     pub hello: Hello,
@@ -83,12 +83,6 @@ impl NodeLinks {
 
     fn all(self) -> impl Iterator<Item = RunningLink> {
         self.proven.into_iter().chain([self.latest])
-    }
-}
-
-impl fmt::Debug for Links {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Links").field("local_addr", &self.local_addr).finish_non_exhaustive()
     }
 }
 

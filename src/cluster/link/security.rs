@@ -1,8 +1,8 @@
 //! Link authentication by mutual TLS.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -43,12 +43,6 @@ pub enum Security {
         name: fn(&NodeId) -> String,
         verify: Verify,
     },
-}
-
-impl fmt::Debug for Security {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if matches!(self, Self::Plain) { "Plain" } else { "Tls" })
-    }
 }
 
 /// A stream and, with TLS, the remote certificate.

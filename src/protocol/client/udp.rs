@@ -70,18 +70,26 @@ pub enum UdpError {
     },
 }
 
+/// Returns a non-blocking UDP socket that is connected to `addr`. This sends nothing.
+///
+/// # Errors
+/// Fails if the socket cannot be created or there is no route to `addr`.
+pub fn socket_to(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let any: IpAddr = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = std::net::UdpSocket::bind((any, 0))?;
+    socket.set_nonblocking(true)?;
+    socket.connect(addr)?;
+    Ok(socket)
+}
+
 impl UdpClient {
     /// Connects a new socket to `addr`. Transaction ids count up from `first`.
     ///
     /// # Errors
     /// Fails if the socket cannot be created or there is no route to `addr`.
     pub async fn new(addr: SocketAddr, first: TransactionId, retry: RetryPolicy) -> io::Result<Self> {
-        let (any, family): (IpAddr, _) = match addr {
-            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), Family::V4),
-            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED.into(), Family::V6),
-        };
-        let socket = UdpSocket::bind((any, 0)).await?;
-        socket.connect(addr).await?;
+        let socket = UdpSocket::from_std(socket_to(addr)?)?;
+        let family = if addr.is_ipv4() { Family::V4 } else { Family::V6 };
         let out = Vec::new();
         let buffer = vec![0; MAX_DATAGRAM_BYTES];
         Ok(Self { socket, family, retry, first: first.0, requests: 0, retransmissions: 0, out, buffer })

@@ -148,7 +148,6 @@ impl BatchTimes {
 }
 
 /// The trace of one request: a root span and its sequential child spans.
-#[derive(Debug)]
 pub struct RequestTrace {
     /// The RPCs in flight: more than one if the request is hedged.
     calls: Vec<OpenSpan>,

@@ -2,7 +2,6 @@
 //!
 //! The exporter reads the variables for headers, compression and timeout itself, but not those for certificates.
 
-use std::error::Error;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use reqwest::Url;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tidings_common::text::root_cause;
 
 /// The port of OTLP/HTTP. OTLP/gRPC uses 4317.
 const HTTP_PORT: u16 = 4318;
@@ -264,13 +264,6 @@ impl HttpClient for RecordingClient {
         *self.error.lock() = result.as_ref().err().map(|error| root_cause(&**error));
         result
     }
-}
-
-fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //!
 //! The SDK's span builder does not accept a preassigned ID, which is needed to propagate a span before it is built.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -135,12 +134,6 @@ impl Drop for OpenSpan {
     }
 }
 
-impl fmt::Debug for OpenSpan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenSpan").field("name", &self.name).field("context", &self.context).finish_non_exhaustive()
-    }
-}
-
 /// Records consecutive child spans of one parent. Each step starts where the previous one ended.
 pub struct Steps {
     inner: Arc<Inner>,
@@ -220,11 +213,5 @@ impl Drop for Steps {
         if !steps.is_empty() {
             self.inner.queue.push(Record::Steps { anchor: self.anchor, parent: self.parent, steps });
         }
-    }
-}
-
-impl fmt::Debug for Steps {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Steps").field("parent", &self.parent).finish_non_exhaustive()
     }
 }

@@ -1,6 +1,5 @@
 //! Sampling decisions and trace creation.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -251,11 +250,5 @@ impl Traces {
 
     fn inspect<T>(&self, inspect: impl FnOnce(&TraceBuffer) -> T) -> Option<T> {
         self.0.as_ref()?.queue.recent(inspect)
-    }
-}
-
-impl fmt::Debug for Traces {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_on() { "Traces(on)" } else { "Traces(off)" })
     }
 }

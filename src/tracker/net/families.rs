@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use tidings_protocol::client::socket_to;
+
 /// Documentation addresses, used to look up the default route.
 const REMOTE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const REMOTE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
@@ -50,9 +52,7 @@ pub fn default_route_ip() -> Option<IpAddr> {
 
 /// Returns the local address of the route to `to`. Connecting a UDP socket sends nothing.
 pub fn source_ip(to: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((to, 1)).ok()?;
+    let socket = socket_to((to, 1).into()).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 

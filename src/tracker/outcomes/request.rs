@@ -74,7 +74,7 @@ impl Request {
 }
 
 /// The trace of a request, which may start at any point.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub enum TraceSlot {
     /// Nothing has called for a trace so far.
     #[default]
