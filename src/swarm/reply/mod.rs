@@ -36,7 +36,7 @@ use crate::stamp::Role;
 use crate::store::Withheld;
 
 /// While a leecher gets a live seeder, each class keeps this fraction of the reply for its overdue peers.
-const OVERDUE_DIVISOR: usize = 20;
+const OVERDUE_DIVISOR: usize = 50;
 
 /// What a peer is to the client. Each class has its own places in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
