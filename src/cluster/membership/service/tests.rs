@@ -207,6 +207,27 @@ async fn restarts_leave_no_generations_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn returning_node_stays_a_member() {
+    let network = memory();
+    let first = config("n1", None, 500);
+    let mut second = config("n2", Some(first.advertise), 500);
+    let node = start(&first, network.clone()).await;
+    let mut other = start(&second, network.clone()).await;
+    until(5, "both are alive", || alive(&node).len() == 2).await;
+    for seconds in [10, 25, 45, 75, 180, 600] {
+        other.stop().await;
+        sleep(Duration::from_secs(seconds)).await;
+        second.me.incarnation += 1;
+        other = start(&second, network.clone()).await;
+        until(5, "it has returned", || {
+            assert_eq!(node.members().borrow().0.len(), 2, "it has left after {seconds} s");
+            alive(&node).len() == 2
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn dead_node_is_listed_and_contacted_for_the_peer_ttl() {
     let network = memory();
     let first = config("n1", None, 500);

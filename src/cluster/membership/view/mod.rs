@@ -149,6 +149,11 @@ impl View {
             }
         }
         let mut members: BTreeMap<_, _> = best.into_iter().map(|(id, (_, member))| (id, member)).collect();
+        // A node that has restarted stays as it was until its new generation is admitted.
+        let is_observed = |id: &NodeId| observed.iter().any(|node| *node.start.id == *id.as_str());
+        for was in before.0.iter().filter(|was| !was.alive && !rejected.contains(&was.id) && is_observed(&was.id)) {
+            members.entry(was.id.clone()).or_insert_with(|| was.clone());
+        }
         if hold {
             keep_alive(&mut members, before, &rejected);
         }
