@@ -451,7 +451,7 @@ groups:
     expr: |-
       tidings_replication_queue_bytes
         > on (instance) group_left () 0.8 * tidings_replication_queue_limit_bytes
-      or increase(tidings_replication_dropped_records_total[15m]) > 0
+      or increase(tidings_replication_dropped_records_total{node!=""}[15m]) > 0
     labels:
       severity: ticket
     annotations:

@@ -303,7 +303,7 @@ pub const REPLICATION_LAG: Metric =
 pub const REPLICATION_DROPPED: Metric = counter(
     "tidings_replication_dropped_records_total",
     &["node"],
-    "Records dropped from a full replication queue and left to anti-entropy.",
+    "Records dropped from a full replication queue and left to anti-entropy. If node is empty, it had left the cluster.",
 );
 pub const REPLICATION_DELIVERED: Metric = counter(
     "tidings_replication_delivered_records_total",

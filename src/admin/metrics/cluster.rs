@@ -52,7 +52,9 @@ fn manager(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     out.by_label(&metric::REPLICATION_LAG, others().map(|it| (id(&it.id), it.lag_seconds.unwrap_or_default())));
     out.by_label(&metric::REPLICATION_DELIVERED, others().map(|it| (id(&it.id), it.delivered_records as f64)));
     out.by_label(&metric::REPLICATION_DELIVERED_BYTES, others().map(|it| (id(&it.id), it.delivered_bytes as f64)));
-    out.by_label(&metric::REPLICATION_DROPPED, others().map(|it| (id(&it.id), it.dropped_records as f64)));
+    let dropped = others().map(|it| (id(&it.id), it.dropped_records as f64));
+    let discarded = ([String::new()], counts.discarded_records.load(Relaxed) as f64);
+    out.by_label(&metric::REPLICATION_DROPPED, dropped.chain([discarded]));
 }
 
 fn routing(out: &mut Exposition, context: &Context) {

@@ -34,6 +34,8 @@ pub struct SharedStatus {
     pub digest_mismatches: AtomicU64,
     /// Digests that were found corrupt and rebuilt.
     pub digest_rebuilds: AtomicU64,
+    /// Records that were queued for a node when it left.
+    pub discarded_records: AtomicU64,
     /// Records received by handoff.
     pub pulled_records: AtomicU64,
     /// Bytes received by handoff.

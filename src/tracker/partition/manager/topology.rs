@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_cluster::link::RemoteNode;
@@ -211,7 +212,9 @@ impl Topology {
     /// Ensures that each target has a link and a queue. Returns whether anything changed.
     fn update_remotes(&mut self, targets: &[RemoteNode]) -> bool {
         let count = self.remotes.len();
-        self.remotes.retain(|id, _| targets.iter().any(|target| target.id == *id));
+        for (_, gone) in self.remotes.extract_if(.., |id, _| targets.iter().all(|target| target.id != *id)) {
+            self.arguments.status.discarded_records.fetch_add(gone.queue.clear(), Relaxed);
+        }
         let mut changed = self.remotes.len() != count;
 
         for target in targets {
@@ -311,7 +314,7 @@ impl Topology {
     pub(crate) fn discard_hints_for_left_nodes(&self) {
         let left = self.members.0.iter().filter(|member| member.leaving && !member.alive);
         for remote in left.filter_map(|member| self.remotes.get(&member.id)) {
-            remote.queue.clear();
+            self.arguments.status.discarded_records.fetch_add(remote.queue.clear(), Relaxed);
         }
     }
 

@@ -260,6 +260,7 @@ impl DeltaQueue {
         let record_count = batch.records;
         let mut trace = self.traces.start_batch(now, &batch.causes);
         if let Some(trace) = &mut trace {
+            trace.root().set(names::key::SERVER, self.link.target().id.to_string());
             trace.root().set(names::key::RECORDS, record_count as i64);
             trace.root().set(names::key::CROSS_REGION, forward);
         }
@@ -397,17 +398,26 @@ impl DeltaQueue {
         state.successor = Some(to.clone());
         let batches: Vec<_> = std::iter::from_fn(|| state.pop()).collect();
         let gap = std::mem::take(&mut state.gap);
+        let dropped = state.counts.dropped;
         drop(state);
         to.state.lock().gap |= gap;
+        to.state.lock().counts.dropped += dropped;
         for batch in batches {
             to.add(batch);
         }
     }
 
-    /// Discards the batches that no client waits for.
-    pub(crate) fn clear(&self) {
+    /// Discards the batches that no client waits for, because the node has left. Returns the number of their records.
+    pub(crate) fn clear(&self) -> u64 {
         let mut state = self.state.lock();
-        while state.pop_waiting_if(|_| true).is_some() {}
+        let mut records = 0;
+        while let Some(batch) = state.pop_waiting_if(|_| true) {
+            records += batch.record_count as u64;
+            for trace in batch.traces {
+                trace.finish();
+            }
+        }
+        records
     }
 
     /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
