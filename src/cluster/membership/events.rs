@@ -5,8 +5,10 @@ use itertools::{EitherOrBoth, Itertools};
 use crate::membership::member::{Member, Members};
 
 /// A member state change. Changes to held partitions are too frequent to be reported.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MemberEvent {
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+// These names are the values of the span attribute `tidings.change`.
+#[strum(const_into_str, serialize_all = "snake_case")]
+pub enum MemberEvent {
     /// Added to the list, possibly already down.
     Joined(Member),
     /// Removed after a long downtime or because of incompatible settings.
@@ -22,7 +24,7 @@ pub(crate) enum MemberEvent {
 }
 
 /// Returns the events between two member lists, sorted by node id.
-pub(crate) fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
+pub fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
     let mut events = Vec::new();
     for pair in old.0.iter().merge_join_by(new.0.iter(), |was, now| was.id.cmp(&now.id)) {
         match pair {
@@ -50,6 +52,13 @@ fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
 }
 
 impl MemberEvent {
+    /// Returns the member whose state has changed.
+    pub fn member(&self) -> &Member {
+        use MemberEvent::{Down, Joined, Leaving, Left, Recovered, Restarted};
+        let (Joined(it) | Left(it) | Down(it) | Recovered(it) | Restarted(it) | Leaving(it)) = self;
+        it
+    }
+
     pub(crate) fn log(&self) {
         match self {
             Self::Joined(Member { id, region, link, alive, .. }) => {

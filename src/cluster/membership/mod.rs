@@ -2,7 +2,7 @@
 
 pub mod advertised;
 mod conflict;
-mod events;
+pub mod events;
 pub(crate) mod member;
 pub mod pause_guard;
 mod revocations;

@@ -9,6 +9,7 @@ use super::context::{NO_PARENT, TraceContext};
 use super::error_type::ErrorType;
 use super::inner::Inner;
 use super::names::{RPC_SYSTEM_VALUE, key, span};
+use super::report::TraceReason;
 use super::span::{OpenSpan, Steps};
 use crate::outcome::{Action, Outcome, Reason};
 
@@ -173,6 +174,7 @@ impl RequestTrace {
         });
         let mut root = OpenSpan::begin(inner, action.label(), SpanKind::Server, parent, received);
         root.reserve(ATTRIBUTES);
+        root.verdict = Some(TraceReason::Sampled);
         let Some(&Caller { transport, ip, is_tls, user }) = caller else { return Self::of(root) };
         root.set(key::NETWORK_TRANSPORT, if transport == Transport::Udp { "udp" } else { "tcp" });
         root.set(key::NETWORK_TYPE, if ip.is_ipv4() { "ipv4" } else { "ipv6" });
@@ -256,6 +258,7 @@ impl RequestTrace {
         }
         if let Some(error) = wait.error {
             child.fail(error);
+            self.root.raise_verdict(TraceReason::Failed);
         }
         child.end_at(wait.during.end);
         self.steps.restart_at(wait.during.end);
@@ -275,6 +278,7 @@ impl RequestTrace {
         self.root.set(key::SOURCE, from.label());
         if from == ReplySource::Cache {
             self.root.set(key::STALE, true);
+            self.root.raise_verdict(TraceReason::Failed);
         }
     }
 
@@ -329,6 +333,7 @@ impl RequestTrace {
             call.set(key::RPC_STATUS, if has_won { "OK" } else { "cancelled" });
             if is_hedged {
                 call.set(key::HEDGE, if has_won { "won" } else { "lost" });
+                self.root.raise_verdict(TraceReason::Slow);
             }
             call.end_at(now);
         }
@@ -338,6 +343,7 @@ impl RequestTrace {
         call.set(key::RPC_STATUS, error.map_or("OK", ErrorType::label));
         if let Some(error) = error {
             call.fail(error);
+            self.root.raise_verdict(TraceReason::Failed);
         }
         call.end_at(self.steps.restart());
     }

@@ -25,6 +25,8 @@ pub enum ErrorType {
     NotAcknowledged,
     /// The request was dropped before its span ended.
     Lost,
+    /// The remote node is not ready for a request yet, which will be repeated. Holds the label of its reason.
+    Deferred(&'static str),
     /// An RPC or a write failed. Holds the label of its error.
     Other(&'static str),
 }
@@ -33,7 +35,10 @@ impl ErrorType {
     /// Whether the span gets the status `ERROR`. A refused or invalid request is no error of the server, as with the 4xx
     /// statuses in OpenTelemetry's conventions for HTTP.
     pub(super) fn is_server_error(self) -> bool {
-        !matches!(self, Self::Request(reason) if reason.outcome() != Outcome::Failed)
+        match self {
+            Self::Request(reason) => reason.outcome() == Outcome::Failed,
+            other => !matches!(other, Self::Deferred(_)),
+        }
     }
 
     /// Returns the value of the `error.type` attribute.
@@ -49,7 +54,7 @@ impl ErrorType {
             Self::MergeFailed => "merge_failed",
             Self::NotAcknowledged => "not_acknowledged",
             Self::Lost => "lost",
-            Self::Other(kind) => kind,
+            Self::Deferred(kind) | Self::Other(kind) => kind,
         }
     }
 }

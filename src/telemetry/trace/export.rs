@@ -150,7 +150,7 @@ impl TraceExport {
             options.advice.push(format!("traces are not exported: {problem}"));
         }
         let exporter = exporter.unwrap_or_default();
-        let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size, options.slow));
+        let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size));
         let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, exporter.is_some()));
         *queue.problem.lock() = problem;
         let (stop, stop_requested) = oneshot::channel();

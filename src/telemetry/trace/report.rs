@@ -13,7 +13,18 @@ use super::buffer::error;
 
 /// The reason a trace was recorded. If several apply, the last one listed is reported.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema, strum::IntoStaticStr,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    utoipa::ToSchema,
+    strum::IntoStaticStr,
+    strum::EnumString,
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(const_into_str, serialize_all = "snake_case")]
@@ -64,11 +75,12 @@ pub struct TraceFilter {
 }
 
 impl TraceFilter {
-    pub(super) fn selects(&self, reason: TraceReason, is_slow: bool) -> bool {
+    pub(super) fn selects(&self, reason: TraceReason) -> bool {
         let is_unfiltered = !(self.slow || self.failed || self.refused || self.cluster);
         match reason {
             TraceReason::Cluster => self.cluster,
-            _ if is_unfiltered || (self.slow && is_slow) => true,
+            _ if is_unfiltered => true,
+            TraceReason::Slow => self.slow,
             TraceReason::Failed => self.failed,
             TraceReason::Refused | TraceReason::Warning => self.refused,
             _ => false,

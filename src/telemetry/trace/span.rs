@@ -14,6 +14,7 @@ use super::error_type::ErrorType;
 use super::inner::Inner;
 use super::names::key;
 use super::queue::{EndedSpan, Record, Step};
+use super::report::TraceReason;
 
 /// Initial step capacity, enough for a typical announce.
 const STEPS: usize = 4;
@@ -31,6 +32,8 @@ pub struct OpenSpan {
     attributes: Vec<KeyValue>,
     links: Vec<TraceContext>,
     error: Option<ErrorType>,
+    /// Set on the root span of a client request, which exports it as `tidings.sampling.reason`.
+    pub(super) verdict: Option<TraceReason>,
     ended: bool,
 }
 
@@ -56,6 +59,7 @@ impl OpenSpan {
             attributes: Vec::new(),
             links: Vec::new(),
             error: None,
+            verdict: None,
             ended: false,
         }
     }
@@ -84,8 +88,30 @@ impl OpenSpan {
 
     /// Adds an attribute unless the span has it.
     pub fn set_once(&mut self, key: &'static str, value: impl Into<Value>) {
-        if self.attributes.iter().all(|pair| pair.key.as_str() != key) {
+        if !self.has(key) {
             self.set(key, value);
+        }
+    }
+
+    fn has(&self, key: &str) -> bool {
+        self.attributes.iter().any(|pair| pair.key.as_str() == key)
+    }
+
+    /// Raises the verdict on a client request to at least `reason`.
+    pub(super) fn raise_verdict(&mut self, reason: TraceReason) {
+        self.verdict = self.verdict.map(|verdict| verdict.max(reason));
+    }
+
+    /// Returns what this span, which ends at uptime `end`, says about its request.
+    fn own_verdict(&self, end: Uptime) -> TraceReason {
+        match self.error {
+            Some(error) if error.is_server_error() => TraceReason::Failed,
+            Some(_) => TraceReason::Refused,
+            None if end.duration_since(self.start) >= self.inner.options.slow => TraceReason::Slow,
+            None if self.has(key::WARNING) => TraceReason::Warning,
+            None if self.has(key::WATCH) => TraceReason::Watched,
+            None if self.parent.is_some() => TraceReason::Probe,
+            None => TraceReason::Sampled,
         }
     }
 
@@ -108,6 +134,9 @@ impl OpenSpan {
         self.ended = true;
         if let Some(error) = self.error {
             self.set(key::ERROR, error.label());
+        }
+        if let Some(verdict) = self.verdict {
+            self.set(key::SAMPLING_REASON, verdict.max(self.own_verdict(end)).as_str());
         }
         self.inner.queue.push(Record::Span(Box::new(EndedSpan {
             context: self.context,

@@ -184,6 +184,32 @@ fn traceparent_overrides_sampling() {
 }
 
 #[test]
+fn sampled_request_exports_its_verdict() {
+    let verdict = |millis, act: fn(&mut RequestTrace)| {
+        let (traces, queue) = traces(1.0);
+        let mut trace = traces.start_request(Action::Announce, true, None, Uptime::ZERO, None).unwrap();
+        act(&mut trace);
+        trace.finish_at(Uptime::from_millis(millis));
+        attribute(named(&exported(&queue), span::ANNOUNCE), key::SAMPLING_REASON).unwrap().to_string()
+    };
+    let hedge = |trace: &mut RequestTrace| {
+        trace.begin_call(span::CALL_ANNOUNCES, "eu-2".into());
+        let winner = trace.begin_call(span::CALL_ANNOUNCES, "eu-3".into());
+        trace.win_call(winner);
+    };
+    let retry = |trace: &mut RequestTrace| {
+        let call = trace.begin_call(span::CALL_ANNOUNCES, "eu-2".into());
+        trace.fail_call(call, ErrorType::Other("timeout"));
+    };
+    assert_eq!(verdict(249, |_| ()), "sampled");
+    assert_eq!(verdict(250, |_| ()), "slow");
+    assert_eq!(verdict(9, hedge), "slow");
+    assert_eq!(verdict(250, retry), "failed");
+    assert_eq!(verdict(9, |trace| trace.conclude(Reason::Overloaded)), "failed");
+    assert_eq!(verdict(9, |trace| trace.conclude(Reason::DeniedTorrent)), "refused");
+}
+
+#[test]
 fn tail_sampling_is_rate_limited() {
     let (traces, queue) = traces(0.0);
     let millis = Uptime::from_millis;

@@ -14,7 +14,7 @@ use super::buffer::TraceBuffer;
 use super::context::{Parent, TraceContext};
 use super::export::TraceExport;
 use super::inner::Inner;
-use super::names::{key, span};
+use super::names::span;
 use super::options::TraceOptions;
 use super::queue::{Queue, SpanCounts};
 use super::report::{TraceFilter, TraceParts, TraceSummary};
@@ -46,17 +46,6 @@ impl SamplingReason {
             Reason::Overloaded | Reason::TooManyHandshakes | Reason::EmergencyRateLimit => Self::Noted(reason),
             _ if reason == Reason::Stale || reason.outcome() == Outcome::Failed => Self::Failed,
             _ => Self::Noted(reason),
-        }
-    }
-
-    const fn label(self) -> &'static str {
-        match self {
-            Self::Slow => "slow",
-            Self::Failed | Self::Noted(Reason::Overloaded | Reason::TooManyHandshakes | Reason::EmergencyRateLimit) => {
-                "failed"
-            }
-            Self::Noted(reason) if reason.is_warning() => "warning",
-            Self::Noted(_) => "refused",
         }
     }
 }
@@ -182,9 +171,7 @@ impl Traces {
         if !limiter.allow(now) {
             return None;
         }
-        let mut trace = self.start_request(action, true, None, received, caller)?;
-        trace.root().set(key::SAMPLING_REASON, sampling.label());
-        Some(trace)
+        self.start_request(action, true, None, received, caller)
     }
 
     /// Starts the server span of a traced RPC.

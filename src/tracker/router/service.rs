@@ -17,7 +17,7 @@ use tidings_swarm::{HlcTime, MAX_SKEW, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::{self, span};
 use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace, SpanExt, TraceContext};
-use tracing::{Instrument, Span, field};
+use tracing::{Instrument, Span};
 
 use super::{ClusterRouting, Router, Unavailable};
 use crate::outcomes::TraceSlot;
@@ -279,10 +279,7 @@ impl Service for ReplicationService {
                     let is_held = routes.load().table.is_held_here(partition);
                     match if is_held { served } else { Err(RejectReason::NotHeld) } {
                         Ok(served) => reply.send(&ReplicationReply::Pull { reply: served, backlogged }, true),
-                        Err(reason) => {
-                            span.fail("refused");
-                            reply.reject(reason);
-                        }
+                        Err(reason) => reply.reject(reason),
                     }
                 });
             }
@@ -308,8 +305,6 @@ fn pull_span(traces: &[(u16, TraceContext)]) -> Span {
         otel.kind = "server",
         rpc.system.name = names::RPC_SYSTEM_VALUE,
         rpc.method = span::CALL_PULL,
-        otel.status_code = field::Empty,
-        "error.type" = field::Empty,
     );
     server.set_remote_parent(caller);
     server

@@ -8,6 +8,7 @@ mod operations;
 mod probe;
 mod receiver;
 mod replica;
+mod searches;
 mod single;
 mod tree;
 

@@ -10,7 +10,7 @@ use opentelemetry_sdk::trace::SpanData;
 
 use super::names::{key, span};
 use super::report::{TraceFilter, TraceParts, TraceReason, TraceSummary, record};
-use crate::outcome::{Action, Outcome};
+use crate::outcome::Action;
 
 /// Maximum number of buffered traces, regardless of size.
 const MAX_TRACES: usize = 8192;
@@ -26,8 +26,6 @@ const OVERHEAD: usize = 256;
 pub(super) struct TraceBuffer {
     /// Indexed by [`Kind`].
     pools: [Pool; 4],
-    /// Latency threshold for slow announces.
-    slow: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -70,7 +68,6 @@ struct Pool {
 pub(super) struct BufferedTrace {
     pub(super) spans: Vec<SpanData>,
     pub(super) reason: TraceReason,
-    is_slow: bool,
     /// Number of spans dropped because of [`MAX_SPANS`].
     pub(super) dropped_spans: usize,
     /// Heap bytes used by the spans' attributes, links and events.
@@ -79,27 +76,23 @@ pub(super) struct BufferedTrace {
 
 impl TraceBuffer {
     /// Creates a buffer with a total capacity of `bytes`.
-    pub(super) fn new(bytes: usize, slow: Duration) -> Self {
+    pub(super) fn new(bytes: usize) -> Self {
         let pool = |kind: Kind| Pool {
             traces: LruCache::unbounded(),
             bytes: 0,
             max_bytes: kind.share(bytes),
             max_traces: kind.share(MAX_TRACES),
         };
-        Self { pools: Kind::ALL.map(pool), slow }
+        Self { pools: Kind::ALL.map(pool) }
     }
 
     /// Adds a span to its trace.
     pub(super) fn add(&mut self, span: SpanData) {
         let id = span.span_context.trace_id();
-        let is_hedged = text(&span, key::HEDGE).is_some();
-        let is_slow = is_hedged || is_request(&span) && duration(&span) >= self.slow;
-        let reason = reason(&span, is_slow);
+        let reason = reason(&span);
         let known = self.pools.iter_mut().find_map(|pool| pool.take(id));
-        let mut entry =
-            known.unwrap_or(BufferedTrace { spans: Vec::new(), reason, is_slow, dropped_spans: 0, heap: 0 });
+        let mut entry = known.unwrap_or(BufferedTrace { spans: Vec::new(), reason, dropped_spans: 0, heap: 0 });
         entry.reason = entry.reason.max(reason);
-        entry.is_slow |= is_slow;
         if entry.spans.len() < MAX_SPANS {
             entry.heap += heap(&span);
             entry.spans.push(span);
@@ -165,9 +158,7 @@ impl BufferedTrace {
         let has_attribute = |(key, value): &(String, String)| {
             self.spans.iter().any(|span| text(span, key).is_some_and(|found| found == *value))
         };
-        filter.selects(self.reason, self.is_slow)
-            && !self.is_routine()
-            && filter.attribute.as_ref().is_none_or(has_attribute)
+        filter.selects(self.reason) && !self.is_routine() && filter.attribute.as_ref().is_none_or(has_attribute)
     }
 
     /// Whether this is a successful replication batch, which is shown with the announces that it links to.
@@ -192,7 +183,7 @@ impl BufferedTrace {
                 None => format!("\"{message}\""),
             };
         }
-        match children().max_by_key(|it| duration(it)).filter(|_| self.is_slow) {
+        match children().max_by_key(|it| duration(it)).filter(|_| self.reason == TraceReason::Slow) {
             Some(longest) => format!("{}: {} ms", name(longest), duration(longest).as_millis()),
             None => text(root, key::WARNING).map(Cow::into_owned).unwrap_or_default(),
         }
@@ -213,33 +204,13 @@ fn is_request(span: &SpanData) -> bool {
 }
 
 /// Returns what one span says about its trace. The greatest reason of all spans applies.
-fn reason(it: &SpanData, is_slow: bool) -> TraceReason {
-    const WAITS: [&str; 4] =
-        [span::CALL_ANNOUNCES, span::ACKNOWLEDGE, span::ACCOUNTING_REPLICATE, span::ACCOUNTING_WRITE];
-    let has_failed = error(it).is_some();
-    if !is_request(it) {
-        return match &*it.name {
-            name if has_failed && WAITS.contains(&name) => TraceReason::Failed,
-            span::CALL_ANNOUNCES if is_slow => TraceReason::Slow,
-            span::CALL_ANNOUNCES if it.span_kind == SpanKind::Server => TraceReason::Part,
-            _ => TraceReason::Cluster,
-        };
-    }
-    let outcome = text(it, key::OUTCOME).unwrap_or_default();
-    if outcome == Outcome::Refused.label() || outcome == Outcome::Invalid.label() {
-        TraceReason::Refused
-    } else if has_failed {
-        TraceReason::Failed
-    } else if is_slow {
-        TraceReason::Slow
-    } else if text(it, key::WARNING).is_some() {
-        TraceReason::Warning
-    } else if text(it, key::WATCH).is_some() {
-        TraceReason::Watched
-    } else if it.parent_span_is_remote {
-        TraceReason::Probe
-    } else {
-        TraceReason::Sampled
+fn reason(it: &SpanData) -> TraceReason {
+    match text(it, key::SAMPLING_REASON).and_then(|verdict| verdict.parse().ok()) {
+        Some(verdict) => verdict,
+        None if it.name != span::CALL_ANNOUNCES || it.span_kind != SpanKind::Server => TraceReason::Cluster,
+        // The node that has forwarded the request gives the verdict, but this part must outlast ordinary traces too.
+        None if error(it).is_some() => TraceReason::Failed,
+        None => TraceReason::Part,
     }
 }
 

@@ -36,13 +36,15 @@ fn of(trace: u128, id: u64, name: &'static str, millis: u64) -> SpanData {
     }
 }
 
-fn announce(buffer: &mut TraceBuffer, trace: u128, millis: u64) {
-    buffer.add(of(trace, 2, span::ADMIT, 1));
-    buffer.add(of(trace, 1, span::ANNOUNCE, millis));
+fn root(trace: u128, verdict: &'static str) -> SpanData {
+    let mut root = of(trace, 1, span::ANNOUNCE, 1);
+    root.attributes.push(KeyValue::new(key::SAMPLING_REASON, verdict));
+    root
 }
 
-fn buffer(bytes: usize) -> TraceBuffer {
-    TraceBuffer::new(bytes, Duration::from_millis(250))
+fn announce(buffer: &mut TraceBuffer, trace: u128, verdict: &'static str) {
+    buffer.add(of(trace, 2, span::ADMIT, 1));
+    buffer.add(root(trace, verdict));
 }
 
 fn list(buffer: &TraceBuffer, slow: bool, failed: bool) -> Vec<(u64, TraceReason)> {
@@ -61,9 +63,9 @@ fn measured(buffer: &TraceBuffer) -> usize {
 #[test]
 #[ignore = "slow"]
 fn stays_within_its_size_limit() {
-    let mut buffer = buffer(MIB);
+    let mut buffer = TraceBuffer::new(MIB);
     for trace in 1..=1_000_000 {
-        buffer.add(of(trace, 1, span::ANNOUNCE, 1));
+        buffer.add(root(trace, "sampled"));
     }
     let (traces, bytes) = buffer.size();
     assert_eq!(bytes, measured(&buffer));
@@ -75,39 +77,39 @@ fn stays_within_its_size_limit() {
 
 #[test]
 fn small_traces_are_bounded_by_their_number() {
-    let mut buffer = buffer(64 * MIB);
+    let mut buffer = TraceBuffer::new(64 * MIB);
     for trace in 1..=2 * MAX_TRACES as u128 {
-        announce(&mut buffer, trace, 1);
-        announce(&mut buffer, 1_000_000 + trace, 500);
+        announce(&mut buffer, trace, "sampled");
+        announce(&mut buffer, 1_000_000 + trace, "slow");
     }
     assert_eq!(buffer.size().0, MAX_TRACES / 4 + MAX_TRACES / 2);
 }
 
 #[test]
 fn counts_spans_above_the_limit() {
-    let mut buffer = buffer(8 * MIB);
+    let mut buffer = TraceBuffer::new(8 * MIB);
     for id in 2..10_000 {
         buffer.add(of(1, id, span::ADMIT, 1));
     }
     let parts = buffer.parts(TraceId::from(1));
     assert_eq!((parts.spans.len(), parts.dropped_spans), (MAX_SPANS, 9_998 - MAX_SPANS));
     // A trace larger than the buffer is dropped.
-    let mut tiny = TraceBuffer::new(1024, Duration::from_secs(1));
-    announce(&mut tiny, 1, 1);
+    let mut tiny = TraceBuffer::new(1024);
+    announce(&mut tiny, 1, "sampled");
     assert_eq!(tiny.size(), (0, 0));
 }
 
 #[test]
 fn slow_and_failed_traces_survive_eviction() {
-    let mut buffer = buffer(MIB);
-    announce(&mut buffer, 1, 250);
-    let mut failed = of(2, 1, span::ANNOUNCE, 1);
+    let mut buffer = TraceBuffer::new(MIB);
+    announce(&mut buffer, 1, "slow");
+    let mut failed = root(2, "failed");
     failed.attributes.push(KeyValue::new(key::ERROR, "no_holder"));
     buffer.add(failed);
     // A span that arrives after the root must not demote a slow trace.
     buffer.add(of(1, 3, span::REPLY, 1));
     for trace in 3..5_000 {
-        announce(&mut buffer, trace, 1);
+        announce(&mut buffer, trace, "sampled");
     }
     assert_eq!(list(&buffer, true, false), [(1, TraceReason::Slow)]);
     assert_eq!(list(&buffer, false, true), [(2, TraceReason::Failed)]);
@@ -120,15 +122,12 @@ fn slow_and_failed_traces_survive_eviction() {
 
 #[test]
 fn background_work_and_refusals_evict_no_announce() {
-    let mut buffer = buffer(MIB);
-    announce(&mut buffer, 1, 1);
-    announce(&mut buffer, 2, 300);
+    let mut buffer = TraceBuffer::new(MIB);
+    announce(&mut buffer, 1, "sampled");
+    announce(&mut buffer, 2, "slow");
     for trace in 3..5_000 {
         buffer.add(of(trace, 2, span::HANDOFF, 1));
-        let mut refused = of(10_000 + trace, 1, span::ANNOUNCE, 1);
-        refused.attributes.push(KeyValue::new(key::ERROR, "denied_torrent"));
-        refused.attributes.push(KeyValue::new(key::OUTCOME, "refused"));
-        buffer.add(refused);
+        buffer.add(root(10_000 + trace, "refused"));
     }
     let mut listed = list(&buffer, false, false);
     listed.retain(|(_, reason)| *reason != TraceReason::Refused);
@@ -140,8 +139,8 @@ fn background_work_and_refusals_evict_no_announce() {
 
 #[test]
 fn finds_batches_linked_to_an_announce() {
-    let mut buffer = buffer(MIB);
-    announce(&mut buffer, 1, 1);
+    let mut buffer = TraceBuffer::new(MIB);
+    announce(&mut buffer, 1, "sampled");
     let mut batch = of(9, 5, span::REPLICATE, 3);
     let to = SpanContext::new(TraceId::from(1), SpanId::from(1), TraceFlags::SAMPLED, true, TraceState::NONE);
     batch.links.links.push(opentelemetry::trace::Link::with_context(to));
@@ -156,7 +155,7 @@ fn finds_batches_linked_to_an_announce() {
 #[test]
 fn buffers_with_and_without_exporter() {
     for exported in [true, false] {
-        let queue = Arc::new(Queue::new(64, 2, Some(buffer(MIB)), exported));
+        let queue = Arc::new(Queue::new(64, 2, Some(TraceBuffer::new(MIB)), exported));
         for id in 1..4 {
             queue.push(super::super::queue::Record::Sdk(Box::new(of(1, id, span::ADMIT, 1))));
         }

@@ -21,15 +21,17 @@ mod status;
 mod testing;
 mod topology;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use itertools::Itertools;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
+use tidings_cluster::membership::events;
 use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
@@ -252,24 +254,16 @@ impl Actor for PartitionManager {
 
 /// Returns the span for a membership change; disabled if only the sets of held partitions changed.
 fn membership_span(before: &Members, after: &Members) -> tracing::Span {
-    fn all(members: &Members) -> BTreeSet<(&NodeId, u64, bool, bool)> {
-        members.0.iter().map(|member| (&member.id, member.incarnation, member.alive, member.leaving)).collect()
-    }
-    let before = all(before);
-    let after = all(after);
-    if before == after {
+    let changes = events::diff(before, after);
+    if changes.is_empty() {
         return tracing::Span::none();
     }
-
-    let names = |some: BTreeSet<(&NodeId, u64, bool, bool)>| {
-        let names: BTreeSet<&str> = some.iter().map(|(id, ..)| id.as_str()).collect();
-        names.into_iter().collect::<Vec<_>>().join(" ")
-    };
     tracing::info_span!(
         target: names::TARGET,
         names::span::MEMBERSHIP,
-        tidings.members = after.iter().filter(|(.., alive, _)| *alive).count(),
-        tidings.changed = names(&before ^ &after),
+        tidings.members = after.0.iter().filter(|member| member.alive).count(),
+        tidings.changed = changes.iter().map(|change| &change.member().id).join(" "),
+        tidings.change = changes.iter().map(|change| change.into_str()).join(" "),
     )
 }
 

@@ -71,7 +71,11 @@ impl PullJob {
                 tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "compared a partition with another copy");
             }
             Err(error) => {
-                span.fail(error.into_str());
+                // A source refuses until it has learnt the new placement, and the pull is then repeated.
+                match error {
+                    PullError::Refused(reason) => _ = span.record(names::key::REFUSAL, field::display(reason)),
+                    _ => span.fail(error.into_str()),
+                }
                 let event = if handoff { "pull_failed" } else { "comparison_failed" };
                 tracing::debug!(event, %partition, %from, %error, "a pull failed");
             }
@@ -91,6 +95,7 @@ impl PullJob {
             "server.address" = %self.link.target().id,
             tidings.records = field::Empty,
             tidings.bytes = field::Empty,
+            { names::key::REFUSAL } = field::Empty,
             otel.status_code = field::Empty,
             "error.type" = field::Empty,
         )

@@ -562,6 +562,10 @@ impl Completion for InFlightBatch {
         match error {
             // The request could not be encoded or decoded, so a retry would fail too.
             LinkError::Rejected(RejectReason::Malformed) => self.undeliverable(),
+            // A node that has just started does not know the sender yet.
+            LinkError::Rejected(RejectReason::NotHeld | RejectReason::UnknownService) => {
+                self.requeue(ErrorType::Deferred(error.kind()));
+            }
             error => self.requeue(ErrorType::Other(error.kind())),
         }
     }
