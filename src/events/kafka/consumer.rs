@@ -11,7 +11,7 @@ use rdkafka::error::{KafkaError as ClientError, RDKafkaErrorCode};
 use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
 use tidings_common::clock::{Clock, Uptime};
 
-use super::{client_config, config_error, connection_failure};
+use super::{client_config, config_error, connection_failure, with_advice};
 use crate::{Gap, Item, KafkaError, KafkaOptions, Offsets, ReadOptions, Source, SourceError, time_of};
 
 const DEFAULTS: [(&str, &str); 5] = [
@@ -41,7 +41,7 @@ struct LastError(Mutex<Option<String>>);
 impl ClientContext for LastError {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
         if let Some(cause) = connection_failure(facility, message) {
-            *self.0.lock() = Some(cause);
+            self.0.lock().get_or_insert(cause);
         }
     }
 
@@ -121,6 +121,7 @@ impl KafkaSource {
     fn failure(&self, error: &ClientError) -> KafkaError {
         let is_refusal = error.rdkafka_error_code().is_some_and(|code| code as i32 > 0);
         let cause = self.consumer.context().0.lock().take().filter(|_| !is_refusal);
+        let cause = if self.partitions.is_empty() { cause.map(with_advice) } else { cause };
         let reason = cause.unwrap_or_else(|| error.to_string());
         KafkaError::Request { topic: self.topic.clone(), brokers: self.brokers.clone(), reason }
     }
@@ -267,6 +268,8 @@ impl Source for KafkaSource {
         let is_at_end = self.is_at_end();
         if count > 0 {
             self.progressed = now;
+            // Whatever has failed before does not explain a later error.
+            self.consumer.context().0.lock().take();
         } else if !follow && !is_at_end && now > self.progressed + STALL_TIMEOUT {
             return Err(self.failure(&ClientError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut)).into());
         }

@@ -15,7 +15,7 @@ use tidings_common::clock::Uptime;
 use tidings_config::EventForm;
 use tidings_telemetry::trace::TRACEPARENT;
 
-use super::{client_config, config_error, connection_failure};
+use super::{client_config, config_error, connection_failure, with_advice};
 use crate::event::{raw_field, time_of};
 use crate::log::{Log, LogReader};
 use crate::{DropReason, KafkaError, KafkaOptions, Metrics};
@@ -64,7 +64,7 @@ struct ReportState {
     callbacks: u64,
     /// The latest problem.
     error: Option<String>,
-    /// Why a connection has ended. That alone is no problem, because brokers close idle ones.
+    /// Why a connection could not be made, which is often only the effect of `error`.
     disconnection: Option<String>,
     /// An event was not delivered, and librdkafka has given up on it.
     has_failed: bool,
@@ -196,13 +196,18 @@ impl Forwarder {
             self.acknowledged = self.acknowledged.max(end);
         }
         metrics.delivered.fetch_add(delivered, Relaxed);
-        if delivered > 0 || state.disconnection.is_some() {
-            metrics.progress.lock().error = state.disconnection.take();
+        if delivered > 0 {
+            metrics.progress.lock().error = None;
         }
         match state.error.take() {
             Some(error) if state.has_failed => return Err(error),
             Some(error) => report(error, metrics),
             None => {}
+        }
+        if let Some(cause) = state.disconnection.take()
+            && metrics.progress.lock().error.is_none()
+        {
+            report(if metrics.delivered.load(Relaxed) == 0 { with_advice(cause) } else { cause }, metrics);
         }
         Ok(())
     }
@@ -243,9 +248,12 @@ impl Forwarder {
     }
 }
 
-/// Keeps an error for the health condition. A timeout is only the effect of an earlier one.
+/// Keeps an error for the health condition, and logs the first of a series. A timeout is only the effect of an earlier one.
 fn report(error: String, metrics: &Metrics) {
     let last = &mut metrics.progress.lock().error;
+    if last.is_none() {
+        tracing::warn!(event = "kafka_failed", %error, "cannot send announce events to Kafka; they wait on the disk");
+    }
     if last.is_none() || !error.contains("timed out") {
         *last = Some(error);
     }

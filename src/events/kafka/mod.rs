@@ -39,8 +39,13 @@ fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Cl
 /// Returns the cause of a failed connection, if this line of librdkafka's log reports one.
 fn connection_failure(facility: &str, message: &str) -> Option<String> {
     let cause = message.split_once("]: ").map_or(message, |(_, cause)| cause);
-    let advice = if cause.contains("Disconnected") { "; check security.protocol in the Kafka properties" } else { "" };
-    (facility == "FAIL").then(|| format!("{cause}{advice}"))
+    // Brokers close idle connections. If something else has ended a working one, the next attempt shows it.
+    (facility == "FAIL" && !cause.contains("in state UP")).then(|| cause.into())
+}
+
+/// Adds the usual remedy to the cause of a failed connection, for a client that has never reached a broker.
+fn with_advice(cause: String) -> String {
+    if cause.contains("Disconnected") { cause + "; check security.protocol in the Kafka properties" } else { cause }
 }
 
 fn canonical_name(name: &str) -> &str {

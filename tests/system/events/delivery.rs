@@ -208,6 +208,36 @@ fn reader_names_the_cause_of_a_failed_connection() {
 
 #[test]
 #[ignore = "needs kafka"]
+fn first_error_is_logged_at_once_although_no_event_waits() {
+    // The mock broker offers no authentication.
+    let broker = Broker::mock();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("properties");
+    fs::write(&file, "security.protocol=sasl_plaintext\nsasl.mechanism=PLAIN\nsasl.username=a\nsasl.password=hunter2")
+        .unwrap();
+    let properties = format!("events.kafka_properties_file={}", file.display());
+    let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &broker.setting(), &properties]);
+    sleep(Duration::from_secs(5));
+    let log = cluster.log("eu-1");
+    let errors: Vec<_> = log.lines().filter(|line| line.contains("kafka_failed")).collect();
+    assert!(errors.len() == 1 && errors[0].contains("SASL") && !log.contains("hunter2"), "{log}");
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn broker_that_has_worked_is_not_blamed_on_the_protocol() {
+    let mut broker = Broker::mock();
+    let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &broker.setting()]);
+    announce(&cluster, "eu-1", 1, STARTED);
+    wait_for_export(&cluster, &["eu-1"], 1);
+    broker.stop();
+    announce(&cluster, "eu-1", 2, STARTED);
+    wait_until("the error is logged", || cluster.log("eu-1").contains("kafka_failed"));
+    assert!(!cluster.log("eu-1").contains("security.protocol"), "{}", cluster.log("eu-1"));
+}
+
+#[test]
+#[ignore = "needs kafka"]
 fn status_names_a_stalled_export_and_its_cause() {
     // As a broker does that expects TLS.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
