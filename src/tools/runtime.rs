@@ -1,19 +1,24 @@
 //! Async runtime and signal handling for subcommands.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use futures_util::FutureExt;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Runs `work` on this thread without waiting for blocking tasks afterwards. A DNS lookup cannot be cancelled and
+/// Time for idle blocking threads to end. One that still ends while the process exits races with OpenSSL's cleanup.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Runs `work` on this thread, and waits only briefly for blocking tasks afterwards. A DNS lookup cannot be cancelled and
 /// would otherwise delay the exit long past the command's timeout.
 pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
     let mut done = None;
     // Erasing the type lets the commands share one copy of the scheduler's loop.
     runtime.block_on(async { done = Some(work.await) }.boxed_local());
-    runtime.shutdown_background();
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     Ok(done.expect("the work has completed"))
 }
 
@@ -34,12 +39,28 @@ pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use tokio::sync::oneshot;
     use tokio::task::spawn_blocking;
 
     use super::*;
+
+    #[test]
+    fn idle_threads_have_ended_on_return() {
+        /// Ends slowly, as the thread-local state of a C library may.
+        struct Local(mpsc::Sender<()>);
+        impl Drop for Local {
+            fn drop(&mut self) {
+                std::thread::sleep(Duration::from_millis(50));
+                let _ = self.0.send(());
+            }
+        }
+        thread_local!(static LOCAL: std::cell::Cell<Option<Local>> = const { std::cell::Cell::new(None) });
+
+        let (end, ended) = mpsc::channel();
+        block_on(async { spawn_blocking(|| LOCAL.set(Some(Local(end)))).await }).unwrap().unwrap();
+        assert_eq!(ended.try_recv(), Ok(()));
+    }
 
     #[test]
     fn does_not_wait_for_blocking_tasks() {
