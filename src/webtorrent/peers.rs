@@ -19,11 +19,10 @@ const MAX_REPEATED_ANSWERS: u8 = 10;
 const MAX_DORMANCY: Duration = Duration::from_hours(1);
 
 /// All times are uptimes.
-#[derive(Default)]
 pub(super) struct Peers {
     by_key: BTreeMap<PeerKey, Peer>,
-    /// Whether the client has announced a peer again by itself. Only then does a missing announce mean that it has
-    /// dropped one torrent and kept the others.
+    /// Whether the client is a browser, or has announced a peer again by itself. Only then does a missing announce mean
+    /// that it has dropped a torrent, or that its tab is frozen.
     follows_interval: bool,
 }
 
@@ -84,6 +83,10 @@ impl Peer {
 }
 
 impl Peers {
+    pub(super) fn new(is_browser: bool) -> Self {
+        Self { by_key: BTreeMap::new(), follows_interval: is_browser }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_key.len()
     }
@@ -180,7 +183,7 @@ mod tests {
     }
 
     fn with_two_torrents(offers: usize) -> Peers {
-        let mut peers = Peers::default();
+        let mut peers = Peers::new(false);
         announce(&mut peers, 1, offers, 0);
         announce(&mut peers, 2, offers, 0);
         peers
@@ -195,6 +198,14 @@ mod tests {
             assert_eq!(peers.expired(Uptime::from_secs(299)), []);
             assert_eq!(peers.expired(Uptime::from_secs(300)), [key(2)]);
         }
+    }
+
+    #[test]
+    fn tab_that_is_frozen_before_its_second_announce_expires() {
+        let mut peers = Peers::new(true);
+        announce(&mut peers, 1, 5, 0);
+        assert_eq!(peers.expired(Uptime::from_secs(299)), []);
+        assert_eq!(peers.expired(Uptime::from_secs(300)), [key(1)]);
     }
 
     #[test]

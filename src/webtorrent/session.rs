@@ -86,6 +86,7 @@ impl Session {
         let offers = PendingOffers::new(tracker.pending_offers.clone());
         Self {
             idle_deadline: tracker.outcomes.now() + FIRST_ANNOUNCE_TIMEOUT,
+            peers: Peers::new(client.is_browser),
             tracker,
             client,
             socket,
@@ -93,7 +94,6 @@ impl Session {
             inbox,
             is_drained: true,
             outbox: Outbox::default(),
-            peers: Peers::default(),
             suspended: Vec::new(),
             offers,
             next_expiry: Uptime::ZERO,

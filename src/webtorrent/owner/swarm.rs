@@ -80,12 +80,19 @@ struct Peer {
     offers: u8,
     /// Which other hosts have made them. It begins anew when it is full, and with each announce or period.
     offerers: Option<Box<Share>>,
+    /// Whether its next single offer goes to its own network, as every other one does.
+    is_turn_of_neighbours: bool,
 }
 
 impl Claim {
     pub(super) fn new(node: &NodeId, peer: &PeerInfo) -> Self {
         let PeerInfo { socket, host, since, seeder, answering, .. } = *peer;
         Self { node: node.clone(), socket, host, since, seeder, answering }
+    }
+
+    /// Dates a claim that gets its peer id now: after all that have a date, and before all that are still waiting.
+    fn accepted(self) -> Self {
+        Self { since: self.since.min(UNACCEPTED - 1), ..self }
     }
 
     fn is_same_socket(&self, other: &Self) -> bool {
@@ -116,7 +123,7 @@ impl Swarm {
             Some(peer) if claim.seeder && !peer.active.seeder => self.completed = self.completed.saturating_add(1),
             _ => {}
         }
-        self.activate(peer_id, claim);
+        self.activate(peer_id, claim.accepted());
         Standing::Active
     }
 
@@ -160,7 +167,7 @@ impl Swarm {
                 (0..standbys.len()).min_by_key(|at| (standbys[*at].host != ended.host, standbys[*at].since))
         {
             let successor = standbys.remove(next);
-            self.insert(peer_id, successor, standbys);
+            self.insert(peer_id, successor.accepted(), standbys);
         }
     }
 
@@ -185,7 +192,7 @@ impl Swarm {
             self.leechers.insert(active.host, peer_id);
         }
         standbys.shrink_to_fit();
-        self.peers.insert(peer_id, Peer { active, standbys, offers: 0, offerers: None });
+        self.peers.insert(peer_id, Peer { active, standbys, offers: 0, offerers: None, is_turn_of_neighbours: true });
     }
 
     fn take(&mut self, peer_id: Id) -> Option<Peer> {
@@ -236,7 +243,10 @@ impl Swarm {
             let is_of_use = !offerer.seeder || !peer.active.seeder || peer.welcomes_seeders();
             is_of_use && peer.accepts(offerer.host) && !peer.is_exhausted()
         });
-        willing.take(usize::from(offers.count / 2)).map(|(peer_id, _)| peer_id).collect()
+        // Trystero 0.26 makes one offer at a time.
+        let is_their_turn = self.peers.get(&offerer.key.peer_id).is_some_and(|own| own.is_turn_of_neighbours);
+        let share = if offers.count == 1 { is_their_turn.into() } else { offers.count / 2 };
+        willing.take(share.into()).map(|(peer_id, _)| peer_id).collect()
     }
 
     /// Returns peers that accept an offer from this one, in turns. For a seeder, the leechers come first.
@@ -271,6 +281,9 @@ impl Swarm {
         periods: &mut Periods,
         now: Uptime,
     ) -> Vec<Recipient> {
+        if let Some(own) = self.peers.get_mut(&offerer.key.peer_id) {
+            own.is_turn_of_neighbours ^= !selected.is_empty();
+        }
         let mut recipients = Vec::with_capacity(selected.len());
         for peer_id in selected {
             let Some(peer) = self.peers.get_mut(&peer_id) else { continue };

@@ -204,6 +204,37 @@ fn own_host_and_then_its_prefix_get_half_of_the_offers() {
 }
 
 #[test]
+fn single_offers_go_to_neighbours_and_to_strangers_in_turn() {
+    let mut it = Fixture::new();
+    it.register("b", LEASE, &(1..=20).map(leecher).map(browser).collect::<Vec<_>>());
+    let classroom: Vec<_> = (30..46).map(|number| at(99, 1, browser(leecher(number)))).collect();
+    it.announce(classroom[0], 0);
+    for member in &classroom[1..] {
+        assert_eq!(it.announce(*member, 1)[0].1, "a");
+    }
+    let to_strangers = classroom[1..].iter().filter(|member| it.announce(**member, 1)[0].1 == "b").count();
+    assert!(to_strangers >= 10, "{to_strangers} of 15");
+}
+
+#[test]
+fn stranger_cannot_take_the_id_of_a_page_that_has_changed_its_address() {
+    for has_announced_again in [false, true] {
+        let mut it = Fixture::new();
+        it.announce(seeder(1), 0);
+        // The new socket is contested until the old one has gone.
+        let moved = PeerInfo { socket: SocketId(8), since: u64::MAX, ..at(7, 1, seeder(1)) };
+        it.register("a", LEASE, &[moved]);
+        it.apply("a", Command::Remove { lease: LEASE, peers: vec![seeder(1)] });
+        if has_announced_again {
+            it.announce(moved, 0);
+        }
+        let stranger = PeerInfo { socket: SocketId(9), since: UNACCEPTED, ..at(HOSTILE, 1, seeder(1)) };
+        it.register("b", LEASE + 1, &[stranger]);
+        assert_eq!(it.announce(leecher(2), 5), [(1, "a".into())]);
+    }
+}
+
+#[test]
 fn seeders_of_one_host_meet_although_strangers_leech() {
     let mut it = Fixture::new();
     it.register("a", LEASE, &(1..=30).map(leecher).map(browser).collect::<Vec<_>>());
