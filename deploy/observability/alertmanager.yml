@@ -25,7 +25,7 @@ inhibit_rules:
     target_matchers: ['alertname=~"Tidings.+"', 'alertname!="TidingsAllNodesDown"']
   # A node failure or network partition inhibits the alerts for its symptoms.
   - source_matchers: ['alertname=~"TidingsNodeDown|TidingsGossipSplit"']
-    target_matchers: ['alertname=~"TidingsHandoffStuck|TidingsHintQueueOverflow|TidingsUnreplicatedReplies|TidingsScrapeFailing"']
+    target_matchers: ['alertname=~"TidingsHandoffStuck|TidingsHintQueueOverflow|TidingsScrapeFailing"']
   - source_matchers: ['alertname=~"TidingsNodeDown|TidingsGossipSplit"']
     target_matchers: ['condition=~"under_replicated|single_copy|node_unreachable|network_fault"']
   # A page inhibits the ticket for the same objective, node or target. Labels missing from both count as equal.

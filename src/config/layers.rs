@@ -26,8 +26,8 @@ pub(super) struct Assignment {
 const OTHER_VARIABLES: [&str; 4] = ["TIDINGS_CONFIG", "TIDINGS_IMAGE", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
 /// Settings that have been removed, by section and key. They are still accepted, so that an upgraded node starts.
-pub(super) const OBSOLETE: [(&str, &str); 2] =
-    [("emergency", "region_loss_delay"), ("emergency", "region_loss_min_rate")];
+pub(super) const OBSOLETE: [(&str, &str); 3] =
+    [("cluster", "ack"), ("emergency", "region_loss_delay"), ("emergency", "region_loss_min_rate")];
 
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {

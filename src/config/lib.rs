@@ -30,7 +30,7 @@ pub use private::{DonorBenefits, Donors, Private, Unit3d};
 pub use reference::{COMMON_SETTINGS, KeyDocs, SECTIONS, Section, common_file, default_file};
 pub use sample_ratio::SampleRatio;
 pub use settings::{
-    AccessMode, Ack, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,
+    AccessMode, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,
     Replicate, Settings, Slo, Telemetry, Tls,
 };
 

@@ -75,7 +75,7 @@ pub static SECTIONS: [Section; 14] = [
 ];
 
 /// The settings that most operators need, as `section.key`, in the order of [`Settings`].
-pub const COMMON_SETTINGS: [&str; 12] = [
+pub const COMMON_SETTINGS: [&str; 11] = [
     "node.id",
     "node.region",
     "node.data_dir",
@@ -86,7 +86,6 @@ pub const COMMON_SETTINGS: [&str; 12] = [
     "tls.key_file",
     "admin.listen",
     "private.enabled",
-    "cluster.ack",
     "telemetry.otlp_endpoint",
 ];
 

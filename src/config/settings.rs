@@ -589,9 +589,6 @@ pub struct Cluster {
     /// Data residency policy for peers that announce in this region. Other regions receive all records (`"full"`), only
     /// scrape counts (`"counts"`) or nothing (`"none"`). Must be identical within a region.
     pub replicate: Replicate,
-    /// Acknowledge an announce once the owner has stored it (`"owner"`), or once a replica in the same region has too
-    /// (`"replica"`). The latter is best effort: if no replica confirms within 125 ms, the owner replies anyway.
-    pub ack: Ack,
     /// How much later than usual another node's reply may be before the next holder is asked too. A node that is
     /// persistently this late is demoted. What is usual follows the measured round trips and reply times, so slow hosts
     /// and distant regions need no higher value.
@@ -631,7 +628,6 @@ impl Default for Cluster {
             replicas_per_region: 2,
             weight: 1,
             replicate: Replicate::default(),
-            ack: Ack::default(),
             hedge_delay: Duration::from_millis(10),
             request_timeout: Duration::from_millis(250),
             rebalance_delay: Duration::from_mins(1),
@@ -668,17 +664,6 @@ pub enum Replicate {
 
 impl Replicate {
     pub const ALL: [Self; 3] = [Self::Full, Self::Counts, Self::None];
-}
-
-/// The acknowledgement level for announces (`cluster.ack`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Ack {
-    /// Reply once the partition owner has stored the announce.
-    #[default]
-    Owner,
-    /// Reply once the owner and one replica have stored the announce.
-    Replica,
 }
 
 /// Tracing. The standard OpenTelemetry variables (`OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_TRACES_SAMPLER` and others)

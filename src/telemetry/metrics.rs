@@ -281,11 +281,6 @@ pub const STALE_REPLIES: Metric = counter(
     &[],
     "Announces served from the stale cache because no holder was reachable.",
 );
-pub const UNREPLICATED_REPLIES: Metric = counter(
-    "tidings_unreplicated_replies_total",
-    &[],
-    "Replies sent without the replica acknowledgement required by cluster.ack.",
-);
 pub const REPLICATED_RECORDS: Metric = counter(
     "tidings_replicated_records_total",
     &["scope"],

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::figures::{Figures, choose};
+use crate::figures::Figures;
 use crate::wait::wait_until;
 
 /// Duration of a load that the test interrupts when its scenario is complete.
@@ -24,16 +24,10 @@ pub fn interrupt(load: &Child) {
     kill_process(Pid::from_child(load), Signal::INT).unwrap();
 }
 
-/// Returns the number of peers that a killed node may lose, given how many replies it sent unreplicated.
-///
-/// # Panics
-/// If there are more than one brief stall explains, because the node then does not wait for its replica.
-#[track_caller]
-pub fn excused_losses(unreplicated: u64) -> u64 {
-    // One second of a node's announces on a busy machine, and a tenth of a second at full scale.
-    let max = choose(150, 200);
-    assert!(unreplicated <= max, "{unreplicated} replies were sent unreplicated (bound: {max})");
-    unreplicated
+/// Returns how many announces a killed node may lose if it stores `per_second`: those that it has acknowledged since it
+/// last replicated, which it does every 20 ms. Arrivals are random, so that can be four times their mean number.
+pub fn excused_losses(per_second: u64) -> u64 {
+    (4 * per_second).div_ceil(50)
 }
 
 /// The JSON report of `tidings load`.
@@ -155,14 +149,15 @@ impl Report {
 
     /// Applies [`check_safety`] to this report.
     pub fn check(&self, figures: &mut Figures, max_lost: u64) {
-        check_safety(figures, std::slice::from_ref(self), max_lost);
+        check_safety(figures, std::slice::from_ref(self), max_lost, 0);
     }
 }
 
-/// Asserts that no request failed, at most `max_lost` acknowledged peers are missing, and there are no surplus peers.
+/// Asserts that no request failed, at most `max_lost` acknowledged peers are missing, and at most `max_surplus` are
+/// surplus. A crash leaves a surplus peer if it loses a stop.
 ///
 /// Retries are reported. They occur only with `--failover`, where a client tries each of its nodes once.
-pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64) {
+pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64, max_surplus: u64) {
     let mut expected = 0;
     let mut missing = 0;
     let mut surplus = 0;
@@ -182,5 +177,5 @@ pub fn check_safety(figures: &mut Figures, reports: &[Report], max_lost: u64) {
     figures.check("client errors", format!("{errors} of {replies}, {retries} retries"), 0, errors == 0);
     let value = format!("{missing} of {expected}");
     figures.check("acknowledged peers missing", value, format!("≤ {max_lost}"), missing <= max_lost);
-    figures.zero("surplus peers", surplus);
+    figures.check("surplus peers", surplus, format!("≤ {max_surplus}"), surplus <= max_surplus);
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_common::faults::{self, Fault};
-use tidings_config::Ack;
 use tidings_testkit::sim::invariants::{
     convergence, durability, exact_counts, exact_digests, fencing, last_write_wins, no_resurrection,
     no_spurious_repair, reachable_peers, stable_links, survival,
@@ -119,9 +118,7 @@ fn seeds_with_slow_node() -> Vec<u64> {
         sickness.flow == Flow::Both && matches!(sickness.symptom, Symptom::Slow(delay) if delay.as_millis() >= 240)
     };
     let suits = |plan: &Plan| {
-        matches!(plan.sole_patient(), Some(Scope::Node(_)))
-            && plan.ack == Ack::Owner
-            && plan.sicknesses().all(|(sickness, _)| is_late(sickness))
+        matches!(plan.sole_patient(), Some(Scope::Node(_))) && plan.sicknesses().all(|(sickness, _)| is_late(sickness))
     };
     (0..10_000).map(Plan::new).filter(suits).map(|plan| plan.seed).take(3).collect()
 }

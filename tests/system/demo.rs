@@ -64,7 +64,9 @@ impl Demo {
         assert_eq!(report["clients"]["errors"], 0, "{report}");
         assert!(report["clients"]["responses"].as_u64() > Some(0), "{report}");
         assert!(report["peers"]["acknowledged"].as_u64() > Some(0), "{report}");
-        assert_eq!(report["peers"]["missing"], 0, "{report}");
+        // A node stores at most half of the 100 announces per second.
+        let excused = if args[0] == "kill" { tidings_testkit::load_report::excused_losses(50) } else { 0 };
+        assert!(report["peers"]["missing"].as_u64().unwrap() <= excused, "{report}");
         report
     }
 

@@ -83,18 +83,13 @@ fn replica_takes_over_from_a_killed_owner() {
     kill_an_owner(binary());
 }
 
-/// Asserts that a cluster of `binary` loses no confirmed peer when an owner is killed.
+/// Asserts that a cluster of `binary` loses no replicated peer when an owner is killed.
 pub fn kill_an_owner(binary: PathBuf) {
-    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica", LONG_TIMEOUT]);
+    let mut cluster = Cluster::new(Network::loopback(), &[LONG_TIMEOUT]);
     cluster.binary = binary;
     cluster.start_nodes(&NODES);
-    // On a busy machine, a replica may miss its 125 ms, and the promise does not cover those replies.
-    let replicated_peer = |port| {
-        let before = cluster.unreplicated("eu-1");
-        let peer = announce_all(&cluster, "eu-1", port);
-        (cluster.unreplicated("eu-1") == before).then_some(peer)
-    };
-    let peer = (6881..6911).find_map(replicated_peer).expect("eu-1 does not wait for its replica");
+    let peer = announce_all(&cluster, "eu-1", 6881);
+    wait_until("eu-2 stores the peers", || cluster.metric("eu-2", "tidings_peers", &[]) as u32 == SWARMS);
 
     cluster.signal("eu-1", Signal::KILL);
     assert_eq!(missing(&cluster, "eu-2", peer), 0);
@@ -105,7 +100,7 @@ pub fn kill_an_owner(binary: PathBuf) {
 #[test]
 fn replica_answers_for_a_paused_owner_which_then_catches_up() {
     // Two nodes, so that only the replica has the peers.
-    let mut cluster = Cluster::start(&NODES[..2], &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&NODES[..2], &[]);
     let before = announce_all(&cluster, "eu-1", 6881);
     wait_until("eu-2 stores the peers", || cluster.metric("eu-2", "tidings_peers", &[]) as u32 == SWARMS);
 

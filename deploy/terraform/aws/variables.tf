@@ -70,7 +70,7 @@ variable "admin_cidrs" {
 }
 
 variable "settings" {
-  description = "Node settings, such as { \"cluster.ack\" = \"replica\" }. They appear in the user data."
+  description = "Node settings, such as { \"announce.interval\" = \"20m\" }. They appear in the user data."
   type        = map(string)
   default     = {}
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tidings_api::MemberState;
 use tidings_cluster::{Conflict, NodeId};
 use tidings_common::clock::Uptime;
-use tidings_config::Ack;
 use tidings_tracker::partition::Route;
 
 use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
@@ -46,17 +45,6 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
     } else if let Some(reason) = &connectivity.unreachable {
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
-    }
-    // Nodes that are down count too, because their absence is no mistake in the settings.
-    let holders = table.indexes().filter(|node| table.is_in_own_region(*node) && !table.node(*node).is_gateway);
-    let copies = holders.count().min(context.settings.cluster.replicas_per_region.into());
-    if context.settings.cluster.ack == Ack::Replica && copies == 1 {
-        let region = &context.settings.node.region;
-        let cause = format!(
-            "cluster.ack = \"replica\" has no effect, because region {region} keeps only one copy of each partition: \
-             it needs two nodes, and cluster.replicas_per_region of at least 2"
-        );
-        raised.about(Kind::StartupWarning, region, cause);
     }
     let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
     if !view.status.has_loaded.load(Relaxed) {

@@ -75,7 +75,6 @@ fn routing(out: &mut Exposition, context: &Context) {
         out.single(&metric::RESIDENCY_VIOLATIONS, cluster.metrics.residency_violations.load(Relaxed) as f64);
     }
     if let Some(replication) = &context.replication {
-        out.single(&metric::UNREPLICATED_REPLIES, context.outcomes.unreplicated.load(Relaxed) as f64);
         let to = [("region", &replication.records), ("cross_region", &replication.cross_region_records)];
         out.by_label(&metric::REPLICATED_RECORDS, to.map(|(to, count)| ([to], count.load(Relaxed) as f64)));
     }

@@ -141,7 +141,6 @@ const RULES: &[(&str, Rule)] = &[
     ("cluster.replicas_per_region", Value(Cluster)),
     ("cluster.weight", Exempt),
     ("cluster.replicate", Value(Region)),
-    ("cluster.ack", Value(Cluster)),
     ("cluster.hedge_delay", Value(Cluster)),
     ("cluster.request_timeout", Value(Cluster)),
     ("cluster.rebalance_delay", Value(Cluster)),

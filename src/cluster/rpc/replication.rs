@@ -21,7 +21,7 @@ pub enum ReplicationRequest {
     Compare,
     /// Changed records. Yields [`ReplicationReply::Done`] once they are merged.
     Deltas {
-        /// The records come from another region or a stand-in, and must be forwarded within this region.
+        /// The records come from another region, and must be forwarded within this region.
         forward: bool,
         /// Seconds spent in the sender's queue, which the receiver adds to the age of each record.
         waited: u32,
@@ -38,8 +38,7 @@ pub enum ReplicationRequest {
         /// Packed records, grouped by swarm.
         records: ByteBuf,
     },
-    /// Fresh changes for a slow replica in the same region, which the receiver delivers as its stand-in. Yields
-    /// [`ReplicationReply::Done`] once they are queued.
+    /// Changes that the receiver is to deliver to a slow replica. Only 0.3.0 and earlier send this, and it is refused.
     Hint {
         /// The replica.
         target: NodeId,

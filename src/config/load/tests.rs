@@ -416,5 +416,6 @@ fn obsolete_settings_are_ignored_with_a_warning() {
         assert_eq!(settings.entries(), Settings::default().entries());
         assert!(settings.advice()[0].starts_with("emergency.region_loss_"));
     }
+    assert!(from_file("[cluster]\nack = \"replica\"").unwrap().advice()[0].starts_with("cluster.ack"));
     assert!(from_file("[emergency]\nregion_loss_min_rate = 99999999999999999999").is_err());
 }

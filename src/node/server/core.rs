@@ -75,9 +75,7 @@ impl Core {
             quota: Arc::new(quota),
             clock: clock.clone(),
             announce_clock: Arc::default(),
-            replication: routes
-                .clone()
-                .map(|routes| Arc::new(Replication::new(routes, partitions, settings.cluster.ack))),
+            replication: routes.clone().map(|routes| Arc::new(Replication::new(routes, partitions))),
             outcomes: Arc::new(outcomes),
             sink,
         });

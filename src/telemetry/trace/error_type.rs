@@ -21,8 +21,6 @@ pub enum ErrorType {
     QueueFull,
     /// Replicated changes could not be merged.
     MergeFailed,
-    /// A replica did not acknowledge in time.
-    NotAcknowledged,
     /// The request was dropped before its span ended.
     Lost,
     /// The remote node is not ready for a request yet, which will be repeated. Holds the label of its reason.
@@ -52,7 +50,6 @@ impl ErrorType {
             Self::UnexpectedReply => "unexpected_reply",
             Self::QueueFull => "queue_full",
             Self::MergeFailed => "merge_failed",
-            Self::NotAcknowledged => "not_acknowledged",
             Self::Lost => "lost",
             Self::Deferred(kind) | Self::Other(kind) => kind,
         }

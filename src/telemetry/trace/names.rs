@@ -26,8 +26,6 @@ pub mod span {
     pub const QUEUE: &str = "queue";
     /// Swarm update and peer selection.
     pub const PARTITION: &str = "partition.announce";
-    /// The wait for a replica (`cluster.ack = "replica"`).
-    pub const ACKNOWLEDGE: &str = "replica.acknowledge";
     /// Sending the reply, including the wait for `sendmmsg` (UDP).
     pub const REPLY: &str = "reply";
     /// All processing after dispatch, in a tail-sampled trace that has no finer spans.

@@ -291,11 +291,6 @@ impl Cluster {
         self.metric(node, "tidings_announce_duration_seconds_count", &[&format!("source=\"{source}\"")])
     }
 
-    /// Returns the number of replies sent without a replica's acknowledgement. Their peers may be lost with the node.
-    pub fn unreplicated(&self, node: &str) -> u64 {
-        self.metric(node, "tidings_unreplicated_replies_total", &[]) as u64
-    }
-
     /// Returns the number of records that `nodes` have received by anti-entropy rather than by replication.
     pub fn repaired_records(&self, nodes: &[&str]) -> u64 {
         let repaired = |node: &&str| self.metric(node, "tidings_cluster_pulled_records_total", &["purpose=\"repair\""]);

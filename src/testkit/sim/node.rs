@@ -12,7 +12,7 @@ use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
-use tidings_config::{Ack, Settings};
+use tidings_config::Settings;
 use tidings_events::Queue;
 use tidings_node::server::{Cluster, ClusterParts, Core, Departure, Identity, MemberSource};
 use tidings_protocol::InfoHash;
@@ -60,12 +60,8 @@ pub enum Command {
 
 /// Returns `cluster.hedge_delay`: the default, plus as much as steps can make a healthy reply exceed two round trips.
 pub fn hedge_delay(plan: &Plan) -> Duration {
-    let slowest_reply = match plan.ack {
-        Ack::Owner => plan.local_round_trip(),
-        Ack::Replica => 2 * plan.local_round_trip() + STEP,
-    };
     // A ping that leaves at the end of a step can be back after one more.
-    Settings::default().cluster.hedge_delay + slowest_reply.saturating_sub(2 * STEP)
+    Settings::default().cluster.hedge_delay + plan.local_round_trip().saturating_sub(2 * STEP)
 }
 
 /// Returns the settings shared by all nodes.
@@ -76,7 +72,6 @@ pub fn settings(world: &World) -> Settings {
     cluster.name = "sim".into();
     cluster.partitions = plan.partitions;
     cluster.replicas_per_region = plan.replicas;
-    cluster.ack = plan.ack;
     cluster.hedge_delay = hedge_delay(plan);
     cluster.rebalance_delay = Duration::from_secs(8);
     cluster.seeds = vec!["192.0.2.1:7071".into()];

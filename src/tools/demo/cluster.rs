@@ -1,7 +1,6 @@
 //! The demo cluster and the actions that can be performed on it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,7 +50,6 @@ pub(super) struct Demo {
     /// `Some` once all nodes are ready.
     pub clients: RefCell<Option<Rc<Clients>>>,
     pub view: RefCell<View>,
-    unreplicated: RefCell<BTreeMap<String, u64>>,
     source: Mutex<Source>,
     /// Serializes actions, so that each report covers only one.
     action_lock: Mutex<()>,
@@ -70,7 +68,6 @@ impl Demo {
             cuts,
             clients: RefCell::default(),
             view: RefCell::default(),
-            unreplicated: RefCell::default(),
             source: Mutex::new(source),
             action_lock: Mutex::default(),
             quit_requested: Cell::new(false),
@@ -117,14 +114,7 @@ impl Demo {
         sleep(SETTLE_TIME.saturating_sub(started.elapsed())).await;
         let peers = clients.census(|region| Some(self.node_for(region)?.announce())).await;
         let credit = clients.audit(|region| self.nodes.borrow().admin_client(&self.node_for(region)?).ok()).await;
-        Response::Done(ActionReport {
-            action,
-            convergence,
-            clients: clients.stats_since_mark(),
-            peers,
-            credit,
-            unreplicated_replies: self.unreplicated.borrow().values().sum(),
-        })
+        Response::Done(ActionReport { action, convergence, clients: clients.stats_since_mark(), peers, credit })
     }
 
     /// Returns a description of the action, and what to wait for after it.
@@ -236,15 +226,6 @@ impl Demo {
     /// Polls all nodes for the status table.
     pub(super) async fn refresh(&self) {
         let view = self.source.lock().await.view().await;
-        for node in &view.nodes {
-            // Keep the last known count of nodes that are gone.
-            let count = node.unreplicated_replies.unwrap_or_default();
-            self.unreplicated
-                .borrow_mut()
-                .entry(node.id.clone())
-                .and_modify(|max| *max = count.max(*max))
-                .or_insert(count);
-        }
         *self.view.borrow_mut() = view;
     }
 

@@ -195,7 +195,6 @@ impl Drop for Nodes {
 
 /// Generates a node's settings file:
 ///
-/// - `ack = "replica"`, so that losing one node loses no acknowledged announce;
 /// - a short rebalance delay, so that rebalancing can be watched;
 /// - replies large enough for the largest swarm, so that the census is exact;
 /// - tracing of local probes, for `tidings trace announce`;
@@ -219,7 +218,7 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
          [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
          [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\
          advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\nsecret_file = {secret_file}\n\
-         ack = \"replica\"\nrebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
+         rebalance_delay = \"10s\"\nleave_timeout = \"5s\"\n\n\
          [telemetry]\ntrusted_probes = [\"127.0.0.0/8\"]\n"
     )
 }

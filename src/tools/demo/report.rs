@@ -19,8 +19,6 @@ pub struct ActionReport {
     pub peers: Option<PeerCounts>,
     /// `None` if a node did not report the totals, or the tracker is public.
     pub credit: Option<CreditCounts>,
-    /// Replies sent without a replica's acknowledgement because it timed out, since the demo started.
-    pub unreplicated_replies: u64,
 }
 
 /// Whether all active nodes reached the correct membership and, except after a kill, pause or cut, all their partitions.
@@ -104,12 +102,7 @@ impl fmt::Display for ActionReport {
         }
         match self.peers {
             Some(PeerCounts { acknowledged, missing }) => {
-                write!(f, "; {missing} of {acknowledged} acknowledged peers missing.")?;
-                let unreplicated = self.unreplicated_replies;
-                if missing > 0 && unreplicated > 0 {
-                    write!(f, " {unreplicated} replies were sent unreplicated after a replica timed out.")?;
-                }
-                Ok(())
+                write!(f, "; {missing} of {acknowledged} acknowledged peers missing.")
             }
             None => write!(f, "; losses were not measured, because a node did not respond."),
         }
@@ -174,15 +167,12 @@ mod tests {
             clients,
             peers: Some(PeerCounts { acknowledged: 6000, missing: 0 }),
             credit: None,
-            unreplicated_replies: 7,
         };
         assert_eq!(
             report.to_string(),
             "eu-1 was killed. The cluster converged in 0.5 s.\n  Clients since then: 900 responses, 0 errors, \
              4 retries, max latency 120 ms; 0 of 6000 acknowledged peers missing."
         );
-        report.peers = Some(PeerCounts { acknowledged: 6000, missing: 5 });
-        assert!(report.to_string().ends_with("missing. 7 replies were sent unreplicated after a replica timed out."));
         report.convergence = Convergence::NotNeeded;
         assert!(report.to_string().starts_with("eu-1 was killed.\n  Clients"));
         report.convergence = Convergence::TimedOut;

@@ -29,8 +29,6 @@ pub struct NodeView {
     pub demoted: bool,
     pub announces_per_second: Option<f64>,
     pub peers: Option<u64>,
-    /// Replies sent without a replica's acknowledgement, since the node started.
-    pub unreplicated_replies: Option<u64>,
     pub held: Option<u64>,
 }
 
@@ -82,7 +80,6 @@ fn merge(reports: &[NodesReport]) -> View {
             if let Some(summary) = row.report.as_ref().filter(|_| is_own || node.peers.is_none()) {
                 node.announces_per_second = Some(summary.load.announces_per_second);
                 node.peers = Some(summary.all_peers());
-                node.unreplicated_replies = Some(summary.unreplicated_replies);
                 node.held = Some(summary.held);
             }
         }

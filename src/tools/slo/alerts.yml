@@ -221,18 +221,6 @@
       summary: "The hint queue on {{ $labels.instance }} for {{ $labels.node }} is nearly full or has overflowed"
       description: "After an overflow the node catches up through anti-entropy, which is slower than replaying hints."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingshintqueueoverflow"
-  # In a small region, a node that left gracefully may have been the only replica.
-  - alert: TidingsUnreplicatedReplies
-    expr: |-
-      sum by (instance) (rate(tidings_unreplicated_replies_total[5m])) > 1
-      unless on () max(max by (node) (last_over_time(tidings_cluster_node_leaving[3h]) and on (job, instance) up == 1)) == 1
-    for: 10m
-    labels:
-      severity: ticket
-    annotations:
-      summary: "{{ $labels.instance }} is replying to announces without a replica acknowledgement"
-      description: "If this node fails, those peers are lost until they announce again."
-      runbook_url: "http://127.0.0.1:7070/runbook#tidingsunreplicatedreplies"
   # TidingsNodeDown covers nodes that the cluster sees as down, and a graceful leave needs no alert.
   - alert: TidingsScrapeFailing
     expr: |-

@@ -63,8 +63,6 @@ pub struct Outcomes {
     /// How refusals, failures and warnings are spread over the hosts of this node's clients.
     pub hosts: AffectedHosts,
     pub watches: Watches,
-    /// Replies sent without the acknowledgement required by `cluster.ack = "replica"`.
-    pub unreplicated: AtomicU64,
     /// Announces answered from the stale cache.
     pub cached_replies: AtomicU64,
 }
@@ -119,7 +117,6 @@ impl Outcomes {
             recent: Recent::default(),
             hosts: AffectedHosts::default(),
             watches: Watches::default(),
-            unreplicated: AtomicU64::new(0),
             cached_replies: AtomicU64::new(0),
         }
     }

@@ -179,7 +179,7 @@ fn family(v6: bool) -> Family {
     if v6 { Family::V6 } else { Family::V4 }
 }
 
-/// Merges deltas, holds hints and serves pulls.
+/// Merges deltas and serves pulls.
 pub struct ReplicationService {
     router: Router,
     manager: ActorRef<ManagerMessage>,
@@ -217,7 +217,7 @@ impl Service for ReplicationService {
                 reply.reject(RejectReason::Malformed);
             }
             // A confirmation would let the sender give up its copy.
-            ReplicationRequest::Deltas { .. } | ReplicationRequest::Replay { .. } | ReplicationRequest::Hint { .. }
+            ReplicationRequest::Deltas { .. } | ReplicationRequest::Replay { .. }
                 if cluster.routes.load().table.is_stopping() =>
             {
                 reply.reject(RejectReason::NotHeld);
@@ -246,11 +246,8 @@ impl Service for ReplicationService {
                     }
                 });
             }
-            ReplicationRequest::Hint { target, records } => match hold_hint(cluster, from, &target, records.into_vec())
-            {
-                Ok(()) => reply.send(&ReplicationReply::Done, true),
-                Err(reason) => reply.reject(reason),
-            },
+            // The sender then asks the replica itself.
+            ReplicationRequest::Hint { .. } => reply.reject(RejectReason::NotHeld),
             ReplicationRequest::Replay { dry_run, records } => {
                 let router = self.router.clone();
                 tokio::spawn(async move {
@@ -285,15 +282,6 @@ impl Service for ReplicationService {
             }
         }
     }
-}
-
-/// Queues records for `target` as its stand-in. Hints stay within the region, which data residency may require.
-fn hold_hint(cluster: &ClusterRouting, from: &NodeId, target: &NodeId, records: Vec<u8>) -> Result<(), RejectReason> {
-    let routes = cluster.routes.load();
-    let in_region = |id: &NodeId| routes.table.index_of(id).filter(|node| routes.table.is_in_own_region(*node));
-    let (Some(_), Some(target)) = (in_region(from), in_region(target)) else { return Err(RejectReason::NotHeld) };
-    let remote = routes.remote(target).ok_or(RejectReason::NotHeld)?;
-    remote.queue.hold_hint(records)
 }
 
 /// Returns the server span of a pull request, if the caller traces the pull.

@@ -272,18 +272,6 @@ fn replication() -> Vec<Case> {
             .with(limit, "64x100")
             .with(dropped, &counter(&[(0, 10), (7, 1), (0, 80)]))
             .fires(4, 10, 22, &of_eu_1("TidingsHintQueueOverflow")),
-        Case::new("sustained unreplicated replies")
-            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (60, 60), (0, 40)]))
-            .fires(20, 30, 44, "ticket TidingsUnreplicatedReplies{instance=\"us-1\"}"),
-        Case::new("unreplicated replies after a graceful leave")
-            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (60, 60), (0, 40)]))
-            .with(leaving, "0x18 1x31 _x70")
-            .at(30, &[])
-            .at(40, &[]),
-        Case::new("a burst of unreplicated replies during failover")
-            .with("tidings_unreplicated_replies_total", &counter(&[(0, 20), (3000, 1), (0, 60)]))
-            .at(14, &[])
-            .at(22, &[]),
     ]
 }
 

@@ -7,7 +7,6 @@ mod control;
 mod operations;
 mod probe;
 mod receiver;
-mod replica;
 mod searches;
 mod single;
 mod tree;

@@ -14,7 +14,7 @@ use tidings_testkit::wait::{assert_converges, wait_until};
 #[ignore = "slow"]
 fn cluster_outlives_its_initial_certificates() {
     let nodes = ["eu-1", "eu-2", "us-1"];
-    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
     let keys = cluster.dir.path().join("keys");
     let validity_secs = choose(20.0, 120.0);
     let mut renew = cluster.network.command("eu", &binary());

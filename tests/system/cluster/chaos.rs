@@ -12,9 +12,9 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::network::{Namespaces, Network, REGIONS};
-
 use tidings_testkit::load::Load;
+use tidings_testkit::load_report::{check_safety, excused_losses};
+use tidings_testkit::network::{Namespaces, Network, REGIONS};
 
 /// Fault-free time at the start and end of the load.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -148,7 +148,7 @@ fn step(cluster: &mut Cluster, fault: Fault, begins: bool) {
 fn run_seed(seed: u64, figures: &mut Figures) {
     let seconds = choose(20, 75);
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
-    let mut cluster = Cluster::start_on(network, &SIX_NODES, &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start_on(network, &SIX_NODES, &[]);
 
     let schedule = Schedule::new(seed, Duration::from_secs(seconds));
     assert!(!schedule.0.is_empty(), "seed {seed} has no faults");
@@ -170,7 +170,10 @@ fn run_seed(seed: u64, figures: &mut Figures) {
     for (load, region) in loads.into_iter().zip(REGIONS) {
         let report = load.finish();
         println!("clients of {region}:");
-        report.check(figures, 0);
+        // Each node stores half of its region's load, and a fiftieth of the announces are stops.
+        let kills = schedule.0.iter().filter(|it| matches!(it.fault, Fault::Kill(node) if node.starts_with(region)));
+        let excused = kills.count() as u64 * excused_losses(rate / 2);
+        check_safety(figures, &[report], excused, excused.div_ceil(50));
     }
     cluster.wait_ready();
     assert!(SIX_NODES.iter().all(|node| cluster.is_alive(node)));

@@ -49,21 +49,21 @@ fn check_latency(figures: &mut Figures, report: &Report, failed: u64) {
     figures.note("p99 from 1 s after the failure", format!("{p99:.1?} (baseline {p99_before:.1?})"));
 }
 
-/// Kills eu-1 while clients announce to all other nodes. `unflushed` peers may be lost beyond the unreplicated replies.
-fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
+/// Kills eu-1 while clients announce to all other nodes.
+fn kill(mut cluster: Cluster) {
     let survivors = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
-    let unreplicated = cluster.unreplicated("eu-1");
     // The replicas of other regions get the last announces of eu-1 up to twelve seconds after its death. They answer
     // hedged announces, but the load's wait for the right counts sees only the owners.
-    let args = format!("{} --verify-after 7s", population(stops));
+    // No peer stops, because a stop that is not replicated yet is lost too.
+    let args = format!("{} --verify-after 7s", population(0.0));
     let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &args);
     run_baseline(&cluster);
-    let max_lost = unflushed + excused_losses(cluster.unreplicated("eu-1") - unreplicated);
     cluster.signal("eu-1", Signal::KILL);
     let failed = now_millis();
     let report = load.finish();
     let mut figures = Figures::default();
-    report.check(&mut figures, max_lost);
+    // eu-1 stores a tenth of the load.
+    report.check(&mut figures, excused_losses(rate() / 10));
     check_latency(&mut figures, &report, failed);
     wait_until("the failover is logged", || cluster.log("eu-2").contains("its partitions failed over"));
     figures.assert_passed();
@@ -71,32 +71,24 @@ fn kill(mut cluster: Cluster, stops: f64, unflushed: u64) {
 
 #[test]
 #[ignore = "slow"]
-fn replica_ack_loses_no_peers() {
-    kill(Cluster::start(&SIX_NODES, &["cluster.ack=replica"]), 0.3, 0);
-}
-
-#[test]
-#[ignore = "slow"]
-fn owner_ack_loses_only_unflushed_peers() {
-    // eu-1 owns a tenth of the load and flushes 50 times per second. Arrivals are random, so one flush may hold up to
-    // four times the mean. No peer stops, because an unflushed stop is lost too.
-    kill(Cluster::start(&SIX_NODES, &["cluster.ack=owner"]), 0.0, 4 * rate() / 10 / 50);
+fn killed_node_loses_only_unreplicated_peers() {
+    kill(Cluster::start(&SIX_NODES, &[]));
 }
 
 #[test]
 #[ignore = "needs fault-injection"]
 #[should_panic(expected = "acknowledged peers missing")]
 fn detects_injected_peer_loss() {
-    let mut cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
     cluster.environment.push((faults::LOSE_PEERS_VAR, "1"));
     cluster.start_nodes(&SIX_NODES);
-    kill(cluster, 0.3, 0);
+    kill(cluster);
 }
 
 #[test]
 #[ignore = "slow"]
 fn paused_owner_loses_no_peers() {
-    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&SIX_NODES, &[]);
     let others = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
     let load = Load::start(&cluster, "eu", others, &["eu-1", "eu-2", "us-1", "ap-2"], &population(0.3));
     run_baseline(&cluster);

@@ -35,7 +35,7 @@ fn assert_answered(client: &Client) {
 #[test]
 #[ignore = "slow"]
 fn late_udp_announce_cannot_override_newer() {
-    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
     let [paused, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
     let peer = |swarm: u8| Announce { info_hash: [swarm; 20], ..leecher(1_000) };
     for swarm in 0..SWARMS {

@@ -66,7 +66,7 @@ fn regions_converge_after_partition() {
         wait_until("all copies are equal", equal);
         let elapsed = healed.elapsed();
         println!("partitioned: {partitioned:?}; healed: {:?}", NODES.map(|node| totals(&cluster, node)));
-        check_safety(&mut figures, &reports, 0);
+        check_safety(&mut figures, &reports, 0, 0);
         figures.within(&format!("convergence after a partition at {rate}/s"), elapsed, Duration::from_secs(30));
         let diverged = expected as f64 - partitioned[2][1] - partitioned[2][2];
         assert!(partitioned[0] != partitioned[2] && diverged > 0.0, "the regions did not diverge");

@@ -28,7 +28,7 @@ fn wait_for_population(cluster: &Cluster) {
 #[test]
 #[ignore = "slow"]
 fn node_replacement_loses_no_peers() {
-    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&SIX_NODES, &[]);
     let staying = &["eu-2", "us-2", "ap-2"];
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
@@ -59,7 +59,7 @@ fn node_replacement_loses_no_peers() {
 #[test]
 #[ignore = "slow"]
 fn rolling_restart_loses_no_peers() {
-    let mut cluster = Cluster::start(&SIX_NODES, &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&SIX_NODES, &[]);
     let seconds = choose(MAX_LOAD_SECS, 150);
     let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
     wait_for_population(&cluster);

@@ -16,7 +16,7 @@ use super::under_attack::ClientMonitor;
 #[ignore = "slow"]
 fn revoked_node_is_evicted_permanently() {
     let nodes = ["eu-1", "eu-2", "us-1"];
-    let mut cluster = Cluster::start(&[&nodes[..], &["eu-3"]].concat(), &["cluster.ack=replica"]);
+    let mut cluster = Cluster::start(&[&nodes[..], &["eu-3"]].concat(), &[]);
     let monitor = ClientMonitor::start(&cluster, &nodes);
     let attacker = Insider::open(&cluster, "eu-2", "eu-3").expect("rejected before the revocation");
 

@@ -126,7 +126,7 @@ fn public_cluster_loses_no_peers() {
     /// Gets a seeder through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
-    let cluster = Cluster::new(Network::loopback(), &["cluster.ack=replica"]);
+    let cluster = Cluster::new(Network::loopback(), &[]);
     let mut rollout = Rollout::start(cluster, &SIX_NODES, &figures);
     let mut seeders: u16 = 0;
     // Each direction has its own swarms, so that no announce of the rollback hides a loss in the upgrade.

@@ -73,7 +73,7 @@ impl Cluster {
 
     fn up(mut self, environment: &[(&str, &str)]) -> Self {
         // All peers of a load share one address, and the default limit at this memory size is 84,000 per host.
-        let variables = "TIDINGS_CLUSTER__ACK: replica, TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000";
+        let variables = "TIDINGS_LIMITS__MAX_PEERS_PER_HOST: 1000000";
         let extra: String = environment.iter().map(|(name, value)| format!(", {name}: {value}")).collect();
         let nodes = NODES.map(|node| format!("  {node}: {{mem_limit: 512m, environment: {{{variables}{extra}}}}}\n"));
         let text = format!("services:\n  clients: {{profiles: [unused]}}\n{}", nodes.concat());
@@ -217,12 +217,6 @@ impl Cluster {
     pub fn wait_for_peers(&self, node: &str, count: u32) {
         let has_enough = |[_, leechers, seeders]: [f64; 3]| leechers + seeders >= f64::from(count);
         wait_until(&format!("{node} stores {count} peers"), || self.totals(node).is_some_and(has_enough));
-    }
-
-    /// Returns the number of replies that a node has sent without a replica's acknowledgement.
-    pub fn unreplicated(&self, node: &str) -> u64 {
-        let metrics = self.get(node, "/metrics").expect("node is unreachable");
-        Metrics::parse(&metrics).sum("tidings_unreplicated_replies_total", &[]) as u64
     }
 
     /// Prints the last log lines of each node.

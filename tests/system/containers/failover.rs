@@ -73,16 +73,10 @@ fn fail(cluster: &Cluster, figures: &mut Figures, command: &str, node: &str, the
         verify_after: choose(10, 2),
         failover: false,
     };
-    let before_load = cluster.unreplicated(node);
     let mut loads = Loads::start(cluster, &spec);
     sleep(Duration::from_secs(choose(3, 5)));
-    // The start of the load's containers stalls the nodes. Those records are replicated before the fault, and excusing
-    // them would hide as many real losses.
-    let settled = cluster.unreplicated(node) - before_load;
-    sleep(Duration::from_secs(1));
-    // A paused node keeps its unreplicated records.
-    let max_lost =
-        if command == "pause" { 0 } else { excused_losses(cluster.unreplicated(node) - before_load) - settled };
+    // A paused node keeps its unreplicated records. Each node stores a sixth of the load.
+    let max_lost = if command == "pause" { 0 } else { excused_losses(load::rate() as u64 / 6) };
     let failed_at = now_millis();
     docker(&[command, &cluster.container(node)]);
     then();

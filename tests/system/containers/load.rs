@@ -83,7 +83,7 @@ fn create(cluster: &Cluster, region: &str, spec: &LoadSpec<'_>) -> String {
     static SEED: AtomicU64 = AtomicU64::new(1);
     let seed = SEED.fetch_add(1, Relaxed);
     let name = format!("{}-load-{seed}", cluster.name);
-    let rate = choose(900, 10_000) / REGIONS.len();
+    let rate = rate() / REGIONS.len();
     let seconds = spec.seconds;
     let after = spec.verify_after;
     // Swarms fit into one reply. Peers outnumber announces, because a second announce would hide the loss of the first.
@@ -122,7 +122,8 @@ fn attach(name: &str) -> Child {
 /// Checks safety and, given the time of an `event` in Unix milliseconds, the latency after it.
 pub fn check(figures: &mut Figures, what: &str, reports: &[Report], max_lost: u64, event: Option<u64>) {
     println!("{what}:");
-    check_safety(figures, reports, max_lost);
+    // Up to a third of the announces that a crash loses are stops.
+    check_safety(figures, reports, max_lost, max_lost / 3);
     let Some(event) = event else { return };
     let max_latency = |report: &Report| {
         let second = report.offset_secs(event).floor();
@@ -138,4 +139,9 @@ pub fn check(figures: &mut Figures, what: &str, reports: &[Report], max_lost: u6
 
 pub fn all_but(node: &str) -> Vec<&'static str> {
     NODES.into_iter().filter(|other| *other != node).collect()
+}
+
+/// Announces per second in all regions together.
+pub fn rate() -> usize {
+    choose(900, 10_000)
 }

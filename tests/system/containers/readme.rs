@@ -221,7 +221,7 @@ fn check_join(cluster: &Cluster, figures: &mut Figures) {
     docker(&["kill", "--signal", "INT", &name]);
     let output = load.wait_with_output().unwrap();
     docker(&["rm", &name]);
-    check_safety(figures, &[Report::read(&output.stdout, &output.stderr)], 0);
+    check_safety(figures, &[Report::read(&output.stdout, &output.stderr)], 0, 0);
     assert!(cluster.totals("eu-3").is_some_and(|[swarms, ..]| swarms > 0.0), "eu-3 has no swarms");
     assert_eq!(containers(), before);
 }

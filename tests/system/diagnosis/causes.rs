@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::network::Network;
-use tidings_testkit::wait::{wait_for_ok, wait_until};
+use tidings_testkit::wait::wait_for_ok;
 
 use super::{Fault, logs, run, wait_for_line, wait_until_healthy};
 
@@ -88,20 +88,4 @@ fn start_with_a_slow_clock_is_one_fault() {
     fixture.set_clock("-7m");
     fixture.cluster.launch(SKEWED, &[]);
     fixture.assert_clock_is_the_cause();
-}
-
-#[test]
-#[ignore = "slow"]
-fn lost_replica_is_not_blamed_on_the_settings() {
-    let settings = ["cluster.ack=replica", "cluster.rebalance_delay=1s"];
-    let mut cluster = Cluster::new(Network::loopback(), &settings);
-    cluster.launch_nodes(&["eu-1", "eu-2", "us-1"]);
-    wait_for_line(&cluster, "eu-1", "status", &["startup_warning (us)", "cluster.ack"]);
-
-    let placements = |cluster: &Cluster| cluster.count_log_lines("eu-1", "placement_changed");
-    let before = placements(&cluster);
-    cluster.signal("eu-2", Signal::KILL);
-    wait_until("eu-2 loses its partitions", || placements(&cluster) > before);
-    let status = wait_for_line(&cluster, "eu-1", "status", &["node_down (eu-2)"]);
-    assert!(!status.contains("startup_warning (eu)"), "{status}");
 }

@@ -53,8 +53,7 @@ fn start_node(cluster: &mut Cluster, node: &str) {
 
 fn start_cluster(schedule: &Schedule) -> Cluster {
     let paths = PATHS.map(|(a, b, millis)| (a, b, Wan::round_trip_millis(millis).loss_percent(0.1)));
-    let settings = [
-        "cluster.ack=replica",
+    let settings: [&str; 3] = [
         // At full scale, the intervals are the defaults. The TTL is shorter, so that peers expire within the hour.
         &format!("announce.interval={}s", schedule.interval.as_secs()),
         &format!("announce.min_interval={}s", schedule.interval.as_secs() / 2),
@@ -116,7 +115,8 @@ fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
     }
 }
 
-fn check_copies(figures: &mut Figures, cluster: &Cluster, population: &Population) {
+/// `excused` announces may have died with the killed node.
+fn check_copies(figures: &mut Figures, cluster: &Cluster, population: &Population, excused: u64) {
     let is_zero = |node: &str, metric| scrape(cluster, node).is_some_and(|it| it.sum(metric, &[]) == 0.0);
     let unsettled = wait_for_all(|node| cluster.is_ready(node) && is_zero(node, "tidings_replication_queue_bytes"));
     figures.zero("nodes with unfinished handoffs or queued changes", unsettled);
@@ -131,7 +131,8 @@ fn check_copies(figures: &mut Figures, cluster: &Cluster, population: &Populatio
             "{missing} of {expected} peers missing, {surplus} surplus after {expired} expired, \
              {miscounted} swarms miscounted, {unread_swarms} unread"
         );
-        let passed = audit.faults() == 0 && expected > 0 && expired > 0;
+        let lost = missing + surplus;
+        let passed = unread_swarms == 0 && lost <= excused && miscounted <= lost && expected > 0 && expired > 0;
         figures.check(&format!("{node}: copy"), value, "equal to the acknowledged announces", passed);
     }
     figures.note("audit", format!("{:.0?}", start.elapsed()));
@@ -178,6 +179,7 @@ fn copies_stay_equal_for_an_hour() {
         check_memory(&mut figures, &samples, node);
         figures.note(&format!("{node}: last ten minutes"), samples.summary(node, 50.0..60.0));
     }
-    check_copies(&mut figures, &cluster, &population);
+    let per_node = peers as u64 / schedule.interval.as_secs() / NODES.len() as u64;
+    check_copies(&mut figures, &cluster, &population, tidings_testkit::load_report::excused_losses(per_node));
     figures.assert_passed();
 }

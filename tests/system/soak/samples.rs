@@ -12,13 +12,12 @@ use tidings_testkit::network::REGIONS;
 use super::{NODES, minutes};
 
 /// Further columns of the file, to explain a run afterwards.
-const COUNTERS: [&str; 6] = [
+const COUNTERS: [&str; 5] = [
     "tidings_records_expired_total",
     "tidings_cluster_pulled_bytes_total",
     "tidings_cluster_digest_mismatches_total",
     "tidings_cluster_digest_rebuilds_total",
     "tidings_replication_dropped_records_total",
-    "tidings_unreplicated_replies_total",
 ];
 
 /// Returns `None` if the node is down or cannot report.

@@ -459,7 +459,6 @@ fn manager_arguments(
         emergency: core.common.emergency.clone(),
         hint_bytes: core.hint_bytes,
         quota: core.common.quota.clone(),
-        ack_timeout: router::OWNER_TIMEOUT.min(cluster.request_timeout) / 2,
         hedge_delay: cluster.hedge_delay,
         request_timeout: cluster.request_timeout,
         rebalance_delay: cluster.rebalance_delay,

@@ -1,7 +1,7 @@
 //! Durability: every acknowledged announce is returned to other peers until it expires, even if one node crashes.
 //!
 //! Each reply must contain the peers of its own region, unless the region has had a network fault or more than one
-//! crash since 25 s before their last announce, or, with `ack = "owner"`, a crash before the announce was replicated.
+//! crash since 25 s before their last announce, or a crash before the announce was replicated.
 //! A reply may lack an announce that is still being replicated, but only during a sickness or if one of the two took a
 //! detour, as it may then come from another holder.
 //!
@@ -13,7 +13,6 @@
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-use tidings_config::Ack;
 
 use crate::sim::World;
 use crate::sim::faults::FaultLog;
@@ -63,30 +62,17 @@ pub fn check_reply(world: &World, requester: Key, request: &Op, returned: &Retur
 /// Returns whether the holder that served `request` may not have received an announce yet.
 fn is_under_way(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, request: &Op) -> bool {
     let plan = &world.plan;
-    // The owner has waited for the only other holder, so a detour of the request changes nothing.
-    let is_everywhere = plan.ack == Ack::Replica && plan.replicas == 2;
     let may_differ = !faults.sick_delay(acked).is_zero()
         || last.route == Route::Detour
         // The holders change.
         || plan.profile == Profile::Rolling
-        || request.route == Route::Detour && !is_everywhere;
+        || request.route == Route::Detour;
     may_differ && request.sent < faults.replicated(last.region, acked)
-}
-
-/// Returns whether a crash may have erased an announce before it was replicated.
-///
-/// In [`Profile::Sick`], one healthy node crashes and another can hold its hints, so `ack = "replica"` leaves no gap.
-fn may_die_with_node(world: &World, faults: &FaultLog, last: &Op, acked: Uptime) -> bool {
-    let is_protected = world.plan.profile == Profile::Sick && world.plan.ack == Ack::Replica;
-    !is_protected && faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
 }
 
 /// Returns whether faults beyond a single tolerated crash may currently hide this announce.
 fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, now: Uptime) -> bool {
     let plan = &world.plan;
-    // A sick owner reaches no replica in time.
-    let may_be_alone =
-        plan.ack == Ack::Owner || plan.region_size(last.region) == 1 || !faults.sick_delay(acked).is_zero();
     faults.net(last.region, last.sent, now)
         || plan.has_excess_skew(last.sent, now)
         // Its queues overflow throughout the run.
@@ -94,5 +80,6 @@ fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, now: Up
         // Every node that has it may be stopped.
         || plan.profile == Profile::Restarts
         || faults.crashed(last.region, last.sent.saturating_sub(REFILL_PERIOD), now) > 1
-        || may_be_alone && may_die_with_node(world, faults, last, acked)
+        // A crash may have erased it before it was replicated.
+        || faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0
 }

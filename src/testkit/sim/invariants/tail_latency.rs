@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-use tidings_config::Ack;
 
 use crate::sim::World;
 use crate::sim::node::{DISTANT_ROUND_TRIP, hedge_delay};
@@ -22,9 +21,8 @@ pub fn check_response(world: &World, node: usize, start_time: Uptime) {
         return;
     }
     let region_size = plan.region_size(plan.nodes[node].region);
-    let lacks_stand_in = plan.ack == Ack::Replica && region_size == 2;
     let began = world.faults.lock().spells.last().map(|spell| spell.from);
-    if lacks_stand_in || began.is_none_or(|began| start_time < began + DETECTION_PERIOD) {
+    if began.is_none_or(|began| start_time < began + DETECTION_PERIOD) {
         return;
     }
     world.checked(NAME);
@@ -39,10 +37,5 @@ fn max_latency(plan: &Plan, region_size: usize) -> Duration {
     // A sole neighbour sets the usual round trip itself, up to a limit.
     let usual = if region_size == 2 { DISTANT_ROUND_TRIP } else { plan.local_round_trip() };
     let overdue = hedge_delay(plan) + 2 * usual;
-    let hedged_call = overdue + plan.local_round_trip() + STEP;
-    match plan.ack {
-        Ack::Owner => hedged_call,
-        // The other holder may then wait as long for the sick one, as its replica.
-        Ack::Replica => 2 * hedged_call,
-    }
+    overdue + plan.local_round_trip() + STEP
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tidings_common::clock::Uptime;
-use tidings_config::Ack;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
@@ -140,7 +139,6 @@ pub struct Plan {
     pub disks: BTreeSet<usize>,
     pub partitions: u16,
     pub replicas: u8,
-    pub ack: Ack,
     pub hint_bytes: usize,
     /// Probability that any gossip datagram is lost, in addition to the loss between regions.
     pub gossip_loss: f64,
@@ -158,6 +156,11 @@ pub struct Plan {
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+/// Stands for a choice that plans no longer make, so that the recorded seeds keep their plans.
+fn skip_draw(random: &mut SmallRng) {
+    random.random::<u64>();
 }
 
 impl Plan {
@@ -225,6 +228,8 @@ impl Plan {
         while nodes.len() < 3 {
             nodes.push(NodeSpec { region: 0, clock: 0 });
         }
+        let replicas = if random.random_bool(0.2) { 3 } else { 2 };
+        skip_draw(&mut random);
         let mut plan = Self {
             seed,
             profile,
@@ -237,8 +242,7 @@ impl Plan {
             seeds: Seeds::FirstThree,
             disks: BTreeSet::new(),
             partitions: 16,
-            replicas: if random.random_bool(0.2) { 3 } else { 2 },
-            ack: if random.random_bool(0.4) { Ack::Replica } else { Ack::Owner },
+            replicas,
             hint_bytes: if random.random_bool(0.2) { 600 } else { 64 << 10 },
             gossip_loss: if random.random_bool(0.5) { 0.0 } else { 0.1 },
             local_latency: Duration::from_millis(random.random_range(2..40)),
@@ -259,7 +263,6 @@ impl Plan {
             Profile::Clocks => plan.clocks(&mut random),
             Profile::Overflow => {
                 plan.hint_bytes = 100;
-                plan.ack = Ack::Owner;
                 plan.clients = 25;
                 let mut at = WARMUP_END;
                 while at < Uptime::from_secs(29) {
@@ -415,7 +418,7 @@ impl Plan {
                 self.events.push((during, Event::Sick { sickness: second, time: rest }));
             }
             1 | 2 => {
-                self.ack = if random.random_bool(0.8) { Ack::Replica } else { Ack::Owner };
+                skip_draw(random);
                 let down = Duration::from_millis(random.random_range(500..5_000));
                 self.events.push((during, Event::Crash { node: neighbour, down, silent: random.random_bool(0.4) }));
             }

@@ -81,8 +81,6 @@ pub struct ManagerArguments {
     pub hint_bytes: usize,
     /// The storage limits of this node.
     pub quota: Arc<Quota>,
-    /// Timeout for a replica's acknowledgement while a client waits. Shorter than the forwarding node's timeout.
-    pub ack_timeout: Duration,
     /// How much later than usual a reply may be before it is overdue.
     pub hedge_delay: Duration,
     /// `cluster.request_timeout`.

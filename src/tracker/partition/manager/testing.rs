@@ -137,7 +137,6 @@ impl View {
             emergency: Arc::new(Emergency::new(&Settings::default())),
             hint_bytes: 1 << 20,
             quota: Arc::new(Quota::new(100, 100, 100)),
-            ack_timeout: Duration::from_millis(125),
             hedge_delay: Duration::from_millis(10),
             request_timeout: Duration::from_millis(250),
             rebalance_delay: Duration::from_secs(60),

@@ -222,8 +222,8 @@ impl Topology {
             if self.remotes.get(&target.id).is_some_and(|remote| Arc::ptr_eq(&remote.link, &link)) {
                 continue;
             }
-            let ManagerArguments { hint_bytes, ack_timeout, clock, traces, .. } = &*self.arguments;
-            let queue = DeltaQueue::new(link.clone(), *hint_bytes, *ack_timeout, clock.clone(), traces.clone());
+            let ManagerArguments { hint_bytes, clock, traces, .. } = &*self.arguments;
+            let queue = DeltaQueue::new(link.clone(), *hint_bytes, clock.clone(), traces.clone());
             let remote = RemoteHandle { link, queue: queue.clone() };
             if let Some(before) = self.remotes.insert(target.id.clone(), remote) {
                 before.queue.move_to(&queue);

@@ -8,13 +8,12 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tidings_cluster::NodeIndex;
 use tidings_cluster::rpc::announces::Write;
 use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
-use tidings_protocol::{Announce, Counts, Event, Source, health_check, udp};
+use tidings_protocol::{Announce, Counts, Event, health_check};
 use tidings_swarm::{
     AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
 };
@@ -27,15 +26,15 @@ use tokio::sync::oneshot;
 use super::explain;
 use super::handle::{HiddenSeeder, OwnerStatus};
 use super::hiding::{self, Hiding};
-use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, OwnerMessage};
+use super::message::{AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerMessage};
 use super::partitions::Partitions;
-use super::reply::{PendingAcks, ReplyContext, ReplyData, ReplyWriter, trace_slow};
+use super::reply::{ReplyData, ReplyWriter, trace_slow};
 use super::supervisor::OwnerThread;
 use super::sweep::Sweep;
 use super::torrent_count::TorrentCount;
-use crate::access::{Bans, Emergency, ReplyKind};
+use crate::access::{Bans, Emergency};
 use crate::net::outbox::Outbox;
-use crate::outcomes::{Outcomes, served_from};
+use crate::outcomes::Outcomes;
 use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::unconfirmed::Unconfirmed;
@@ -208,16 +207,6 @@ impl OwnerState {
         })
     }
 
-    /// Queues deltas for replicas. `pending` replies are sent when their replica acknowledges.
-    fn flush(&mut self, now: Now, mut pending: PendingAcks) {
-        if let Some(replication) = &self.common.replication {
-            let on_ack = |replica| pending.on_ack(replica);
-            replication.flush(&mut self.partitions.changes, &mut self.cross_region, now, on_ack);
-        }
-        // Any remaining replies wait for a replica that is no longer in the routes.
-        pending.release();
-    }
-
     /// Drops all records after a pause so long that their ages may have wrapped. They have expired anyway.
     #[cold]
     fn discard_all(&mut self, now: Now) {
@@ -230,8 +219,8 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
-        self.flush(now, PendingAcks::default());
         if let Some(replication) = &self.common.replication {
+            replication.flush(&mut self.partitions.changes, &mut self.cross_region, now);
             replication.flush_cross_region(&mut self.cross_region, now);
         }
         self.partitions.follow(&self.common.emergency, now.uptime);
@@ -276,7 +265,7 @@ struct Applied {
 
 impl OwnerState {
     /// Applies the announces of a batch and replies to them.
-    fn handle_announces(&mut self, mut batch: AnnounceBatch, outbox: &Arc<Outbox>, now: Now) {
+    fn handle_announces(&mut self, mut batch: AnnounceBatch, outbox: &Outbox, now: Now) {
         let waited = now.uptime.duration_since(batch.times.received);
         if waited > MAX_WAIT {
             return batch.shed(Reason::Late);
@@ -290,88 +279,35 @@ impl OwnerState {
         self.prefetch(requests);
         self.count_busiest(requests, now);
         let by_udp = requests.iter().any(|request| matches!(request.reply_to, AnnounceReplyTo::Udp(_)));
-        let mut out = ReplyWriter::new(if by_udp { Some(outbox.as_ref()) } else { None });
+        let mut out = ReplyWriter::new(by_udp.then_some(outbox));
         if forwarded.is_some() {
             out.reserve_for_remote(requests.len());
         }
-        let mut pending = PendingAcks::default();
         let intervals = self.common.emergency.intervals(now.uptime);
-        let waits_for_replica =
-            self.common.replication.as_ref().is_some_and(|replication| replication.waits_for_replica());
         for (at, request) in requests.iter_mut().enumerate() {
-            let jitter = self.random.next_u32();
-            // Fast path: a fresh reply with no trace and no acknowledgement to wait for goes straight into the outbox.
-            let is_plain = !request.trace.is_traced() && !waits_for_replica && request.source != Source::Stale;
-            if is_plain
-                && let AnnounceReplyTo::Udp(client) = &request.reply_to
-                && let Some(writer) = &mut out.udp
-            {
-                let Applied { counts, refused_by, .. } = self.apply(request, now);
-                let interval = intervals.choose(ReplyKind::of(request.source, self.reply.awaits_seeder), jitter);
-                writer.reply(client.socket, &client.endpoint, |out| {
-                    udp::write_announce(out, client.transaction_id, interval, &counts);
-                    out.extend_from_slice(&self.reply.peers);
-                });
-                out.tally.add(&request.announce, request.source);
-                if let Some(limit) = refused_by {
-                    warn_unstored(request, limit, times, outcomes);
-                    if let Some(mut trace) = request.trace.take() {
-                        trace.conclude(served_from(request.source));
-                        writer.traced(trace);
-                    }
-                }
-                continue;
-            }
-            let mut request = request.take();
-            let Applied { counts, write, changed, refused_by, .. } = self.apply_traced(&mut request, now);
-            let Reply { ref peers, ref other_peers, awaits_seeder, .. } = self.reply;
+            let Applied { counts, write, refused_by, .. } = self.apply(request, now);
             if let Some(limit) = refused_by {
-                warn_unstored(&mut request, limit, times, outcomes);
+                warn_unstored(request, limit, times, outcomes);
             }
-            let (counts, peers, other_peers, from) = match cached.get(at) {
-                Some(Some(reply)) => {
-                    if !health_check::is_probe(&request.announce.info_hash) {
-                        outcomes.cached_replies.fetch_add(1, Relaxed);
-                    }
-                    (reply.counts, &reply.peers, &[][..], ReplySource::Cache)
-                }
-                _ => (counts, peers, &other_peers[..], ReplySource::Local),
-            };
-            let interval = request.choose_interval(intervals, awaits_seeder, jitter);
-            let answer = ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from };
-            let replica = if changed { self.replica_to_wait_for(&request) } else { None };
-            match replica {
-                None => {
-                    if waits_for_replica && changed {
-                        outcomes.unreplicated.fetch_add(1, Relaxed);
-                    }
-                    request.answer(&answer, &mut out);
-                }
-                Some(replica) => pending.push(replica, request, &answer, || ReplyContext {
-                    outbox: outbox.clone(),
-                    outcomes: outcomes.clone(),
-                    times,
-                    began: now.uptime,
-                    replica: self.common.replication.as_ref().and_then(|replication| replication.node_id(replica)),
-                    remote: forwarded.clone(),
-                }),
+            let Reply { ref peers, ref other_peers, awaits_seeder, .. } = self.reply;
+            let interval = request.choose_interval(intervals, awaits_seeder, self.random.next_u32());
+            let mut reply =
+                ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from: ReplySource::Local };
+            if let Some(Some(CachedReply { counts, peers })) = cached.get(at) {
+                let is_client = !health_check::is_probe(&request.announce.info_hash);
+                outcomes.cached_replies.fetch_add(is_client.into(), Relaxed);
+                reply = ReplyData { counts: *counts, peers, other_peers: &[], from: ReplySource::Cache, ..reply };
             }
+            request.answer(&reply, &mut out);
         }
         if let Some(sink) = &self.common.sink {
             sink.append(&mut self.applied);
-        }
-
-        if let Some(replies) = forwarded {
-            replies.reserve(pending.len());
         }
         let answered = out.finish(forwarded.as_deref(), times, outcomes);
         if answered.is_some_and(|answered| outcomes.traces().is_slow(times.received, answered)) {
             trace_slow(requests, times, now.uptime, outcomes);
         }
         requests.clear();
-        if !pending.is_empty() {
-            self.flush(now, pending);
-        }
     }
 
     /// Adds a sample of the announces to the ranking of torrents.
@@ -400,12 +336,14 @@ impl OwnerState {
         }
     }
 
-    /// [`OwnerState::apply`], with a span if the announce is traced.
-    fn apply_traced(&mut self, request: &mut AnnounceRequest, now: Now) -> Applied {
+    /// Applies an announce, and leaves the peers for its client in `self.reply`.
+    #[inline]
+    fn apply(&mut self, request: &mut AnnounceRequest, now: Now) -> Applied {
         if let Some(trace) = request.trace.get() {
             trace.steps().step_if(span::QUEUE, MIN_QUEUE_SPAN);
         }
-        let applied = self.apply(request, now);
+        self.reply.clear();
+        let applied = with_layout!(request.layout(), F => self.apply_to::<F>(request, now));
         if let Some(trace) = request.trace.get() {
             let context = trace.steps().step(span::PARTITION);
             if applied.changed {
@@ -417,12 +355,6 @@ impl OwnerState {
             }
         }
         applied
-    }
-
-    /// Applies an announce, and leaves the peers for its client in `self.reply`.
-    fn apply(&mut self, request: &AnnounceRequest, now: Now) -> Applied {
-        self.reply.clear();
-        with_layout!(request.layout(), F => self.apply_to::<F>(request, now))
     }
 
     fn apply_to<F: StoredFamily>(&mut self, request: &AnnounceRequest, now: Now) -> Applied {
@@ -526,11 +458,6 @@ impl OwnerState {
             }
         }
         !tombstones.is_empty()
-    }
-
-    /// Returns the replica that must acknowledge the change of an announce before the reply is sent.
-    fn replica_to_wait_for(&self, request: &AnnounceRequest) -> Option<NodeIndex> {
-        self.common.replication.as_ref()?.replica_to_wait_for(request.hash)
     }
 }
 

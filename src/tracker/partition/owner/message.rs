@@ -71,7 +71,7 @@ pub enum AnnounceReplyTo {
     },
     /// A task that awaits the reply: an HTTP or proxied UDP request.
     Channel(Caller, oneshot::Sender<RoutedReply>),
-    /// Nobody: the announce has been taken out of its batch.
+    /// Nobody any more.
     Answered,
 }
 
@@ -127,19 +127,6 @@ impl AnnounceRequest {
     /// Returns the key of the announcing peer, unless `F` has another layout.
     pub(super) fn peer_key<F: AddressFamily>(&self) -> Option<F::Key> {
         F::key_of(self.announce.peer, self.user.as_ref().map(|user| user.client))
-    }
-
-    /// Moves the request out of its batch, leaving an answered placeholder.
-    pub(super) fn take(&mut self) -> Self {
-        Self {
-            announce: self.announce,
-            hash: self.hash,
-            source: self.source,
-            time: self.time,
-            reply_to: std::mem::replace(&mut self.reply_to, AnnounceReplyTo::Answered),
-            trace: std::mem::take(&mut self.trace),
-            user: self.user.take(),
-        }
     }
 
     /// Returns the interval for a UDP client's reply. Other replies get theirs from the frontend, which traces it.

@@ -1,25 +1,19 @@
-//! Announce replies over UDP, HTTP and RPC, sent immediately or after a replica's acknowledgement.
+//! Announce replies over UDP, HTTP and RPC.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tidings_cluster::rpc::TrackerReply;
 use tidings_cluster::rpc::announces::{self, Write};
-use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Uptime;
 use tidings_protocol::{AnnounceReply, Counts, Family, PeerList, Source, udp};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{
-    BatchTimes, ErrorType, ReplySource, RequestTrace, SamplingReason, TraceContext, Transport, Wait,
-};
+use tidings_telemetry::trace::{BatchTimes, ReplySource, RequestTrace, SamplingReason, TraceContext, Transport};
 
 use super::message::{AnnounceReplyTo, AnnounceRequest, RoutedReply};
 use crate::net::outbox::{Outbox, OutboxWriter};
 use crate::outcomes::{Outcomes, Tally, served_from};
-use crate::partition::replication::{ConfirmedBy, OnAck};
 
 /// Size of an RPC reply with 30 IPv4 peers.
 const TYPICAL_REPLY_BYTES: usize = 200;
@@ -103,9 +97,10 @@ impl<'a> ReplyWriter<'a> {
 }
 
 impl AnnounceRequest {
-    /// Writes the reply to this announce.
-    pub fn answer(self, answer: &ReplyData<'_>, out: &mut ReplyWriter<'_>) {
-        let Self { announce, source, reply_to, mut trace, .. } = self;
+    /// Writes the reply to this announce. A UDP announce keeps its client, so that [`trace_slow`] can still describe it.
+    #[inline]
+    pub fn answer(&mut self, answer: &ReplyData<'_>, out: &mut ReplyWriter<'_>) {
+        let Self { ref announce, source, ref mut reply_to, ref mut trace, .. } = *self;
         let family = announce.peer.family();
         if let Some(trace) = trace.get() {
             let other_peers = answer.other_peers.len() / family.other().stride();
@@ -114,20 +109,24 @@ impl AnnounceRequest {
                 trace.answered_by_other_holder();
             }
         }
-        match reply_to {
-            AnnounceReplyTo::Udp(client) => {
-                let Some(writer) = &mut out.udp else { return };
-                writer.reply(client.socket, &client.endpoint, |out| {
-                    udp::write_announce(out, client.transaction_id, answer.interval, &answer.counts);
-                    out.extend_from_slice(answer.peers);
-                });
-                out.tally.add(&announce, source);
-                if let Some(mut trace) = trace.take() {
-                    trace.conclude(served_from(source));
-                    out.traced = Some(Exemplar { family, source, trace: trace.context() });
-                    writer.traced(trace);
-                }
+        if let AnnounceReplyTo::Udp(client) = reply_to
+            && let Some(writer) = &mut out.udp
+        {
+            writer.reply(client.socket, &client.endpoint, |out| {
+                udp::write_announce(out, client.transaction_id, answer.interval, &answer.counts);
+                out.extend_from_slice(answer.peers);
+            });
+            out.tally.add(announce, source);
+            if trace.is_traced()
+                && let Some(mut trace) = trace.take()
+            {
+                trace.conclude(served_from(source));
+                out.traced = Some(Exemplar { family, source, trace: trace.context() });
+                writer.traced(trace);
             }
+            return;
+        }
+        match std::mem::replace(reply_to, AnnounceReplyTo::Answered) {
             AnnounceReplyTo::Forwarded { index, version } => {
                 let ReplyData { counts, peers, other_peers, awaits_seeder, write, .. } = *answer;
                 let reply = announces::RoutedReply { index, write, counts, peers, other_peers, awaits_seeder };
@@ -139,14 +138,14 @@ impl AnnounceRequest {
                 let ReplyData { counts, awaits_seeder, .. } = *answer;
                 let other_peers = answer.other_peers.to_vec();
                 let reply = AnnounceReply { counts, peers, other_peers, awaits_seeder, source };
-                if let Err(mut unwanted) = waiting.send(RoutedReply { reply: Ok(reply), trace })
+                if let Err(mut unwanted) = waiting.send(RoutedReply { reply: Ok(reply), trace: std::mem::take(trace) })
                     && let Some(mut trace) = unwanted.trace.take()
                 {
                     trace.conclude(Reason::Timeout);
                     trace.finish_with(span::PROCESS);
                 }
             }
-            AnnounceReplyTo::Answered => {}
+            AnnounceReplyTo::Udp(_) | AnnounceReplyTo::Answered => {}
         }
     }
 }
@@ -181,146 +180,10 @@ impl PartialReplies {
         Arc::new(Self(Mutex::new(Parts { left: parts, send: Box::new(send) })))
     }
 
-    /// Increases the number of expected parts.
-    pub fn reserve(&self, more: usize) {
-        self.0.lock().left += more;
-    }
-
     /// Sends a part, completing the reply if it is the last.
     pub fn send(&self, part: TrackerReply) {
         let Parts { left, send } = &mut *self.0.lock();
         *left = left.saturating_sub(1);
         send(part, *left == 0);
-    }
-}
-
-/// State needed to send deferred replies.
-pub(super) struct ReplyContext {
-    /// Outbox of the thread that received the announces.
-    pub(super) outbox: Arc<Outbox>,
-    pub(super) outcomes: Arc<Outcomes>,
-    pub(super) times: BatchTimes,
-    /// Uptime at which the owner began the batch.
-    pub(super) began: Uptime,
-    /// The node that must acknowledge, if the routes still have it.
-    pub(super) replica: Option<NodeId>,
-    /// Reply channel, if the batch was forwarded.
-    pub(super) remote: Option<Arc<PartialReplies>>,
-}
-
-/// Replies of one batch that wait for the same replica.
-pub(crate) struct PendingReplies {
-    context: ReplyContext,
-    requests: Vec<AnnounceRequest>,
-    replies: Vec<StoredReply>,
-}
-
-struct StoredReply {
-    counts: Counts,
-    peers: Vec<u8>,
-    other_peers: Vec<u8>,
-    awaits_seeder: bool,
-    interval: u32,
-    write: Write,
-    from: ReplySource,
-}
-
-impl PendingReplies {
-    fn new(context: ReplyContext) -> Self {
-        Self { context, requests: Vec::new(), replies: Vec::new() }
-    }
-
-    fn push(&mut self, request: AnnounceRequest, answer: &ReplyData<'_>) {
-        self.requests.push(request);
-        let ReplyData { counts, awaits_seeder, interval, write, from, .. } = *answer;
-        let peers = answer.peers.to_vec();
-        let other_peers = answer.other_peers.to_vec();
-        self.replies.push(StoredReply { counts, peers, other_peers, awaits_seeder, interval, write, from });
-    }
-
-    /// Sends the replies, whether or not another node has their changes.
-    fn release(mut self, confirmed: ConfirmedBy) {
-        let replicated = confirmed != ConfirmedBy::Nobody;
-        if let ConfirmedBy::StandIn(node) = confirmed {
-            self.context.replica = Some(node);
-        }
-        let Self { context, requests, replies } = self;
-        let ReplyContext { outbox, outcomes, times, began, replica, remote } = context;
-        if !replicated {
-            outcomes.unreplicated.fetch_add(requests.len() as u64, Relaxed);
-        }
-        let now = outcomes.traces().now();
-        let sampling = if !replicated {
-            Some(SamplingReason::Failed)
-        } else if outcomes.traces().is_slow(times.received, now) {
-            Some(SamplingReason::Slow)
-        } else {
-            None
-        };
-        let error = if replicated { None } else { Some(ErrorType::NotAcknowledged) };
-        let mut out = ReplyWriter::new(Some(&outbox));
-        for (mut request, reply) in requests.into_iter().zip(replies) {
-            let StoredReply { counts, ref peers, ref other_peers, awaits_seeder, interval, write, from } = reply;
-            if let Some(sampling) = sampling
-                && !request.trace.is_traced()
-                && let Some(trace) = request.trace(sampling, times, &outcomes)
-            {
-                trace.steps().step_at(span::QUEUE, began);
-            }
-            if let Some(trace) = request.trace.get() {
-                let during = trace.steps().mark()..now;
-                trace.waited(Wait {
-                    name: span::ACKNOWLEDGE,
-                    during,
-                    node: replica.as_ref().map(NodeId::to_string),
-                    error,
-                });
-            }
-            let answer = ReplyData { counts, peers, other_peers, awaits_seeder, interval, write, from };
-            request.answer(&answer, &mut out);
-        }
-        out.finish(remote.as_deref(), times, &outcomes);
-    }
-}
-
-/// Replies deferred until a replica acknowledges (`cluster.ack = "replica"`), grouped by replica.
-#[derive(Default)]
-pub(crate) struct PendingAcks {
-    by_replica: BTreeMap<NodeIndex, PendingReplies>,
-}
-
-impl PendingAcks {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.by_replica.is_empty()
-    }
-
-    /// Returns the number of replicas with pending replies.
-    pub(crate) fn len(&self) -> usize {
-        self.by_replica.len()
-    }
-
-    /// Defers a reply until `replica` acknowledges. `context` is called once per replica.
-    pub(super) fn push(
-        &mut self,
-        replica: NodeIndex,
-        request: AnnounceRequest,
-        answer: &ReplyData<'_>,
-        context: impl FnOnce() -> ReplyContext,
-    ) {
-        let pending = self.by_replica.entry(replica).or_insert_with(|| PendingReplies::new(context()));
-        pending.push(request, answer);
-    }
-
-    /// Removes the replies pending on `replica`, and returns a callback that sends them.
-    pub(crate) fn on_ack(&mut self, replica: NodeIndex) -> Option<OnAck> {
-        let pending = self.by_replica.remove(&replica)?;
-        Some(Box::new(move |confirmed| pending.release(confirmed)))
-    }
-
-    /// Sends all remaining replies, counting them as unreplicated.
-    pub(crate) fn release(self) {
-        for pending in self.by_replica.into_values() {
-            pending.release(ConfirmedBy::Nobody);
-        }
     }
 }

@@ -1,7 +1,6 @@
 //! Delta replication. Each replica in the region receives a batch at every tick (20 ms), and one node of each other
 //! region at every fifth tick.
 
-mod ack;
 mod coalesce;
 mod queue;
 mod routes;
@@ -11,19 +10,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidings_cluster::link::Health;
-use tidings_cluster::{NodeId, NodeIndex, RoutingTable};
+use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::{Now, Uptime};
 use tidings_common::faults;
-use tidings_config::Ack;
 use tidings_protocol::InfoHash;
-use tidings_swarm::{AddressFamily, Layout, Partition, PartitionCount, Record, Second, UserV4, UserV6, V4, V6};
+use tidings_swarm::{AddressFamily, Layout, PartitionCount, Record, Second, UserV4, UserV6, V4, V6};
 use tidings_telemetry::trace::TraceContext;
 
-use self::ack::PendingAck;
-pub(crate) use self::ack::{ConfirmedBy, OnAck};
 pub(crate) use self::queue::DeltaQueue;
-use self::queue::StandIn;
 pub(crate) use self::routes::RemoteHandle;
 pub use self::routes::{Route, Routes, SharedRoutes};
 use crate::partition::record_codec::RecordBatch;
@@ -80,7 +74,6 @@ const MAX_BATCH_BYTES: usize = 8 << 10;
 pub struct Replication {
     routes: SharedRoutes,
     partitions: PartitionCount,
-    ack: Ack,
     /// Records queued for nodes of this region since startup.
     pub records: AtomicU64,
     /// Records queued for nodes of other regions since startup.
@@ -105,8 +98,8 @@ impl OutgoingDeltas<'_> {
 }
 
 impl Replication {
-    pub fn new(routes: SharedRoutes, partitions: PartitionCount, ack: Ack) -> Self {
-        Self { routes, partitions, ack, records: AtomicU64::new(0), cross_region_records: AtomicU64::new(0) }
+    pub fn new(routes: SharedRoutes, partitions: PartitionCount) -> Self {
+        Self { routes, partitions, records: AtomicU64::new(0), cross_region_records: AtomicU64::new(0) }
     }
 
     /// Whether this node's region has another node.
@@ -115,48 +108,8 @@ impl Replication {
         table.indexes().any(|node| node != table.me() && table.is_in_own_region(node))
     }
 
-    /// Whether replies may have to wait for replicas.
-    pub(crate) fn waits_for_replica(&self) -> bool {
-        self.ack == Ack::Replica && !self.routes.load().table.is_alone()
-    }
-
-    /// Returns the replica that must acknowledge a change before the reply is sent.
-    ///
-    /// Prefers reachable holders: a replica that is still pulling the partition could not serve it after a failover.
-    /// An unreachable replica will do if it is alive and has a stand-in.
-    pub(crate) fn replica_to_wait_for(&self, hash: u64) -> Option<NodeIndex> {
-        if self.ack == Ack::Owner {
-            return None;
-        }
-        let routes = self.routes.load();
-        let table = &routes.table;
-        let partition = self.partitions.partition(hash);
-        let rank = |node: &NodeIndex| {
-            let health = health(&routes, *node);
-            let is_pulling = !table.in_region(partition).contains(node);
-            (health == Health::Unreachable, is_pulling, health)
-        };
-        let replica = holders_first(table, partition).min_by_key(rank)?;
-        let is_reachable = health(&routes, replica) != Health::Unreachable;
-        let can_confirm = is_reachable || (table.node(replica).alive && stand_in(&routes, replica).is_some());
-        if can_confirm { Some(replica) } else { None }
-    }
-
-    /// Returns the ID of a remote node, unless the routes have changed and no longer have this index.
-    pub(crate) fn node_id(&self, node: NodeIndex) -> Option<NodeId> {
-        self.routes.load().remote(node).map(|remote| remote.link.target().id.clone())
-    }
-
-    /// Queues `changes` for the replicas. Call at every tick, and whenever replies await an acknowledgement.
-    ///
-    /// `on_ack` supplies the callback to run once a replica or its stand-in has acknowledged all its batches.
-    pub fn flush(
-        &self,
-        changes: &mut Changes,
-        cross_region: &mut CrossRegion,
-        now: Now,
-        mut on_ack: impl FnMut(NodeIndex) -> Option<OnAck>,
-    ) {
+    /// Queues `changes` for the replicas in this region, and buffers them for the other regions. Call at every tick.
+    pub fn flush(&self, changes: &mut Changes, cross_region: &mut CrossRegion, now: Now) {
         let routes = self.routes.load();
         if routes.table.is_alone() {
             for layout in Layout::ALL {
@@ -174,18 +127,10 @@ impl Replication {
         self.distribute_causes(&mut changes.causes, &mut out, cross_region);
 
         for (node, batches) in routes.table.indexes().zip(out.batches) {
-            if batches.is_empty() {
-                continue;
-            }
             let Some(remote) = routes.remote(node) else { continue };
-            let ack = on_ack(node).map(PendingAck::new);
-            let stand_in = if ack.is_some() { stand_in(&routes, node) } else { None };
             for batch in batches {
                 self.records.fetch_add(batch.records as u64, Relaxed);
-                match (ack.clone(), &stand_in) {
-                    (Some(ack), Some(stand_in)) => remote.queue.push_with_stand_in(batch, now.uptime, ack, stand_in),
-                    (ack, _) => remote.queue.push(batch, false, now.uptime, ack),
-                }
+                remote.queue.push(batch, false, now.uptime);
             }
         }
     }
@@ -206,7 +151,7 @@ impl Replication {
 
     fn push_cross_region(&self, remote: &RemoteHandle, batch: RecordBatch, now: Uptime) {
         self.cross_region_records.fetch_add(batch.records as u64, Relaxed);
-        remote.queue.push(batch, true, now, None);
+        remote.queue.push(batch, true, now);
     }
 
     fn distribute<F: AddressFamily>(
@@ -270,41 +215,12 @@ impl Replication {
     }
 }
 
-/// Iterates over the replicas of a partition, holders first.
-fn holders_first(table: &RoutingTable, partition: Partition) -> impl Iterator<Item = NodeIndex> {
-    let holders = table.in_region(partition).iter().filter(|node| **node != table.me());
-    holders.chain(table.replicas(partition)).copied()
-}
-
-/// Returns the health of a node for all partitions together, since one batch may have deltas of any.
-fn health(routes: &Routes, node: NodeIndex) -> Health {
-    let of_link = match routes.remote(node) {
-        Some(remote) => remote.link.health(),
-        None => Health::Unreachable,
-    };
-    if routes.table.demotion(node).is_some() { of_link.max(Health::Suspected) } else { of_link }
-}
-
-/// Chooses the healthiest third node of the region to hold hints for `replica`. Gateway nodes qualify, demoted ones do not.
-fn stand_in(routes: &Routes, replica: NodeIndex) -> Option<StandIn> {
-    let table = &routes.table;
-    let qualifies = |node: &NodeIndex| {
-        *node != replica
-            && table.is_in_own_region(*node)
-            && table.demotion(*node).is_none()
-            && health(routes, *node) != Health::Unreachable
-    };
-    let node = table.indexes().filter(qualifies).min_by_key(|node| health(routes, *node))?;
-    let link = routes.remote(node)?.link.clone();
-    Some(if link.health() < health(routes, replica) { StandIn::First(link) } else { StandIn::Second(link) })
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use arc_swap::ArcSwap;
-    use tidings_cluster::{Member, Members, PartitionSet, Placement, StableMembership};
+    use tidings_cluster::{Member, Members, PartitionSet, Placement, RoutingTable, StableMembership};
     use tidings_protocol::{InfoHash, PeerAddr};
     use tidings_swarm::{HlcTime, Record, Role, Stamp, V4};
 
@@ -329,28 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn ack_prefers_holder_over_joining_node() {
-        // The joining node is assigned the partition but does not hold it yet.
-        for joining in ["eu-2", "eu-3"] {
-            let mut members = ["eu-1", "eu-2", "eu-3"].map(member);
-            for member in members.iter_mut().filter(|member| member.id.as_str() == joining) {
-                member.held = PartitionSet::default();
-            }
-            let table = table(members.into(), 3);
-            for partition in PARTITIONS.iter() {
-                let order = holders_first(&table, partition).map(|node| table.node(node).id.clone());
-                let order: Vec<_> = order.collect();
-                assert_ne!(order[0].as_str(), joining);
-                assert!(order.iter().any(|node| node.as_str() == joining), "missing as a fallback");
-                assert!(order.iter().all(|node| node.as_str() != "eu-1"));
-            }
-        }
-    }
-
-    #[test]
     fn large_flush_splits_into_bounded_batches() {
         let routes = routes();
-        let replication = Replication::new(Arc::new(ArcSwap::from_pointee(self::routes())), PARTITIONS, Ack::Owner);
+        let replication = Replication::new(Arc::new(ArcSwap::from_pointee(self::routes())), PARTITIONS);
         let change = |number: u32| {
             let key = V4::key(PeerAddr::new(number.to_be_bytes().into(), 1)).unwrap();
             let mut info_hash = InfoHash([0; 20]);

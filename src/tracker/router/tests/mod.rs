@@ -98,7 +98,7 @@ fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
     let remote = |member: &Member| {
         let link = links?.link(&member.id)?;
         let clock = Arc::new(SystemClock::start());
-        Some(RemoteHandle { queue: DeltaQueue::new(link.clone(), 0, TEST_TIMEOUT, clock, Traces::off()), link })
+        Some(RemoteHandle { queue: DeltaQueue::new(link.clone(), 0, clock, Traces::off()), link })
     };
     let remotes = members.0.iter().map(remote).collect();
     Routes::new(RoutingTable::build(&"a".into(), &members, &placement, PARTITIONS), remotes)

@@ -192,12 +192,6 @@ fn http_announces() {
 
 #[test]
 #[ignore = "needs root, ip"]
-fn replica_acknowledgements() {
-    check_all_faults(Workload::ReplicaAck);
-}
-
-#[test]
-#[ignore = "needs root, ip"]
 fn private_announces() {
     check_all_faults(Workload::Private);
 }

@@ -3,7 +3,6 @@
 mod counting;
 mod demotion;
 mod equals;
-mod hints;
 mod latency;
 mod workload;
 

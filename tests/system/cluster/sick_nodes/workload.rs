@@ -25,8 +25,6 @@ const UDP_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Workload {
     Udp,
     Http,
-    /// UDP announces with `cluster.ack = "replica"`.
-    ReplicaAck,
     Private,
     Scrapes,
 }
@@ -34,15 +32,12 @@ pub enum Workload {
 impl Workload {
     /// Starts a cluster of `nodes`, all in region eu, with the data that the workload needs.
     pub fn start_cluster(self, network: Network, nodes: &[&str]) -> Cluster {
-        let mut settings = vec!["node.region=eu"];
+        let settings = ["node.region=eu"];
         if self == Self::Private {
             let cluster = Cluster::private(network, nodes, &settings);
             cluster.populate(HEALTHY[0], USERS, TORRENTS);
             cluster.wait_for_user(USERS, TORRENTS);
             return cluster;
-        }
-        if self == Self::ReplicaAck {
-            settings.push("cluster.ack=replica");
         }
         let cluster = Cluster::start_on(network, nodes, &settings);
         if self == Self::Scrapes {
@@ -69,7 +64,7 @@ impl Workload {
         let port = 1024 + u16::try_from(number).unwrap();
         let connect = || Client::over(Route::to(tracker).source(tracker.ip()).timeout(UDP_TIMEOUT));
         match self {
-            Self::Udp | Self::ReplicaAck => connect()
+            Self::Udp => connect()
                 .is_some_and(|client| client.is_served(&Announce { info_hash: info_hash(torrent), ..leecher(port) })),
             Self::Http => over_http(tracker, &http::announce_target(&info_hash(torrent), port, "")),
             Self::Private => {

@@ -24,7 +24,7 @@ const LATE_PERCENT_IN_REGION: u8 = 5;
 const LATE_PERCENT_ELSEWHERE: u8 = 50;
 /// A node is suspected when so many of its last slots are bad. The second rule catches stalls that are seconds apart.
 const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 32 }];
-/// A forwarded announce waits for a thread at most about this often, on both nodes and on the replica that confirms it.
+/// A forwarded announce waits for a thread at most about this often, on both nodes together.
 const THREAD_WAKE_UPS: u32 = 8;
 /// A slot is bad for this node if one of its own timers was this late.
 const LOCAL_PAUSE: Duration = Duration::from_millis(25);

@@ -1,8 +1,6 @@
-//! Per-node queue of unacknowledged deltas. While the node is down, it serves as the hint queue.
+//! Per-node queue of unacknowledged deltas. While the node is down, they wait here as *hints*.
 
-mod stand_in;
-
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,11 +13,9 @@ use tidings_common::clock::{Clock, Uptime};
 use tidings_common::faults;
 use tidings_telemetry::trace::{ErrorType, RequestTrace, Traces, names};
 
-pub(super) use self::stand_in::StandIn;
 use super::MAX_BATCH_BYTES;
-use super::ack::{BatchAck, ConfirmedBy, PendingAck};
 use super::coalesce::Coalescer;
-use super::window::{MAX_WINDOW, Window};
+use super::window::Window;
 use crate::partition::record_codec::RecordBatch;
 
 /// Maximum requests in flight, however small they are.
@@ -30,8 +26,6 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 const BACKLOG_LAG: Duration = Duration::from_secs(2);
 /// Maximum batches coalesced per tick, which takes a few milliseconds.
 const COALESCED_PER_TICK: usize = 64;
-/// Minimum timeout for a batch with pending replies, however long it was queued.
-const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Orders batches by creation time, then by a serial number.
 type Position = (Uptime, u64);
@@ -42,24 +36,14 @@ struct Batch {
     record_count: usize,
     created: Uptime,
     forward: bool,
-    /// Set while clients wait for the batch.
-    ack: Option<BatchAck>,
-    /// The node that gets a hint if the batch is overdue or fails while clients wait.
-    stand_in: Option<Arc<Link>>,
     /// Non-empty if any record comes from a traced announce.
     traces: Vec<RequestTrace>,
 }
 
 impl Batch {
-    fn new(bytes: Vec<u8>, record_count: usize, created: Uptime, forward: bool) -> Self {
-        Self { bytes, record_count, created, forward, ack: None, stand_in: None, traces: Vec::new() }
-    }
-
     /// Returns whether `more` can be appended. Record ages are relative to the second of creation, which must match.
     fn can_append(&self, more: &Self) -> bool {
         self.bytes.len() + more.bytes.len() <= MAX_BATCH_BYTES
-            && self.ack.is_none()
-            && more.ack.is_none()
             && self.forward == more.forward
             && self.created.as_secs() == more.created.as_secs()
     }
@@ -75,13 +59,11 @@ impl Batch {
 
 /// Bounded queue of delta batches for one remote node.
 ///
-/// A batch is sent again only if its connection breaks, the node rejects it, or a client has waited for it in vain.
+/// A batch is sent again only if its connection breaks or the node rejects it.
 /// Batches may be duplicated or reordered, which is safe because merging is idempotent and commutative.
 pub struct DeltaQueue {
     /// Maximum size of the queued and in-flight batches, in bytes.
     limit: AtomicUsize,
-    /// Acknowledgement timeout while a client reply is pending.
-    ack_timeout: Duration,
     link: Arc<Link>,
     clock: Arc<dyn Clock>,
     traces: Traces,
@@ -90,12 +72,10 @@ pub struct DeltaQueue {
 
 #[derive(Default)]
 struct QueueState {
-    /// Batches with pending client replies. Sent first, so that they do not queue behind hints after a reconnect.
-    urgent: VecDeque<Batch>,
     waiting: BTreeMap<Position, Batch>,
     in_flight: BTreeSet<Position>,
     serial: u64,
-    /// Total size of `urgent` and `waiting`.
+    /// Total size of `waiting`.
     queued_bytes: usize,
     in_flight_bytes: usize,
     /// To a distant node, grows with acknowledgements, so that it fills the path without flooding it. To a nearby node,
@@ -139,8 +119,7 @@ impl QueueState {
     fn lag(&self, now: Uptime) -> Duration {
         let waiting = self.waiting.keys().next().map(|(created, _)| *created);
         let in_flight = self.in_flight.first().map(|(created, _)| *created);
-        let urgent = self.urgent.front().map(|batch| batch.created);
-        let oldest = [waiting, in_flight, urgent].into_iter().flatten().min();
+        let oldest = [waiting, in_flight].into_iter().flatten().min();
         oldest.map(|created| now.duration_since(created)).unwrap_or_default()
     }
 
@@ -153,9 +132,7 @@ impl QueueState {
         self.queued_bytes += batch.bytes.len();
         self.uncoalesced_bytes = self.uncoalesced_bytes.saturating_add(batch.bytes.len());
         let position = self.position(&batch);
-        if batch.ack.is_some() {
-            self.urgent.push_back(batch);
-        } else if let Some((_, previous)) = self.waiting.range_mut(..position).next_back()
+        if let Some((_, previous)) = self.waiting.range_mut(..position).next_back()
             && previous.can_append(&batch)
         {
             previous.append(batch);
@@ -164,31 +141,24 @@ impl QueueState {
         }
     }
 
-    fn pop_urgent_if(&mut self, condition: impl FnOnce(&Batch) -> bool) -> Option<Batch> {
-        let batch = self.urgent.pop_front_if(|batch| condition(batch))?;
-        self.queued_bytes -= batch.bytes.len();
-        Some(batch)
-    }
-
-    fn pop_waiting_if(&mut self, condition: impl FnOnce(&Batch) -> bool) -> Option<Batch> {
+    fn pop_if(&mut self, condition: impl FnOnce(&Batch) -> bool) -> Option<Batch> {
         let batch = self.waiting.first_entry().filter(|first| condition(first.get()))?.remove();
         self.queued_bytes -= batch.bytes.len();
         Some(batch)
     }
 
-    /// Takes the oldest batch, sparing urgent ones until last.
+    /// Takes the oldest batch.
     fn pop(&mut self) -> Option<Batch> {
-        self.pop_waiting_if(|_| true).or_else(|| self.pop_urgent_if(|_| true))
+        self.pop_if(|_| true)
     }
 
-    /// Takes the next batch to send, and counts it as in flight. Urgent batches may exceed `window`.
+    /// Takes the next batch to send if `window` has room, and counts it as in flight.
     fn next(&mut self, window: usize) -> Option<(Position, Batch)> {
-        if self.in_flight.len() >= MAX_IN_FLIGHT || self.in_flight_bytes >= MAX_WINDOW {
+        if self.in_flight.len() >= MAX_IN_FLIGHT || self.in_flight_bytes >= window {
             return None;
         }
-        let has_room = self.in_flight_bytes < window;
-        let mut batch = self.pop_urgent_if(|_| true).or_else(|| self.pop_waiting_if(|_| has_room))?;
-        while let Some(more) = self.pop_waiting_if(|more| batch.can_append(more)) {
+        let mut batch = self.pop()?;
+        while let Some(more) = self.pop_if(|more| batch.can_append(more)) {
             batch.append(more);
         }
         let position = self.position(&batch);
@@ -228,15 +198,9 @@ impl QueueState {
 }
 
 impl DeltaQueue {
-    /// Creates a queue of at most `limit` bytes. Client replies wait at most `ack_timeout` for an acknowledgement.
-    pub fn new(
-        link: Arc<Link>,
-        limit: usize,
-        ack_timeout: Duration,
-        clock: Arc<dyn Clock>,
-        traces: Traces,
-    ) -> Arc<Self> {
-        Arc::new(Self { limit: limit.into(), ack_timeout, link, clock, traces, state: Mutex::default() })
+    /// Creates a queue of at most `limit` bytes.
+    pub fn new(link: Arc<Link>, limit: usize, clock: Arc<dyn Clock>, traces: Traces) -> Arc<Self> {
+        Arc::new(Self { limit: limit.into(), link, clock, traces, state: Mutex::default() })
     }
 
     fn limit(&self) -> usize {
@@ -246,17 +210,11 @@ impl DeltaQueue {
     /// Changes the limit in bytes, and drops the oldest batches if they exceed it.
     pub(crate) fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Relaxed);
-        self.enforce_limit(self.state.lock());
+        self.enforce_limit(&mut self.state.lock());
     }
 
-    /// Enqueues a batch and sends as much as the window allows. `ack` completes when the batch is acknowledged or the
-    /// node is found unreachable.
-    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Uptime, ack: Option<PendingAck>) {
-        let batch = self.start_batch(batch, forward, now);
-        self.enqueue(Batch { ack: ack.map(BatchAck::new), ..batch });
-    }
-
-    fn start_batch(&self, batch: RecordBatch, forward: bool, now: Uptime) -> Batch {
+    /// Enqueues a batch and sends as much as the window allows. With `forward`, the node relays it within its region.
+    pub fn push(self: &Arc<Self>, batch: RecordBatch, forward: bool, now: Uptime) {
         let record_count = batch.records;
         let mut trace = self.traces.start_batch(now, &batch.causes);
         if let Some(trace) = &mut trace {
@@ -265,15 +223,12 @@ impl DeltaQueue {
             trace.root().set(names::key::CROSS_REGION, forward);
         }
         let traces = trace.into_iter().map(|trace| *trace).collect();
-        Batch { traces, ..Batch::new(batch.into_bytes(), record_count, now, forward) }
-    }
-
-    fn enqueue(self: &Arc<Self>, mut batch: Batch) {
+        let mut bytes = batch.into_bytes();
+        bytes.shrink_to_fit();
         if !self.link.is_distant() {
-            self.state.lock().window.grow(batch.bytes.len());
+            self.state.lock().window.grow(bytes.len());
         }
-        batch.bytes.shrink_to_fit();
-        self.add(batch);
+        self.add(Batch { bytes, record_count, created: now, forward, traces });
         self.pump();
     }
 
@@ -284,16 +239,15 @@ impl DeltaQueue {
             return successor.add(batch);
         }
         state.insert(batch);
-        self.enforce_limit(state);
+        self.enforce_limit(&mut state);
     }
 
-    fn enforce_limit(&self, mut state: MutexGuard<'_, QueueState>) {
+    fn enforce_limit(&self, state: &mut QueueState) {
         let limit = self.limit();
         if state.bytes() <= limit {
             return;
         }
         // Drop an eighth at once, so that the loss is a contiguous range of stamps, which is cheap to repair.
-        let mut released: Vec<BatchAck> = Vec::new();
         while state.bytes() > limit - limit / 8
             && let Some(mut batch) = state.pop()
         {
@@ -301,12 +255,8 @@ impl DeltaQueue {
                 trace.fail(ErrorType::QueueFull);
             }
             state.counts.dropped += batch.record_count as u64;
-            released.extend(batch.ack);
         }
         state.gap |= !faults::OVERFLOW_UNNOTICED.is_on();
-        // Callbacks send replies, so run them outside the lock.
-        drop(state);
-        drop(released);
     }
 
     /// Coalesces part of a backlog, and resumes sending after a reconnect or a rejection.
@@ -342,25 +292,6 @@ impl DeltaQueue {
         {
             MutexGuard::unlocked(&mut state, || self.send(position, batch));
         }
-
-        // Clients wait neither for an unreachable node, nor beyond their timeout for one that has filled the window.
-        let is_hopeless = |batch: &Batch| !self.link.is_routable() || batch.created + self.ack_timeout <= now;
-        let mut released: Vec<BatchAck> = Vec::new();
-        let mut hints = Vec::new();
-        while let Some(mut batch) = state.pop_urgent_if(is_hopeless) {
-            if let Some(stand_in) = batch.stand_in.take()
-                && let Some(ack) = &batch.ack
-            {
-                hints.push((stand_in, batch.bytes.clone(), batch.created, ack.clone()));
-            }
-            released.extend(batch.ack.take());
-            state.insert(batch);
-        }
-        drop(state);
-        for (stand_in, records, created, ack) in hints {
-            self.send_hint(&stand_in, records, created, ack, None);
-        }
-        drop(released);
     }
 
     fn send(self: &Arc<Self>, position: Position, mut batch: Batch) {
@@ -370,11 +301,6 @@ impl DeltaQueue {
             forward: batch.forward,
             waited: waited.as_secs() as u32,
             records: records.into(),
-        };
-        let (class, timeout) = match batch.ack {
-            // No allowance for distance: the router would give up on the owner first, and fail the announce.
-            Some(_) => (Class::Request, self.ack_timeout.saturating_sub(waited).max(MIN_ACK_TIMEOUT)),
-            None => (Class::Deltas, STUCK_TIMEOUT),
         };
         let link = self.link.clone();
         let mut spans = Vec::with_capacity(batch.traces.len());
@@ -386,7 +312,7 @@ impl DeltaQueue {
         if faults::LOSE_LARGE_BATCHES.is_on() && flight.bytes() > faults::LARGE_BATCH {
             return flight.delivered();
         }
-        link.send_traced(class, &request, &spans, timeout, Box::new(flight));
+        link.send_traced(Class::Deltas, &request, &spans, STUCK_TIMEOUT, Box::new(flight));
     }
 
     /// Moves all batches and the gap flag to the queue of the node's next incarnation.
@@ -407,11 +333,11 @@ impl DeltaQueue {
         }
     }
 
-    /// Discards the batches that no client waits for, because the node has left. Returns the number of their records.
+    /// Discards the queued batches, because the node has left. Returns the number of their records.
     pub(crate) fn clear(&self) -> u64 {
         let mut state = self.state.lock();
         let mut records = 0;
-        while let Some(batch) = state.pop_waiting_if(|_| true) {
+        while let Some(batch) = state.pop() {
             records += batch.record_count as u64;
             for trace in batch.traces {
                 trace.finish();
@@ -424,7 +350,7 @@ impl DeltaQueue {
     pub(crate) fn redirect_cross_region(&self, to: &Arc<Self>) {
         loop {
             let room = to.limit().saturating_sub(to.state.lock().bytes());
-            let batch = self.state.lock().pop_waiting_if(|batch| batch.forward && batch.bytes.len() <= room);
+            let batch = self.state.lock().pop_if(|batch| batch.forward && batch.bytes.len() <= room);
             let Some(batch) = batch else { return };
             to.add(batch);
         }
@@ -451,7 +377,7 @@ impl DeltaQueue {
         let now = self.clock.uptime();
         let state = self.state.lock();
         QueueStatus {
-            batches: state.urgent.len() + state.waiting.len() + state.in_flight.len(),
+            batches: state.waiting.len() + state.in_flight.len(),
             bytes: state.bytes(),
             lag: state.lag(now),
             ..state.counts
@@ -497,9 +423,6 @@ impl InFlightBatch {
         for trace in batch.traces {
             trace.finish();
         }
-        if let Some(ack) = batch.ack {
-            ack.confirm(ConfirmedBy::Replica);
-        }
         self.queue.pump();
     }
 
@@ -522,13 +445,10 @@ impl InFlightBatch {
 
     /// Requeues the batch for a retry.
     fn requeue(&mut self, error: ErrorType) {
-        self.ask_stand_in();
         let Some(mut batch) = self.batch.take() else { return };
         for trace in &mut batch.traces {
             trace.end_call(Some(error));
         }
-        // The client does not wait for the retry: the owner has the announce, and the replica will receive it.
-        let ack = batch.ack.take();
         if let ReplicationRequest::Deltas { records, .. } = &self.request {
             batch.bytes = records.to_vec();
         }
@@ -539,8 +459,6 @@ impl InFlightBatch {
             Some(successor) => MutexGuard::unlocked(&mut state, || successor.add(batch)),
             None => state.insert(batch),
         }
-        drop(state);
-        drop(ack);
     }
 }
 
@@ -552,10 +470,6 @@ impl Completion for InFlightBatch {
             ReplicationReply::Done => self.delivered(),
             _ => self.requeue(ErrorType::UnexpectedReply),
         }
-    }
-
-    fn overdue(&mut self) {
-        self.ask_stand_in();
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {

@@ -1,21 +1,18 @@
 //! Delta queue tests over real links.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use arc_swap::ArcSwap;
+use tidings_cluster::NodeId;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{Dispatch, Links, RemoteNode, ReplyTo, Service, testing};
-use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::{Now, SystemClock};
-use tidings_config::Ack;
-use tidings_swarm::{HlcTime, PartitionCount, Record, Role, Second, Stamp, V4};
+use tidings_swarm::{HlcTime, Record, Role, Second, Stamp, V4};
 use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::partition::record_codec::check;
 use crate::partition::replication::window::MIN_WINDOW;
-use crate::partition::replication::{RemoteHandle, Replication, Routes};
 use crate::partition::testing::info_hash;
 
 /// Long enough never to expire in a passing test.
@@ -96,7 +93,7 @@ async fn unreachable() -> (Arc<Link>, Arc<Links>) {
 }
 
 fn queue(link: &Arc<Link>, limit: usize) -> Arc<DeltaQueue> {
-    DeltaQueue::new(link.clone(), limit, TEST_TIMEOUT, Arc::new(SystemClock::start()), Traces::off())
+    DeltaQueue::new(link.clone(), limit, Arc::new(SystemClock::start()), Traces::off())
 }
 
 /// A batch of one record.
@@ -105,57 +102,6 @@ fn batch() -> RecordBatch {
     let mut batch = RecordBatch::default();
     batch.push_one::<V4>(&info_hash(1), &Record { stamp, seen: Second::new(0), key: [1; 6] }, Second::new(0));
     batch
-}
-
-/// Returns a pending acknowledgement and the log of its callback arguments.
-fn ack() -> (PendingAck, Arc<Mutex<Vec<bool>>>) {
-    let calls = Arc::new(Mutex::new(Vec::new()));
-    let noted = calls.clone();
-    (PendingAck::new(Box::new(move |confirmed| noted.lock().push(confirmed != ConfirmedBy::Nobody))), calls)
-}
-
-#[tokio::test]
-async fn ack_reports_whether_batch_was_replicated() {
-    for (reply, expected) in [(Ok(ReplicationReply::Done), true), (Err(RejectReason::Overloaded), false)] {
-        let (link, _nodes) = linked(reply).await;
-        let queue = queue(&link, 1 << 20);
-        let (ack, acknowledged) = ack();
-        queue.push(batch(), false, Uptime::ZERO, Some(ack));
-        until("the ack completes", || !acknowledged.lock().is_empty()).await;
-        assert_eq!(*acknowledged.lock(), [expected]);
-    }
-    let (down, _links) = unreachable().await;
-    let queue = queue(&down, 1 << 20);
-    let (ack, acknowledged) = ack();
-    queue.push(batch(), false, Uptime::ZERO, Some(ack));
-    assert_eq!(*acknowledged.lock(), [false], "the ack must fail immediately");
-}
-
-#[tokio::test]
-async fn acks_time_out_behind_full_window() {
-    /// Batches beyond the window, as when a busy owner flushes after every few announces.
-    const WAITING: usize = 10;
-    struct ManualClock(AtomicU64);
-    impl Clock for ManualClock {
-        fn now(&self) -> Now {
-            Now { uptime: Uptime::from_secs(self.0.load(Relaxed)), wall_millis: 0 }
-        }
-    }
-    let (link, _nodes) = linked_to(serving("eu-2", Arc::<Hung>::default()).await).await;
-    let clock = Arc::new(ManualClock(AtomicU64::new(1)));
-    // In-flight batches time out only after a minute of real time.
-    let queue = DeltaQueue::new(link.clone(), 1 << 20, Duration::from_secs(60), clock.clone(), Traces::off());
-    let (acks, calls): (Vec<_>, Vec<_>) = (0..MAX_IN_FLIGHT + WAITING).map(|_| ack()).unzip();
-    for ack in acks {
-        queue.push(batch(), false, Uptime::from_secs(1), Some(ack));
-    }
-    let released = || calls.iter().map(|calls| calls.lock().len()).sum::<usize>();
-    queue.pump();
-    assert_eq!(released(), 0);
-    clock.0.store(61, Relaxed);
-    queue.pump();
-    assert_eq!(released(), WAITING);
-    assert!(calls.iter().flat_map(|calls| calls.lock().clone()).all(|replicated| !replicated));
 }
 
 /// A node with a 150 ms round trip that counts received records.
@@ -196,10 +142,10 @@ async fn coalescing_bounds_lag_to_distant_node() {
     ];
     let (link, _nodes) = connected(nodes).await;
     let clock = Arc::new(Paused(Instant::now()));
-    let queue = DeltaQueue::new(link, 1 << 20, Duration::from_secs(60), clock.clone(), Traces::off());
+    let queue = DeltaQueue::new(link, 1 << 20, clock.clone(), Traces::off());
     for _ in 0..50 {
         for _ in 0..OWNERS {
-            queue.push(batch(), true, clock.uptime(), None);
+            queue.push(batch(), true, clock.uptime());
         }
         sleep(Duration::from_millis(100)).await;
         assert!(queue.status().lag < Duration::from_secs(1), "{:?}", queue.status());
@@ -212,12 +158,10 @@ async fn coalescing_bounds_lag_to_distant_node() {
 async fn malformed_batch_is_dropped_and_flags_gap() {
     let (link, _nodes) = linked(Err(RejectReason::Malformed)).await;
     let queue = queue(&link, 1 << 20);
-    let (ack, acknowledged) = ack();
-    queue.push(batch(), false, Uptime::ZERO, Some(ack));
+    queue.push(batch(), false, Uptime::ZERO);
     until("the batch is rejected", || queue.status().dropped > 0).await;
     assert_eq!(queue.status(), QueueStatus { dropped: 1, ..QueueStatus::default() });
     assert!(queue.is_empty(), "the batch must not be retried");
-    assert_eq!(*acknowledged.lock(), [false], "the client reply must be released");
     assert!(queue.take_gap() && !queue.take_gap(), "the gap must be reported once");
 }
 
@@ -228,7 +172,7 @@ async fn gap_moves_to_next_incarnation() {
     let before = queue(&down, 100);
     let after = queue(&up, 1 << 20);
     for _ in 0..10 {
-        before.push(batch(), true, Uptime::ZERO, None);
+        before.push(batch(), true, Uptime::ZERO);
     }
     assert!(before.status().dropped > 0);
     before.move_to(&after);
@@ -242,7 +186,7 @@ async fn late_rejection_flags_gap_on_successor() {
     let before = queue(&link, 1 << 20);
     let after = queue(&link, 1 << 20);
     // On a single-threaded runtime, the rejection cannot arrive before the test yields.
-    before.push(batch(), false, Uptime::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO);
     before.move_to(&after);
     until("the batch is rejected", || before.status().dropped > 0).await;
     assert!(after.take_gap());
@@ -253,9 +197,9 @@ async fn replaced_queue_forwards_to_successor() {
     let (down, _links) = unreachable().await;
     let before = queue(&down, 1 << 20);
     let after = queue(&down, 1 << 20);
-    before.push(batch(), false, Uptime::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO);
     before.move_to(&after);
-    before.push(batch(), false, Uptime::ZERO, None);
+    before.push(batch(), false, Uptime::ZERO);
     assert_eq!((before.status().bytes, after.status().bytes), (0, 2 * batch().bytes().len()));
 }
 
@@ -275,12 +219,12 @@ async fn held(limit: usize) -> (Arc<DeltaQueue>, Arc<Hung>, [Arc<Links>; 2]) {
     let hung = Arc::<Hung>::default();
     let nodes = [serving_in(near, "eu-1", hung.clone()).await, serving_in(far, "eu-2", hung.clone()).await];
     let (link, nodes) = connected(nodes).await;
-    (DeltaQueue::new(link, limit, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off()), hung, nodes)
+    (DeltaQueue::new(link, limit, Arc::new(Paused(Instant::now())), Traces::off()), hung, nodes)
 }
 
 async fn push_every_second(queue: &Arc<DeltaQueue>, seconds: u64) {
     for second in 0..seconds {
-        queue.push(changes(second), true, queue.clock.uptime(), None);
+        queue.push(changes(second), true, queue.clock.uptime());
         sleep(Duration::from_secs(1)).await;
     }
 }
@@ -311,7 +255,7 @@ async fn undeliverable_hints_do_not_defer_repair() {
     let (link, _links) = unreachable().await;
     let queue = queue(&link, 1 << 20);
     let now = queue.clock.uptime();
-    queue.push(batch(), false, now, None);
+    queue.push(batch(), false, now);
     let queue = DeltaQueue { clock: Arc::new(At(now + 2 * BACKLOG_LAG)), ..Arc::into_inner(queue).unwrap() };
     assert!(queue.status().lag > BACKLOG_LAG && !queue.is_backlogged());
 }
@@ -345,179 +289,4 @@ async fn overflow_drops_oldest_eighth_and_defers_repair() {
     assert_eq!((queue.status().dropped, queue.take_gap()), (9 * 200, false));
     acknowledge_all(&queue, &hung).await;
     assert!(queue.take_gap());
-}
-
-const HEDGE_DELAY: Duration = Duration::from_millis(10);
-/// Ample time for a message to arrive, and far less than the [`HEDGE_DELAY`].
-const MOMENT: Duration = Duration::from_millis(2);
-
-/// A node that replies only when the test does.
-#[derive(Default)]
-struct Scripted(Mutex<Vec<(ReplicationRequest, ReplyTo<ReplicationReply>)>>);
-
-impl Service for Scripted {
-    type Request = ReplicationRequest;
-
-    fn handle(&self, _: &NodeId, request: ReplicationRequest, reply: ReplyTo<ReplicationReply>) {
-        self.0.lock().push((request, reply));
-    }
-}
-
-impl Scripted {
-    /// Returns a link to a new node, and the node. The returned `Links` keep both ends alive.
-    async fn start(name: &str) -> (Arc<Link>, Arc<Self>, [Arc<Links>; 2]) {
-        let [near, far] = memory_net::pair();
-        let node = Arc::<Self>::default();
-        let ends = [serving_in(near, "eu-1", node.clone()).await, serving_in(far, name, node.clone()).await];
-        ends[0].set_remote_nodes(&[RemoteNode { id: name.into(), incarnation: 1, addr: ends[1].local_addr() }]);
-        let link = ends[0].link(&name.into()).unwrap();
-        until("the link is up", || testing::is_up(&link)).await;
-        link.set_hedge_delay(HEDGE_DELAY);
-        (link, node, ends)
-    }
-
-    fn requests(&self) -> Vec<ReplicationRequest> {
-        self.0.lock().iter().map(|(request, _)| request.clone()).collect()
-    }
-
-    async fn answer_all(&self, answer: Result<(), RejectReason>) {
-        for (_, reply) in self.0.lock().drain(..) {
-            match answer {
-                Ok(()) => reply.send(&ReplicationReply::Done, true),
-                Err(reason) => reply.reject(reason),
-            }
-        }
-        sleep(MOMENT).await;
-    }
-}
-
-/// One batch that clients wait for, on its way to the replica eu-2 or the stand-in eu-3.
-struct Handoff {
-    queue: Arc<DeltaQueue>,
-    replica: Arc<Scripted>,
-    stand_in: Arc<Scripted>,
-    confirmed: Arc<Mutex<Option<ConfirmedBy>>>,
-    _ends: [[Arc<Links>; 2]; 2],
-}
-
-impl Handoff {
-    async fn start(order: fn(Arc<Link>) -> StandIn) -> Self {
-        let (to_replica, replica, replica_ends) = Scripted::start("eu-2").await;
-        let (to_stand_in, stand_in, stand_in_ends) = Scripted::start("eu-3").await;
-        let queue = DeltaQueue::new(to_replica, 1 << 20, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
-        let confirmed = Arc::new(Mutex::new(None));
-        let noted = confirmed.clone();
-        let ack = PendingAck::new(Box::new(move |confirmed| *noted.lock() = Some(confirmed)));
-        queue.push_with_stand_in(batch(), Uptime::ZERO, ack, &order(to_stand_in));
-        sleep(MOMENT).await;
-        Self { queue, replica, stand_in, confirmed, _ends: [replica_ends, stand_in_ends] }
-    }
-
-    fn confirmed(&self) -> Option<ConfirmedBy> {
-        self.confirmed.lock().clone()
-    }
-}
-
-fn hint() -> ReplicationRequest {
-    ReplicationRequest::Hint { target: "eu-2".into(), records: batch().into_bytes().into() }
-}
-
-#[tokio::test(start_paused = true)]
-async fn prompt_replica_needs_no_hint() {
-    let handoff = Handoff::start(StandIn::Second).await;
-    handoff.replica.answer_all(Ok(())).await;
-    sleep(10 * HEDGE_DELAY).await;
-    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Replica));
-    assert!(handoff.stand_in.requests().is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn stand_in_confirms_an_overdue_batch() {
-    let handoff = Handoff::start(StandIn::Second).await;
-    sleep(3 * HEDGE_DELAY).await;
-    assert_eq!(handoff.stand_in.requests(), [hint()]);
-    assert_eq!(handoff.confirmed(), None);
-    handoff.stand_in.answer_all(Ok(())).await;
-    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::StandIn("eu-3".into())));
-}
-
-#[tokio::test(start_paused = true)]
-async fn batch_is_unreplicated_only_when_both_have_failed() {
-    let handoff = Handoff::start(StandIn::Second).await;
-    handoff.replica.answer_all(Err(RejectReason::Overloaded)).await;
-    assert_eq!(handoff.stand_in.requests(), [hint()]);
-    assert_eq!(handoff.confirmed(), None);
-    handoff.stand_in.answer_all(Err(RejectReason::Overloaded)).await;
-    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Nobody));
-}
-
-#[tokio::test]
-async fn stand_in_confirms_a_batch_whose_replica_has_become_unreachable() {
-    let (down, _down_end) = unreachable().await;
-    let (stand_in, _stand_in_ends) = linked(Ok(ReplicationReply::Done)).await;
-    let (ack, acknowledged) = ack();
-    queue(&down, 1 << 20).push_with_stand_in(batch(), Uptime::ZERO, ack, &StandIn::Second(stand_in));
-    until("the ack completes", || !acknowledged.lock().is_empty()).await;
-    assert_eq!(*acknowledged.lock(), [true]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn healthier_stand_in_is_asked_at_once_and_spares_the_breaker() {
-    let handoff = Handoff::start(StandIn::First).await;
-    assert_eq!(handoff.stand_in.requests(), [hint()]);
-    handoff.stand_in.answer_all(Ok(())).await;
-    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::StandIn("eu-3".into())));
-    sleep(TEST_TIMEOUT + Duration::from_secs(1)).await;
-    assert_eq!(handoff.replica.requests().len(), 1);
-    assert_eq!(handoff.queue.status().resent, 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn clients_wait_for_the_replica_if_the_hint_is_rejected() {
-    let handoff = Handoff::start(StandIn::First).await;
-    handoff.stand_in.answer_all(Err(RejectReason::Overloaded)).await;
-    assert_eq!(handoff.confirmed(), None);
-    handoff.replica.answer_all(Ok(())).await;
-    assert_eq!(handoff.confirmed(), Some(ConfirmedBy::Replica));
-}
-
-#[tokio::test(start_paused = true)]
-async fn stand_in_delivers_valid_hints_that_fit_for_relaying() {
-    let (link, replica, _ends) = Scripted::start("eu-2").await;
-    let records = batch().into_bytes();
-    let limit = 2 * records.len();
-    let queue = DeltaQueue::new(link, limit, TEST_TIMEOUT, Arc::new(Paused(Instant::now())), Traces::off());
-    assert_eq!(queue.hold_hint(records[..10].to_vec()), Err(RejectReason::Malformed));
-    assert_eq!(queue.hold_hint(records.clone()), Ok(()));
-    assert_eq!(queue.hold_hint(records.clone()), Err(RejectReason::Overloaded));
-    sleep(MOMENT).await;
-    assert_eq!(replica.requests(), [ReplicationRequest::Deltas { forward: true, waited: 0, records: records.into() }]);
-    queue.push(batch(), false, Uptime::ZERO, None);
-    assert_eq!(queue.status().dropped, 0, "the stand-in's own delta fits too");
-}
-
-#[tokio::test]
-async fn clients_wait_for_the_healthiest_replica_or_one_with_a_stand_in() {
-    const PARTITIONS: PartitionCount = PartitionCount::new(1);
-    let (prompt, _prompt_ends) = linked(Ok(ReplicationReply::Done)).await;
-    let (suspected, _suspected_ends) = linked(Ok(ReplicationReply::Done)).await;
-    let (down, _down_end) = unreachable().await;
-    suspected.set_suspected(true);
-    let holder = |id: &str| Member { held: PartitionSet::all(PARTITIONS), ..Member::example(id) };
-    let gateway = |id: &str| Member { weight: 0, held: PartitionSet::default(), ..Member::example(id) };
-    let awaited = |to_second: &Arc<Link>, third: Member, to_third: &Arc<Link>| {
-        let members = Members(vec![holder("eu-1"), holder("eu-2"), third]);
-        let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 3);
-        let table = RoutingTable::build(&"eu-1".into(), &members, &placement, PARTITIONS);
-        let remote = |link: &Arc<Link>| Some(RemoteHandle { link: link.clone(), queue: queue(link, 1 << 20) });
-        let routes = Routes::new(table, vec![None, remote(to_second), remote(to_third)]);
-        let replication = Replication::new(Arc::new(ArcSwap::from_pointee(routes)), PARTITIONS, Ack::Replica);
-        replication.replica_to_wait_for(0).map(|node| members.0[node.index()].id.to_string())
-    };
-    assert_eq!(awaited(&prompt, holder("eu-3"), &prompt).as_deref(), Some("eu-2"));
-    assert_eq!(awaited(&suspected, holder("eu-3"), &prompt).as_deref(), Some("eu-3"));
-    assert_eq!(awaited(&suspected, gateway("eu-3"), &down).as_deref(), Some("eu-2"));
-    assert_eq!(awaited(&down, gateway("eu-3"), &prompt).as_deref(), Some("eu-2"));
-    assert_eq!(awaited(&down, gateway("eu-3"), &down), None);
-    assert_eq!(awaited(&down, gateway("us-1"), &prompt), None);
 }
