@@ -101,7 +101,6 @@ fn table(nodes: usize, partitions: u16) -> (Duration, usize) {
             .filter(|at| placement.list(&member.region, Partition(*at)).any(|id| *id == member.id))
             .map(Partition)
             .collect(),
-        suspicions: Default::default(),
         alive: true,
     };
     let mut members = Members(ring.as_slice().iter().map(member).collect());

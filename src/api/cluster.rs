@@ -116,7 +116,7 @@ pub struct MemberStatus {
     pub replicate: Replicate,
     /// Start time of the member, in milliseconds since the Unix epoch; 0 once gossip has forgotten it.
     pub incarnation: u64,
-    /// Whether the member has given up some or all of its ownership, because it is persistently slower than its peers.
+    /// Always false. Clients of 0.3.0 require this field. A demoted node raises the condition `demoted`.
     pub demoted: bool,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,

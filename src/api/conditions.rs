@@ -67,11 +67,6 @@ impl Severity {
 }
 
 impl Condition {
-    /// Returns whether this is the condition `demoted` about `node`.
-    pub fn is_demotion_of(&self, node: &str) -> bool {
-        self.name == "demoted" && self.subject == node
-    }
-
     /// Keeps one condition for each name and subject, preferring the most severe and then the subject's own report.
     /// The result is [in causal order](Self::in_causal_order).
     pub fn deduplicate(conditions: Vec<Self>) -> Vec<Self> {

@@ -24,7 +24,7 @@ region's nodes. Otherwise this is a real cluster: each node is a separate proces
 Examples:
   tidings demo                                     six nodes in three regions, until q or Ctrl-C
   tidings demo kill eu-2                           from a second terminal
-  tidings demo pause eu-2 --slow                   the console shows its ownership moving away
+  tidings demo pause eu-2 --slow                   traces show requests going to its replicas
   tidings demo cut us && tidings demo heal
   tidings demo status --json
   tidings demo --nodes 4 --regions 2 --rate 200

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use tidings_api::{
-    ClockStatus, ClusterStatus, ManagerStatus, MemberState, MemberStatus, NodeRow, NodesReport, Transfer,
-};
+use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, NodeRow, NodesReport, Transfer};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
@@ -142,7 +140,7 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
         [
             member.id.clone(),
             member.region.clone(),
-            state(member).to_owned(),
+            member.state.as_str().to_owned(),
             member.owned.to_string(),
             member.held.to_string(),
             member.lag_seconds.map_or("-".to_owned(), |lag| format!("{lag:.1} s")),
@@ -152,10 +150,6 @@ fn members_table(members: &[MemberStatus], clocks: &[ClockStatus]) -> String {
         ]
     });
     columns(&head, &rows.collect::<Vec<_>>())
-}
-
-fn state(member: &MemberStatus) -> &'static str {
-    if member.demoted && member.state == MemberState::Up { "demoted" } else { member.state.as_str() }
 }
 
 #[cfg(test)]

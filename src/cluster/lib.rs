@@ -15,13 +15,11 @@ mod version_vector;
 pub use gossip::SealedTransport;
 pub use key_dir::{KeyDir, KeyDirError};
 pub use membership::{
-    Conflict, Difference, Disagreement, Level, MAX_SUSPICIONS, Member, Members, Membership, MembershipConfig,
-    NodeDescriptor, NodeId, PartitionSet, PartitionSetError, Region, Suspicion, Suspicions,
+    Conflict, Difference, Disagreement, Member, Members, Membership, MembershipConfig, NodeDescriptor, NodeId,
+    PartitionSet, PartitionSetError, Region,
 };
 pub use node_verifier::NodeVerifier;
-pub use placement::{
-    Demotion, NodeIndex, Placement, RoutingTable, StableMember, StableMembers, StableMembership, TableNode,
-};
+pub use placement::{NodeIndex, Placement, RoutingTable, StableMember, StableMembers, StableMembership, TableNode};
 pub use version_vector::VersionVector;
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.

@@ -590,7 +590,7 @@ pub struct Cluster {
     /// scrape counts (`"counts"`) or nothing (`"none"`). Must be identical within a region.
     pub replicate: Replicate,
     /// How much later than usual another node's reply may be before the next holder is asked too. A node that is
-    /// persistently this late is demoted. What is usual follows the measured round trips and reply times, so slow hosts
+    /// persistently this late is avoided. What is usual follows the measured round trips and reply times, so slow hosts
     /// and distant regions need no higher value.
     #[serde(with = "humantime_serde")]
     pub hedge_delay: Duration,

@@ -230,11 +230,6 @@ pub const PARTITIONS: Metric = gauge(
     &["role"],
     "Partitions that this node serves (owned), has in sync (held) and should hold (assigned).",
 );
-pub const DEMOTED: Metric = gauge(
-    "tidings_cluster_demoted",
-    &["node"],
-    "1 if a member has given up some or all of its ownership because it is persistently slow.",
-);
 pub const UNDER_REPLICATED: Metric =
     gauge("tidings_cluster_under_replicated_partitions", &[], "Partitions with too few replicas in this region.");
 pub const HANDOFFS_IN_PROGRESS: Metric =

@@ -13,7 +13,6 @@
 //! | B has joined, and A still works | B, and A for the [`OVERLAP`] | No, because A is settled |
 //! | A has failed | B | Until B is settled |
 //! | A was unreachable, and is chosen again within the overlap | A, and B for a new overlap | No, because A has kept the other nodes' peers |
-//! | A is demoted for being slow | B, and A while it is reachable | No, because waiting would defeat the demotion |
 //!
 //! This module only keeps that state. The registry chooses the owners, takes the leases and sends the announces.
 
@@ -123,16 +122,6 @@ impl<O: PartialEq, L> OwnerHandoff<O, L> {
         }
     }
 
-    /// Treats the current owner as settled if the former one was demoted for being slow. Otherwise announces would wait
-    /// whenever the circuit breaker of the slow node opens.
-    pub(super) fn settle_after_demotion(&mut self, is_demoted: impl Fn(&O) -> bool, now: Uptime) {
-        if self.current.settled_at.is_some_and(|settled_at| settled_at > now)
-            && self.former.as_ref().is_some_and(|former| is_demoted(&former.registration.owner))
-        {
-            self.current.settled_at = Some(now);
-        }
-    }
-
     /// Makes `owner` the current owner, and decides which of the earlier ones stays in use beside it.
     fn change_owner(&mut self, owner: O, is_usable: impl Fn(&O) -> bool, now: Uptime) {
         let mut next = Registration { owner, lease: None, settled_at: Some(now + SETTLE_TIME) };
@@ -172,12 +161,11 @@ mod tests {
     struct Node {
         owners: OwnerHandoff<char, ()>,
         now: Uptime,
-        demoted: Option<char>,
     }
 
     impl Node {
         fn new() -> Self {
-            Self { owners: OwnerHandoff::new('-'), now: Uptime::ZERO, demoted: None }
+            Self { owners: OwnerHandoff::new('-'), now: Uptime::ZERO }
         }
 
         fn settled_with(owner: char) -> Self {
@@ -191,7 +179,6 @@ mod tests {
             for _ in 0..steps {
                 self.now += STEP;
                 self.owners.update(owner, |owner| !unreachable.contains(*owner), self.now);
-                self.owners.settle_after_demotion(|owner| self.demoted == Some(*owner), self.now);
             }
             let owners = self.owners.registrations().map(|registration| registration.owner).collect();
             (owners, self.owners.time_to_settle(self.now).as_millis())
@@ -226,19 +213,6 @@ mod tests {
         let mut node = Node::settled_with('A');
         node.choose('B', "", 1);
         assert_eq!(node.choose('B', "A", 1), ("B".into(), 2000));
-    }
-
-    #[test]
-    fn breaker_of_a_demoted_owner_causes_no_wait() {
-        let mut node = Node::settled_with('A');
-        assert_eq!(node.choose('B', "A", 1), ("B".into(), 2500));
-        node.choose('A', "", 1);
-        node.demoted = Some('A');
-        for _ in 0..3 {
-            assert_eq!(node.choose('B', "A", 1), ("B".into(), 0));
-            assert_eq!(node.choose('B', "", 1), ("BA".into(), 0));
-        }
-        assert_eq!(node.choose('C', "AB", 1), ("C".into(), 2500), "the failure of its successor does");
     }
 
     #[test]

@@ -33,6 +33,12 @@ pub(super) enum Owner {
 }
 
 impl Owner {
+    /// Returns the hedge delay of a remote owner that is persistently late.
+    pub(super) fn hedge_delay_if_suspected(&self) -> Option<Duration> {
+        let Self::Remote(link, _) = self else { return None };
+        link.is_suspected().then(|| link.hedge_delay())
+    }
+
     /// Returns the node; `None` for this one.
     pub(super) fn node(&self) -> Option<&RemoteNode> {
         match self {
@@ -78,16 +84,12 @@ impl OwnerClient {
     /// Returns the first reachable holder of the partition, with the regions in an order that all nodes agree on. This
     /// node stands in if there is none.
     ///
-    /// Demoted nodes and slow regions come last. What only this node suspects does not count, as it would split swarms.
+    /// A node that is merely slow stays the owner, because nodes that disagreed about it would split swarms.
     pub(super) fn choose(&self, partition: Partition) -> Owner {
         let Some(routes) = self.router.routes() else { return Owner::Here };
         let table = &routes.table;
         let hasher = self.router.owners().hasher();
-        let rank = |node: &NodeIndex| {
-            let region = &table.node(*node).region;
-            let is_slow = table.is_demoted(*node, partition) || table.is_slow_region(region);
-            (is_slow, region_rank(region.as_str(), partition, &hasher))
-        };
+        let rank = |node: &NodeIndex| region_rank(table.node(*node).region.as_str(), partition, &hasher);
         let usable = |node: &NodeIndex| *node == table.me() || self.can_call(&routes, *node);
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
             return Owner::Here;
@@ -104,21 +106,6 @@ impl OwnerClient {
         // The routes have another link if the node has changed its address.
         link.is_routable()
             && routes.table.index_of(&node.id).filter(is_same).is_some_and(|at| self.can_call(&routes, at))
-    }
-
-    /// Whether an owner is demoted for the partition, or its region is slow.
-    pub(super) fn is_demoted(&self, owner: &Owner, partition: Partition) -> bool {
-        let Some(routes) = self.router.routes() else { return false };
-        let table = &routes.table;
-        let id = owner.node().map_or(&self.me, |node| &node.id);
-        let Some(node) = table.index_of(id) else { return false };
-        table.is_demoted(node, partition) || table.is_slow_region(&table.node(node).region)
-    }
-
-    /// Returns the hedge delay of a remote owner that is demoted or suspected.
-    pub(super) fn hedge_delay_if_slow(&self, owner: &Owner, partition: Partition) -> Option<Duration> {
-        let Owner::Remote(link, _) = owner else { return None };
-        (link.is_suspected() || self.is_demoted(owner, partition)).then(|| link.hedge_delay())
     }
 
     fn can_call(&self, routes: &Routes, node: NodeIndex) -> bool {

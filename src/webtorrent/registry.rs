@@ -341,8 +341,6 @@ impl Registry {
         let now = self.outcomes.now();
         let owner = self.owners.choose(local.partition);
         local.owners.update(owner, |owner| self.owners.is_usable(owner), now);
-        let partition = local.partition;
-        local.owners.settle_after_demotion(|owner| self.owners.is_demoted(owner, partition), now);
 
         for registration in local.owners.registrations_mut() {
             // The wait keeps the failures of an overloaded owner from multiplying its load.
@@ -405,7 +403,7 @@ impl Registry {
             others.map(|registration| send(&local, registration, trace)).collect()
         };
         for mut sent in to_others {
-            let hedge_delay = self.owners.hedge_delay_if_slow(&sent.owner, partition);
+            let hedge_delay = sent.owner.hedge_delay_if_suspected();
             if let Some(hedge_delay) = hedge_delay {
                 sent.patience = sent.patience.min(hedge_delay);
             }

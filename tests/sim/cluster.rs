@@ -23,7 +23,7 @@
 //! packets. The `Sick` profile may add a second sick node, the crash of a healthy one, clock skew or a relapse, and
 //! runs until ownership has returned. `SickStorm` adds all other faults. Clients complete, stop and restart without a
 //! pause, so that duplicates arrive after later announces. Sickness excuses replication lag, but no loss, resurrection
-//! or double count. The trace shows hedges, suspicions and demotions.
+//! or double count. The trace shows hedges and suspicions.
 //!
 //! **Restarts.** `restarts_lose_nothing_silently` has seeds of its own, with one to five nodes in any regions, with and
 //! without disks and seeds. They stop, start, join and leave in any order, or are restarted one by one as fast as their
@@ -221,10 +221,10 @@ fn same_seed_produces_same_trace() {
     }
 }
 
-/// Few seeds have a sickness so clear that it must cause a demotion.
+/// Few seeds have a sickness so clear that it must cause a suspicion.
 #[test]
 #[ignore = "slow"]
-fn distant_node_is_demoted_and_restored() {
+fn distant_node_is_suspected_for_a_while() {
     let symptom = Symptom::Slow(Duration::from_millis(200));
     let sickness = Sickness { scope: Scope::Node(0), flow: Flow::Both, symptom };
     let time = Duration::from_secs(20);
@@ -235,7 +235,7 @@ fn distant_node_is_demoted_and_restored() {
         ..Plan::of(2, Profile::Sick)
     });
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
-    assert!(report.checks.contains_key(stable_ownership::DUE_DEMOTIONS), "{:?}", report.checks);
+    assert!(report.checks.contains_key(stable_ownership::DUE_SUSPICIONS), "{:?}", report.checks);
 }
 
 /// Unlike in generated plans, the isolation lasts until the node has removed the others from its placement and assumed

@@ -190,18 +190,14 @@ fn check_status_and_trace_during_cut(demo: &Demo) {
 
 #[test]
 #[ignore = "slow"]
-fn console_shows_ownership_leaving_a_slow_node() {
+fn console_names_a_slow_node() {
     let demo = Demo::start(TempDir::new().unwrap(), &["--nodes", "3", "--regions", "1", "--rate", "60"]);
     assert_eq!(demo.act(&["pause", "eu-3", "--slow"])["action"], "eu-3 was slowed down.");
     let status = demo.control(&["status"]);
     assert_eq!(status["slow"], serde_json::json!(["eu-3"]));
 
     let admin = status["admin_urls"][0].as_str().unwrap().trim_start_matches("http://").parse().unwrap();
-    wait_until("the overview shows the state", || http::get(admin, "/console/").text().contains(">demoted</td>"));
-    wait_until("eu-3 owns no partition", || {
-        let page = http::get(admin, "/console/partitions").text();
-        page.contains("(demoted)") && page.contains("eu-3 0 owned, ") && !page.contains("eu-3 0 owned, 0 held")
-    });
+    wait_until("the overview names it", || http::get(admin, "/console/").text().contains("eu-3 has been starved"));
 
     demo.act(&["resume", "eu-3"]);
     assert_eq!(demo.control(&["status"])["slow"], serde_json::json!([]));

@@ -25,7 +25,7 @@ pub(super) fn content(context: &Context, report: &NodesReport, history: &History
         div.scroll #nodes tabindex="0" role="region" aria-label="Nodes" {
             table.cards.nowrap {
                 (table_head(&[&["Node", "Region", "State"][..], &COLUMNS].concat()))
-                tbody { @for node in &report.nodes { (row(node, problem(report, node))) } }
+                tbody { @for node in &report.nodes { (row(node, problem(node))) } }
             }
         }
         (objectives(report, &context.settings.slo))
@@ -156,12 +156,7 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
 }
 
 /// Returns the state of a node, unless it is up and nothing is wrong.
-pub(super) fn problem(report: &NodesReport, node: &NodeRow) -> Option<&'static str> {
-    let is_demoted = report.conditions.iter().any(|it| it.is_demotion_of(&node.id));
-    // A demoted node is often too slow to report, which is the lesser news.
-    if is_demoted && node.state == MemberState::Up {
-        return Some("demoted");
-    }
+pub(super) fn problem(node: &NodeRow) -> Option<&'static str> {
     (!is_healthy(node)).then(|| state(node))
 }
 

@@ -40,7 +40,7 @@ pub(super) fn content(report: &PartitionsReport, states: &NodesReport) -> Markup
             div.grids {
                 @for node in &nodes {
                     @let row = states.nodes.iter().find(|row| row.id == node.id);
-                    (grid(report, node, row.and_then(|row| problem(states, row))))
+                    (grid(report, node, row.and_then(problem)))
                 }
             }
         }
@@ -55,7 +55,7 @@ fn balance(nodes: &[&NodePartitions]) -> Option<(usize, usize)> {
     (nodes.len() > 1).then_some(()).and(owned().min().zip(owned().max()))
 }
 
-/// `failure` is the state of a node that is demoted or not up.
+/// `failure` is the state of a node that is not up.
 fn grid(report: &PartitionsReport, node: &NodePartitions, failure: Option<&str>) -> Markup {
     let moving = report.handoffs.iter().filter(|handoff| handoff.to == node.id).map(|handoff| handoff.partition);
     let moving: BTreeSet<u16> = moving.collect();

@@ -25,8 +25,6 @@ pub(super) struct Facts {
     region: String,
     /// This node is starved, so any silence or delay may be its own.
     is_starved: bool,
-    /// This node is demoted, which explains why others seem slow to it.
-    is_demoted: bool,
     others: Vec<Other>,
     faults: Vec<NetworkFault>,
     /// Of the nodes that are not starved, members or not.
@@ -52,7 +50,8 @@ struct Other {
     is_rejected: bool,
     exit: Exit,
     is_starved: bool,
-    standing: Standing,
+    /// This node finds it persistently late.
+    is_suspected: bool,
     /// The median; `None` unless connected.
     round_trip: Option<Duration>,
     failure: Option<ConnectFailure>,
@@ -100,15 +99,6 @@ impl Other {
     }
 }
 
-/// Who finds a node persistently late.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    Good,
-    /// This node does, but too few others.
-    Suspected,
-    Demoted,
-}
-
 impl Facts {
     pub(super) fn gather(context: &Context, view: &ClusterView, is_starved: bool) -> Self {
         let now = context.clock.uptime();
@@ -117,15 +107,8 @@ impl Facts {
             let id = NodeId::from(member.id.as_str());
             let link = view.links.link(&id);
             let connected = link.as_ref().filter(|link| link.is_connected(Class::Request));
-            let standing = if member.demoted {
-                Standing::Demoted
-            } else if connected.is_some_and(|link| link.is_suspected()) {
-                Standing::Suspected
-            } else {
-                Standing::Good
-            };
             Other {
-                standing,
+                is_suspected: connected.is_some_and(|link| link.is_suspected()),
                 is_starved: view.clocks.is_starved(&id, now),
                 round_trip: connected.map(|link| link.median_round_trip()),
                 // Those that gossip has forgotten are on the roster, which has no gateways.
@@ -146,7 +129,6 @@ impl Facts {
         Self {
             region: context.settings.node.region.clone(),
             is_starved,
-            is_demoted: view.status.now.load().members.iter().any(|it| it.id == context.settings.node.id && it.demoted),
             others: members.map(other).collect(),
             faults: view.connectivity.load().faults.clone(),
             clocks,
@@ -164,9 +146,7 @@ impl Facts {
         if self.is_starved {
             return;
         }
-        if !self.is_demoted {
-            self.check_slow_links(raised);
-        }
+        self.check_slow_links(raised);
         self.check_clocks(raised);
         self.check_regions(raised);
         let is_slow = |node: &str| self.others.iter().any(|other| other.id == node && self.is_slow(other));
@@ -277,23 +257,21 @@ impl Facts {
     fn is_slow(&self, other: &Other) -> bool {
         let limit = if other.region == self.region { self.slow_in_region } else { SLOW_BETWEEN_REGIONS };
         // The limit catches a whole region that is slow, in which no node is an outlier.
-        let is_slow = |round_trip| other.standing != Standing::Good || round_trip >= limit;
+        let is_slow = |round_trip| other.is_suspected || round_trip >= limit;
         !other.is_starved && other.round_trip.is_some_and(is_slow)
     }
 
     fn check_slow_links(&self, raised: &mut Raised<'_>) {
         let me = raised.me;
-        let undemoted = || self.others.iter().filter(|other| other.standing != Standing::Demoted);
-        let neighbours = || undemoted().filter(|it| it.round_trip.is_some() && it.region == self.region);
+        let neighbours = || self.others.iter().filter(|it| it.round_trip.is_some() && it.region == self.region);
         let slow_neighbours = neighbours().filter(|it| self.is_slow(it)).count();
-        for other in undemoted().filter(|other| self.is_slow(other)) {
+        for other in self.others.iter().filter(|other| self.is_slow(other)) {
             let id = &other.id;
             let millis = other.round_trip.unwrap_or_default().as_millis();
-            let cause = match other.standing {
-                Standing::Suspected => {
-                    format!("replies from {id} to {me} are often late; the round trip takes {millis} ms")
-                }
-                _ => format!("the round trip between {me} and {id} takes {millis} ms"),
+            let cause = if other.is_suspected {
+                format!("replies from {id} to {me} are often late; the round trip takes {millis} ms")
+            } else {
+                format!("the round trip between {me} and {id} takes {millis} ms")
             };
             let subject = if other.region == self.region {
                 outlier(me, id, slow_neighbours, neighbours().count())
@@ -376,7 +354,7 @@ mod tests {
             is_rejected: false,
             exit: Exit::Unknown,
             is_starved: false,
-            standing: Standing::Good,
+            is_suspected: false,
             round_trip: Some(Duration::from_millis(1)),
             failure: None,
         };
@@ -488,21 +466,10 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_is_a_slow_link_unless_a_demotion_explains_it() {
-        assert_eq!(raised(|facts| facts.others[0].standing = Standing::Suspected), ["slow_link eu-2"]);
-        let other = raised(|facts| {
-            slow(&mut facts.others[0]);
-            facts.others[0].standing = Standing::Demoted;
-        });
-        assert_eq!(other, [""; 0]);
-        let own = raised(|facts| {
-            facts.is_demoted = true;
-            slow(&mut facts.others[0]);
-            facts.others[1].standing = Standing::Suspected;
-        });
-        assert_eq!(own, [""; 0]);
+    fn suspicion_is_a_slow_link_while_connected() {
+        assert_eq!(raised(|facts| facts.others[0].is_suspected = true), ["slow_link eu-2"]);
         let disconnected = raised(|facts| {
-            facts.others[0].standing = Standing::Demoted;
+            facts.others[0].is_suspected = true;
             facts.others[0].state = MemberState::Unreachable;
             facts.others[0].round_trip = None;
         });

@@ -30,7 +30,6 @@ fn manager(out: &mut Exposition, context: &Context, cluster: &ClusterView) {
     let owned = now.members.iter().find(|member| member.id == context.settings.node.id).map_or(0, |me| me.owned);
     let roles = [("owned", owned), ("held", now.held), ("assigned", now.assigned)];
     out.by_label(&metric::PARTITIONS, roles.map(|(role, count)| ([role], count as f64)));
-    out.by_label(&metric::DEMOTED, now.members.iter().map(|member| ([member.id.clone()], f64::from(member.demoted))));
     out.single(&metric::UNDER_REPLICATED, now.under_replicated as f64);
     out.single(&metric::HANDOFFS_IN_PROGRESS, now.transfers.len() as f64);
     out.single(&metric::FAILOVERS, counts.failovers.load(Relaxed) as f64);

@@ -6,7 +6,7 @@ use tidings_common::identity::{Label, Mode};
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
-use crate::membership::member::{Level, MAX_SUSPICIONS, Member, NodeId, PartitionSet, Region, Suspicion, Suspicions};
+use crate::membership::member::{Member, NodeId, PartitionSet, Region};
 
 /// A node's identity and settings, constant for the lifetime of its process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,6 @@ pub struct Advertised {
     /// The process is stopping.
     pub stopping: bool,
     pub held: PartitionSet,
-    pub suspicions: Suspicions,
 }
 
 /// Failure to decode a node's gossip state.
@@ -62,6 +61,7 @@ const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
 /// Present only once the node is stopping. Version 0.1.0 ignores it.
 const STOPPING: &str = "stopping";
+/// Always empty. Nodes of 0.3.0 ignore a node that lacks this key.
 const SUSPICIONS: &str = "suspicions";
 /// Maximum length of a node id or region name, as enforced by the configuration.
 const MAX_NAME: usize = 64;
@@ -69,7 +69,7 @@ const MAX_NAME: usize = 64;
 impl Advertised {
     /// Returns the state of a node that has just started.
     pub fn new(me: NodeDescriptor) -> Self {
-        Self { me, leaving: false, stopping: false, held: PartitionSet::default(), suspicions: Suspicions::new() }
+        Self { me, leaving: false, stopping: false, held: PartitionSet::default() }
     }
 
     /// Encodes the state as gossip keys and values.
@@ -89,7 +89,7 @@ impl Advertised {
             ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
-            (SUSPICIONS, suspicions_text(&self.suspicions)),
+            (SUSPICIONS, String::new()),
         ]
         .into_iter()
         .chain(self.stopping.then(|| (STOPPING, "1".into())))
@@ -130,8 +130,7 @@ impl Advertised {
             _ => return Err(AdvertisedError::Malformed(LEAVING)),
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
-        let suspicions = read_suspicions(get(SUSPICIONS)?).ok_or(AdvertisedError::Malformed(SUSPICIONS))?;
-        Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held, suspicions })
+        Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held })
     }
 
     /// Converts the state into a member list entry.
@@ -146,7 +145,6 @@ impl Advertised {
             leaving: self.leaving,
             stopping: self.stopping,
             held: self.held.clone(),
-            suspicions: self.suspicions.clone(),
             alive,
         }
     }
@@ -206,28 +204,6 @@ fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
     Some((0..partitions).filter(held).map(Partition).collect())
 }
 
-/// Encodes each suspicion as node, level and percentage, such as `eu-2:4:80,us-1:1:55`.
-fn suspicions_text(suspicions: &Suspicions) -> String {
-    let entry = |(node, suspicion): (&NodeId, &Suspicion)| {
-        format!("{node}:{}:{}", suspicion.level.quarters(), suspicion.percent)
-    };
-    suspicions.iter().take(MAX_SUSPICIONS).map(entry).collect::<Vec<_>>().join(",")
-}
-
-fn read_suspicions(text: &str) -> Option<Suspicions> {
-    let mut suspicions = Suspicions::new();
-    for entry in text.split_terminator(',') {
-        let (node, rest) = entry.split_once(':')?;
-        let (level, percent) = rest.split_once(':')?;
-        let suspicion = Suspicion { level: Level::new(level.parse().ok()?)?, percent: percent.parse().ok()? };
-        let is_valid = is_name(node) && suspicion.percent <= 100 && suspicions.len() < MAX_SUSPICIONS;
-        if !is_valid || suspicions.insert(node.into(), suspicion).is_some() {
-            return None;
-        }
-    }
-    Some(suspicions)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -266,13 +242,9 @@ mod tests {
         fn state_round_trips(
             partitions in prop::sample::select(vec![1u16, 4, 256, 32_768]),
             held in prop::collection::vec(any::<u16>(), 0..2_000),
-            suspicions in prop::collection::vec(("[a-z0-9._-]{1,64}", 1u8..=4, 0u8..=100), 0..=MAX_SUSPICIONS),
         ) {
             let held = held.into_iter().map(|at| at % partitions).map(Partition).collect();
-            let mut state = advertised(partitions, held);
-            for (node, level, percent) in suspicions {
-                state.suspicions.insert(node.as_str().into(), Suspicion { level: Level::new(level).unwrap(), percent });
-            }
+            let state = advertised(partitions, held);
             prop_assert_eq!(read(&state.to_keys().into_iter().collect()), Ok(state));
         }
 
@@ -283,21 +255,6 @@ mod tests {
             let _ = read(&keys);
         }
 
-        #[test]
-        fn accepted_suspicions_round_trip(text in "([ab]{0,2}:[0-5]:[0-9]{0,3},?){0,4}|[a0-9:,+-]{0,20}|.{0,20}") {
-            if let Some(suspicions) = read_suspicions(&text) {
-                prop_assert_eq!(read_suspicions(&suspicions_text(&suspicions)), Some(suspicions));
-            }
-        }
-    }
-
-    #[test]
-    fn rejects_invalid_suspicions() {
-        let too_many: Vec<String> = (0..=MAX_SUSPICIONS).map(|node| format!("{node}:4:80")).collect();
-        for text in ["a", "a:4", ":4:80", "a b:4:80", "a:0:80", "a:5:80", "a:4:101", "a:4:8,a:4:8", &too_many.join(",")]
-        {
-            assert_eq!(read_suspicions(text), None, "{text}");
-        }
     }
 
     #[test]
@@ -311,7 +268,7 @@ mod tests {
     #[test]
     fn distinguishes_missing_and_malformed_keys() {
         let state: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
-        for key in state.keys() {
+        for key in state.keys().filter(|key| *key != SUSPICIONS) {
             let mut keys = state.clone();
             keys.remove(key);
             assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");

@@ -11,7 +11,5 @@ pub mod view;
 
 pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
-pub use member::{
-    Level, MAX_SUSPICIONS, Member, Members, NodeId, PartitionSet, PartitionSetError, Region, Suspicion, Suspicions,
-};
+pub use member::{Member, Members, NodeId, PartitionSet, PartitionSetError, Region};
 pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, Seed};

@@ -157,7 +157,8 @@ impl DemotionCheck {
     /// Repeats the last result if there is no response, because a demoted tracker is often too slow for one.
     async fn check(&mut self, now: Uptime) -> Result<(), CheckError> {
         if let Ok(status) = self.client.cluster().await {
-            let demotion = status.conditions.iter().find(|it| it.is_demotion_of(&status.node) && it.unready);
+            let demotion =
+                status.conditions.iter().find(|it| it.name == "demoted" && it.subject == status.node && it.unready);
             self.cause = demotion.map(|condition| condition.cause.clone());
             self.expires = now + DEMOTION_TTL;
         }

@@ -156,7 +156,6 @@ fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
         leaving: false,
         stopping: false,
         held: PartitionSet::default(),
-        suspicions: Default::default(),
         alive: true,
     };
     let partitions = PartitionCount::new(me.partitions);

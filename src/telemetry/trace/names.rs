@@ -135,7 +135,7 @@ pub mod key {
     pub const OWNER: &str = "tidings.owner";
     /// ID of the node that placement makes the owner, if another has taken over from it.
     pub const FAILOVER_FROM: &str = "tidings.failover.from";
-    /// Why it has: that node is `down`, `demoted`, or `not_serving` the partition, as when it starts or stops.
+    /// Why it has: that node is `down`, or `not_serving` the partition, as when it starts or stops.
     pub const FAILOVER_REASON: &str = "tidings.failover.reason";
     /// Why the reply did not come from the owner. [`Bypass`](crate::trace::Bypass) has the values.
     pub const BYPASS: &str = "tidings.bypass";

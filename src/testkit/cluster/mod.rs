@@ -27,7 +27,7 @@ use crate::wait::{wait_for, wait_for_ok, wait_until};
 /// The nodes that have a file in `cluster-configs/`.
 pub const SIX_NODES: [&str; 6] = ["eu-1", "eu-2", "us-1", "us-2", "ap-1", "ap-2"];
 
-/// A setting for tests that need the owner itself to answer. By default, a busy machine causes hedges and demotions,
+/// A setting for tests that need the owner itself to answer. By default, a busy machine causes hedges and suspicions,
 /// and a replica's reply may lack the latest announces.
 pub const NO_HEDGING: &str = "cluster.hedge_delay=10s";
 

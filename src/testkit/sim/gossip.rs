@@ -15,7 +15,7 @@ use tidings_cluster::gossip::clocks::{Clocks, SealHeader};
 use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
 use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
-use tidings_cluster::{Members, NodeDescriptor, PartitionSet, Suspicions};
+use tidings_cluster::{Members, NodeDescriptor, PartitionSet};
 use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::faults;
 use tidings_swarm::MAX_SKEW;
@@ -59,11 +59,6 @@ pub struct ScriptedGossip {
 impl Gossip for ScriptedGossip {
     fn set_held(&self, held: PartitionSet) {
         self.own.lock().held = held;
-        self.changed.notify_one();
-    }
-
-    fn set_suspicions(&self, suspicions: Suspicions) {
-        self.own.lock().suspicions = suspicions;
         self.changed.notify_one();
     }
 

@@ -355,7 +355,7 @@ impl Frontend {
         world.tickets.send(&socket, from, Payload::ClientResponse(response)).await;
     }
 
-    /// Whether a node of this region passes over a reachable holder of a swarm, for its requests or as their replica.
+    /// Whether a node of this region passes over a reachable holder of a swarm.
     fn is_bypassed(&self, info_hash: &InfoHash) -> bool {
         let owners = self.router.owners();
         let partition = owners.partition(owners.hash(info_hash));
@@ -365,7 +365,7 @@ impl Frontend {
             let routes = running.routes.load();
             routes.table.in_region(partition).iter().any(|&holder| {
                 let health = routes.remote(holder).map(|remote| remote.link.health());
-                routes.table.avoids(holder, partition) || matches!(health, Some(Health::Behind | Health::Suspected))
+                matches!(health, Some(Health::Behind | Health::Suspected))
             })
         })
     }

@@ -14,9 +14,9 @@ use super::World;
 use super::wan::{self, Timing};
 
 /// Time for several nodes to suspect another, and for gossip to spread that.
-const DEMOTION_PERIOD: Duration = Duration::from_secs(14);
-/// Six long stalls raise a suspicion. The first may be cut short, and gossip may wait for one more.
-const STALLS_TO_DEMOTION: u32 = 8;
+const DETECTION_PERIOD: Duration = Duration::from_secs(14);
+/// Six long stalls raise a suspicion. The first may be cut short, and so may the last.
+const STALLS_TO_SUSPICION: u32 = 8;
 
 /// What is sick, and how.
 #[derive(Clone, Copy, Debug)]
@@ -117,12 +117,12 @@ impl Symptom {
         }
     }
 
-    /// Returns the time within which a node with a severe form of this symptom must be demoted.
-    pub fn demotion_period(&self) -> Duration {
+    /// Returns the time within which a node with a severe form of this symptom must be suspected.
+    pub fn detection_period(&self) -> Duration {
         match *self {
             // A single pause raises no suspicion, so stalls that are seconds apart take longer.
-            Self::Stalling { period, .. } => DEMOTION_PERIOD.max(period * STALLS_TO_DEMOTION),
-            Self::Slow(_) | Self::Lossy(_) => DEMOTION_PERIOD,
+            Self::Stalling { period, .. } => DETECTION_PERIOD.max(period * STALLS_TO_SUSPICION),
+            Self::Slow(_) | Self::Lossy(_) => DETECTION_PERIOD,
         }
     }
 

@@ -139,7 +139,7 @@ impl Demo {
                     bail!("{node} is already slow; use `tidings demo resume {node}`");
                 }
                 self.nodes.borrow_mut().slow_down(node);
-                // It stays a member and keeps its copies, and not every cluster has enough nodes to demote it.
+                // It stays a member and keeps its partitions, so there is nothing to converge.
                 Ok((format!("{node} was slowed down."), None))
             }
             Request::Resume { node } => {

@@ -249,7 +249,6 @@ mod tests {
             announces_per_second: Some(49.6),
             peers: Some(6000),
             held: Some(256),
-            ..NodeView::default()
         };
         let nodes = vec![node("eu-1", "up", [5, 5]), node("eu-2", "down", [4, 5])];
         Status {

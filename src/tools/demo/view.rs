@@ -25,8 +25,6 @@ pub struct NodeView {
     pub state: String,
     /// Number of observers that report `state`, and the total number of observers.
     pub seen_by: [usize; 2],
-    /// Whether the node has given up ownership because it is persistently slow.
-    pub demoted: bool,
     pub announces_per_second: Option<f64>,
     pub peers: Option<u64>,
     pub held: Option<u64>,
@@ -39,9 +37,6 @@ impl NodeView {
 
     /// Formats the state, with the vote count if the observers disagree.
     pub(super) fn state_text(&self) -> String {
-        if self.demoted && self.is_up() {
-            return "demoted".to_owned();
-        }
         let [agree, observers] = self.seen_by;
         if agree == observers { self.state.clone() } else { format!("{} {agree}/{observers}", self.state) }
     }
@@ -71,7 +66,6 @@ fn merge(reports: &[NodesReport]) -> View {
             let node = nodes.entry(&row.id).or_default();
             node.id.clone_from(&row.id);
             node.region.clone_from(&row.region);
-            node.demoted |= report.conditions.iter().any(|condition| condition.is_demotion_of(&row.id));
             let is_own = row.id == report.node;
             if !is_own {
                 votes.entry(&row.id).or_default()[row.state as usize] += 1;

@@ -84,16 +84,13 @@ fn distant_node() {
     let mut fault = Fault::planted("node 300 ms away");
     assert_eq!(observer::over_udp(&mut fault, &cluster, "eu-1", 60), [Seen::Served; 60]);
 
-    fault.is_named(&cluster, "eu-1", "status", &["demoted (us-1)", "eu-1, eu-2", "late for"]);
-    wait_for_line(&cluster, "eu-1", "status", &["us-1 ", " demoted ", ":7072"]);
+    fault.is_named(&cluster, "eu-1", "status", &["slow_link (us-1)"]);
     let trace = waterfall(&cluster, "eu-1", "trace --slow --failed", &["Announces", "us-1"]);
     assert_line(&trace, &["tidings.Rpc/Announces", "server.address=us-1"]);
-    // Until it learns of its demotion, it may blame its links.
-    wait_for_line(&cluster, "us-1", "status", &["demoted (us-1)"]);
+    wait_for_line(&cluster, "us-1", "status", &["slow_link (us-1)"]);
     sleep(Duration::from_secs(2));
     let (_, status) = run(&cluster, "eu-2", "status");
-    assert_eq!(status.matches("demoted (us-1)").count(), 1, "{status}");
-    assert!(!status.contains("slow_link"), "{status}");
+    assert_eq!(status.matches("slow_link (").count(), 1, "{status}");
     fault.blames_only(&cluster, "eu-2", &["us-1"]);
 }
 
@@ -252,8 +249,5 @@ fn routine_maintenance_raises_nothing() {
     let is_noise = |line: &str| !is_full_scale() && (line.contains("starved") || line.contains("often late"));
     let raised = logs.lines().filter(|line| line.contains("condition_raised") && !is_noise(line));
     assert_eq!(raised.collect::<Vec<_>>(), [""; 0]);
-    if is_full_scale() {
-        assert_eq!(logs.lines().find(|line| line.contains("node_demoted")), None);
-    }
     routine.blames_only(&cluster, "eu-1", &[]);
 }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::gossip::clocks::Clocks;
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
-use crate::membership::member::{Members, NodeId, PartitionSet, Suspicions};
+use crate::membership::member::{Members, NodeId, PartitionSet};
 use crate::membership::revocations;
 
 mod gossiper;
@@ -90,11 +90,6 @@ impl Membership {
     pub fn set_held(&self, held: PartitionSet) {
         self.clocks.set_established(!held.is_empty());
         self.advertise(|own| own.advertised.held = held);
-    }
-
-    /// Advertises the nodes that this node suspects.
-    pub fn set_suspicions(&self, suspicions: Suspicions) {
-        self.advertise(|own| own.advertised.suspicions = suspicions);
     }
 
     /// Returns the advertised addresses for gossip and for links.

@@ -4,7 +4,6 @@ use proptest::prelude::*;
 use tidings_swarm::{Partition, PartitionCount};
 
 use super::*;
-use crate::Level;
 use crate::link::testing::rpc_format;
 
 fn members(ids: impl IntoIterator<Item = String>) -> StableMembers {
@@ -73,8 +72,7 @@ fn frozen_placement() {
     let placement = Placement::compute(&stable, PartitionCount::new(64), 2);
     let mut text = format!("fingerprint {:016x}\n", placement.fingerprint());
     for (partition, nodes) in placement.partitions().iter().zip(lists(&placement)) {
-        let level = (1..=4).filter_map(Level::new).find(|level| level.covers(partition)).unwrap();
-        text += &format!("{partition}: {}; demoted from level {}\n", nodes.join(" "), level.quarters());
+        text += &format!("{partition}: {}\n", nodes.join(" "));
     }
     rpc_format().assert_unchanged("placement.txt", text);
 }

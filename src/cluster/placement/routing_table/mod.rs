@@ -1,14 +1,12 @@
 //! Per-partition targets for requests and replication.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
-use crate::placement::demotion::{Demotion, Demotions};
 use crate::placement::preference::RegionPlacement;
-use crate::{Level, Member, Members, NodeId, Placement, Region};
+use crate::{Member, Members, NodeId, Placement, Region};
 
 #[cfg(test)]
 mod tests;
@@ -48,11 +46,6 @@ pub struct TableNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutingTable {
     nodes: Vec<TableNode>,
-    /// In the order of `nodes`.
-    demotions: Vec<Option<Demotion>>,
-    /// This node's suspicions of others, in the order of `nodes`.
-    suspicions: Vec<Option<Level>>,
-    slow_regions: BTreeSet<Region>,
     me: NodeIndex,
     fingerprint: u64,
     alone: bool,
@@ -82,13 +75,8 @@ impl RoutingTable {
         let members = &members.0[..members.0.len().min(usize::from(u16::MAX))];
         let own = members.iter().position(|member| member.id == *me);
         let regions = regions(members, placement, own.map(|at| &members[at].region));
-        let mut demotions = Demotions::new(members);
-        let suspicion = |member: &Member| members[own?].suspicions.get(&member.id).filter(|_| member.id != *me);
         let mut table = Self {
             nodes: members.iter().map(TableNode::from).collect(),
-            demotions: members.iter().map(|member| demotions.nodes.remove(&member.id)).collect(),
-            suspicions: members.iter().map(|member| suspicion(member).map(|suspicion| suspicion.level)).collect(),
-            slow_regions: demotions.slow_regions,
             me: NodeIndex(own.unwrap_or(members.len()) as u16),
             fingerprint: placement.fingerprint(),
             alone: members.iter().all(|member| member.id == *me && member.alive && member.weight > 0),
@@ -167,7 +155,7 @@ impl RoutingTable {
 
     /// All live holders of a partition, in the order in which requests try them: this node's region first, then the
     /// others by name, beginning after this one. Within a region: assigned nodes in order of placement, then other
-    /// holders, then leaving ones, then those that are demoted for the partition.
+    /// holders, then leaving ones.
     pub fn candidates(&self, partition: Partition) -> &[NodeIndex] {
         let row = self.row(partition);
         self.lists(row.start, 0, row.candidates)
@@ -209,28 +197,6 @@ impl RoutingTable {
         self.lists(row.start, before, row.cross_region)
     }
 
-    /// The demotion of a node that the cluster finds persistently slow.
-    pub fn demotion(&self, node: NodeIndex) -> Option<&Demotion> {
-        self.demotions.get(node.index())?.as_ref()
-    }
-
-    /// Whether a node is demoted, and has not yet taken this partition back.
-    pub fn is_demoted(&self, node: NodeIndex, partition: Partition) -> bool {
-        self.demotion(node).is_some_and(|demotion| demotion.level.covers(partition))
-    }
-
-    /// Whether requests for a partition should go to another holder if possible, because the node is demoted or because
-    /// this node suspects it.
-    pub fn avoids(&self, node: NodeIndex, partition: Partition) -> bool {
-        let suspicion = self.suspicions.get(node.index()).copied().flatten();
-        self.is_demoted(node, partition) || suspicion.is_some_and(|level| level.covers(partition))
-    }
-
-    /// Whether the cluster finds all holders of a region persistently slow.
-    pub fn is_slow_region(&self, region: &Region) -> bool {
-        self.slow_regions.contains(region)
-    }
-
     /// Whether this node is the only known member, dead or alive, and so serves partitions without holding them.
     ///
     /// False for a node that is excluded from its cluster, for example by clock skew, and for a gateway node, even if
@@ -260,13 +226,13 @@ impl RoutingTable {
         let mut row = Row { start: start as u32, ..Row::default() };
 
         for region in home {
-            self.add_holders(partition, members, region);
+            region.add_holders(partition, members, &mut self.lists);
         }
         row.in_region = (self.lists.len() - start) as u16;
         let mut cross_region = Vec::new();
         for region in others {
             let first = self.lists.len();
-            self.add_holders(partition, members, region);
+            region.add_holders(partition, members, &mut self.lists);
             let assigned = || region.assigned(partition);
             let alive = || assigned().find(|node| members[node.index()].alive);
             cross_region.extend(self.lists.get(first).copied().or_else(alive).or_else(|| assigned().next()));
@@ -293,15 +259,6 @@ impl RoutingTable {
         row.cross_region = cross_region.len() as u16;
         self.lists.extend(cross_region);
         self.rows.push(row);
-    }
-
-    /// Appends a region's candidates for a partition.
-    fn add_holders(&mut self, partition: Partition, members: &[Member], region: &RegionMembers<'_>) {
-        let mut lists = std::mem::take(&mut self.lists);
-        let start = lists.len();
-        region.holders(partition, members, &mut lists);
-        lists[start..].sort_by_key(|node| self.is_demoted(*node, partition));
-        self.lists = lists;
     }
 }
 
@@ -337,7 +294,7 @@ impl RegionMembers<'_> {
     }
 
     /// Appends the live holders of a partition: assigned nodes in order, then other nodes, then leaving nodes.
-    fn holders(&self, partition: Partition, members: &[Member], lists: &mut Vec<NodeIndex>) {
+    fn add_holders(&self, partition: Partition, members: &[Member], lists: &mut Vec<NodeIndex>) {
         let start = lists.len();
         let assigned = self.assigned(partition).filter(|node| !members[node.index()].leaving);
         for node in assigned.chain(self.members.iter().copied()) {

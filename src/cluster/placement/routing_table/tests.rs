@@ -54,31 +54,6 @@ fn candidates_start_with_local_region() {
 }
 
 #[test]
-fn demoted_holder_comes_last_and_keeps_its_copies() {
-    let mut members = nine();
-    let placement = placement(&members, 2);
-    let [first, second, third] = order(&placement, "a").try_into().unwrap();
-    let mut suspect_first = |observer: &str| {
-        let member = members.0.iter_mut().find(|member| member.id.as_str() == observer).unwrap();
-        *member = member.clone().suspecting(&[&first], Level::FULL);
-        [observer, "c1"].map(|me| RoutingTable::build(&me.into(), &members, &placement, PARTITIONS))
-    };
-    let partition = Partition(0);
-
-    let [near, far] = suspect_first(&second);
-    let slow = near.index_of(&first.as_str().into()).unwrap();
-    assert_eq!(near.in_region(partition)[0], slow, "one witness moved ownership");
-    assert!(near.avoids(slow, partition) && !near.is_demoted(slow, partition) && !far.avoids(slow, partition));
-
-    let [near, far] = suspect_first(&third);
-    assert_eq!(names(&near, near.in_region(partition)), [&*second, &*third, &*first]);
-    assert_eq!(names(&near, near.assigned(partition)), [&*first, &*second]);
-    assert!(near.replicas(partition).contains(&slow));
-    assert_eq!(names(&far, far.first_in_other_regions(partition))[0], second);
-    assert!(far.avoids(slow, partition) && !far.is_slow_region(&"a".into()));
-}
-
-#[test]
 fn unavailable_owner_only_receives_deltas() {
     let members = nine();
     let placement = placement(&members, 2);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use tidings_cluster::gossip::clocks::Clocks;
-use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet, Suspicions};
+use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_tracker::partition::Gossip;
@@ -74,10 +74,6 @@ struct GossipHandle(Arc<Membership>);
 impl Gossip for GossipHandle {
     fn set_held(&self, held: PartitionSet) {
         self.0.set_held(held);
-    }
-
-    fn set_suspicions(&self, suspicions: Suspicions) {
-        self.0.set_suspicions(suspicions);
     }
 
     fn set_leaving(&self) {

@@ -50,7 +50,7 @@ pub const ALL: [&str; 19] = [
 ];
 
 /// What must occur in a sweep, lest the invariants hold only because it never did. Counted among the checks.
-pub const OCCURRENCES: [&str; 3] = [super::node::HEDGES, stable_ownership::DEMOTIONS, exact_counts::FINAL_COUNTS];
+pub const OCCURRENCES: [&str; 3] = [super::node::HEDGES, stable_ownership::SUSPICIONS, exact_counts::FINAL_COUNTS];
 
 /// What the periodic checks have seen.
 #[derive(Default)]

@@ -397,7 +397,7 @@ impl Plan {
         self.hint_bytes = 64 << 10;
         self.swarms = random.random_range(8..13);
         self.clients = 20;
-        // Demotion takes two witnesses, and a hint a third node.
+        // A slow node stands out only among three.
         while self.region_size(0) < 3 {
             self.nodes.push(NodeSpec { region: 0, clock: 0 });
         }
@@ -406,7 +406,7 @@ impl Plan {
         let position = random.random_range(0..home.len());
         let neighbour = home[(position + random.random_range(1..home.len())) % home.len()];
         let mut sickness = Sickness::random(Scope::Node(home[position]), random);
-        let shortest = if random.random_bool(0.8) { sickness.symptom.demotion_period() } else { secs(1) };
+        let shortest = if random.random_bool(0.8) { sickness.symptom.detection_period() } else { secs(1) };
         let time = shortest + Duration::from_millis(random.random_range(0..8_000));
         let during = at + time.mul_f64(random.random_range(0.0..0.9));
         let rest = (at + time).duration_since(during);

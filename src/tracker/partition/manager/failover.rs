@@ -1,8 +1,8 @@
 //! Failover detection and repair.
 //!
 //! A dead node may have had deltas from other regions that it had not relayed within its region, and deltas of its own
-//! region that it had not sent to the others. It need not have been the owner: it may have been demoted a moment ago, or
-//! have answered in place of a slow owner.
+//! region that it had not sent to the others. It need not have been the owner: it may have answered
+//! in place of a slow owner.
 //!
 //! Invariant: when a holder of a partition dies, the owner in its region (the first candidate there) and the owners of
 //! the other regions compare their copies. No other node needs to act.
@@ -46,13 +46,9 @@ pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partiti
         if after.in_region(partition).first() != Some(&after.me()) {
             continue;
         }
-        let holders = before.in_region(partition);
-        // A node that crashes is late to all others, so it may be demoted before gossip declares it dead.
-        let preferred = before.assigned(partition).iter().find(|node| holders.contains(node));
-        let demoted_owner = preferred.filter(|node| before.is_demoted(**node, partition));
-        let mut owners = holders.first().into_iter().chain(demoted_owner).map(|node| before.node(*node));
+        let owner = before.in_region(partition).first().map(|node| before.node(*node));
         // If the owner was this node, it is not gone, since it is running.
-        if let Some(owner) = owners.find(|owner| is_gone(after, owner)) {
+        if let Some(owner) = owner.filter(|owner| is_gone(after, owner)) {
             *failed_over.entry(&owner.id).or_default() += 1;
         }
     }
@@ -85,7 +81,7 @@ fn owners(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &Tabl
 
 #[cfg(test)]
 mod tests {
-    use tidings_cluster::{Level, Member};
+    use tidings_cluster::Member;
 
     use super::*;
     use crate::partition::manager::testing::{self, PARTITIONS, member, newcomer};
@@ -133,17 +129,12 @@ mod tests {
     }
 
     #[test]
-    fn failover_is_counted_although_the_node_was_demoted_first() {
-        let witness = |id: &str| member(id).suspecting(&["eu-1"], Level::FULL);
-        let demoted = testing::table("eu-2", [witness("ap-1"), witness("ap-2"), member("eu-1"), witness("eu-2")]);
-        assert!(PARTITIONS.iter().all(|partition| demoted.in_region(partition)[0] == demoted.me()));
+    fn failover_is_counted_once() {
         let healthy = table("eu-2", None);
         let failed = table("eu-2", dead("eu-1"));
 
         let owned = log_failovers(&healthy, &failed, PARTITIONS);
         assert!(owned > 0);
-        assert_eq!(log_failovers(&healthy, &demoted, PARTITIONS), 0);
-        assert_eq!(log_failovers(&demoted, &failed, PARTITIONS), owned);
         assert_eq!(log_failovers(&failed, &failed, PARTITIONS), 0);
     }
 

@@ -6,7 +6,7 @@
 //! Invariants:
 //! * All state changes run in the actor, so the routes, the inventory and the comparison schedule are consistent after
 //!   each message. Only pulls and handovers run in separate tasks, which report back by message.
-//! * A tick that changes the held partitions or the suspicions both advertises the change and applies it to the
+//! * A tick that changes the held partitions both advertises the change and applies it to the
 //!   routes.
 //! * A stopping node serves no partitions, and keeps their records for its snapshot.
 
@@ -32,7 +32,7 @@ use tidings_api::ManagerStatus;
 use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
 use tidings_cluster::membership::events;
-use tidings_cluster::{Level, Members, NodeId, PartitionSet, Suspicions};
+use tidings_cluster::{Members, NodeId, PartitionSet};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
 use tidings_swarm::{Partition, PartitionCount, Quota};
@@ -57,8 +57,6 @@ use crate::partition::replication::SharedRoutes;
 pub trait Gossip: Send + Sync + 'static {
     /// Advertises which partitions this node holds.
     fn set_held(&self, held: PartitionSet);
-    /// Advertises which nodes this node suspects.
-    fn set_suspicions(&self, suspicions: Suspicions);
     /// Advertises that this node is leaving.
     fn set_leaving(&self);
     /// Advertises that this process is stopping.
@@ -158,8 +156,6 @@ pub struct ManagerState {
     inventory: Inventory,
     comparisons: Comparisons,
     detector: Detector,
-    /// As last advertised.
-    suspicions: Suspicions,
     /// For each restarted owner, a token that is cancelled once its snapshot is restored.
     restores: BTreeMap<OwnerIndex, CancellationToken>,
     started: Uptime,
@@ -198,8 +194,7 @@ impl Actor for PartitionManager {
             topology: Topology::new(arguments.clone()),
             inventory: Inventory::new(arguments.partitions),
             comparisons: Comparisons::default(),
-            detector: Detector::new(arguments.me.clone(), now),
-            suspicions: Suspicions::new(),
+            detector: Detector::new(now),
             restores: BTreeMap::new(),
             started: now,
             members_changed: now,
@@ -316,7 +311,7 @@ impl ManagerState {
             })
     }
 
-    /// Sets the hedge delays, and advertises which nodes are persistently late.
+    /// Sets the hedge delays, and marks the nodes that are persistently late.
     fn detect_outliers(&mut self) {
         let now = self.now();
         let routes = self.arguments.routes.load_full();
@@ -326,21 +321,19 @@ impl ManagerState {
         let readings: Vec<Reading<'_>> = links().map(|(link, region)| Reading::take(link, region)).collect();
         self.detector.observe(&readings, region, self.arguments.gossip.clocks().starved(), now);
 
-        let suspicions = self.detector.suspicions(now);
         let delays = outliers::hedge_delays(&readings, self.arguments.hedge_delay, self.arguments.request_timeout);
         for ((link, _), delay) in links().zip(delays) {
             if let Some(delay) = delay {
                 link.set_hedge_delay(delay);
             }
-            link.set_suspected(
-                suspicions.get(&link.target().id).is_some_and(|suspicion| suspicion.level == Level::FULL),
-            );
+            let node = &link.target().id;
+            let is_suspected = self.detector.suspects(node, now);
+            if is_suspected != link.is_suspected() {
+                tracing::debug!(event = "suspicions_changed", %node, is_suspected, "the suspected nodes have changed");
+                link.set_suspected(is_suspected);
+            }
         }
-        if suspicions != self.suspicions {
-            tracing::debug!(event = "suspicions_changed", ?suspicions, "the suspected nodes have changed");
-            self.arguments.gossip.set_suspicions(suspicions.clone());
-            self.suspicions = suspicions;
-        }
+        self.arguments.status.is_demoted.store(self.detector.is_demoted(now), Relaxed);
     }
 
     /// Returns the partitions that this node advertises and serves.
@@ -375,12 +368,7 @@ impl ManagerState {
     /// Rebuilds the routes if their inputs changed, and schedules the resulting comparisons.
     fn refresh_routes(&mut self) {
         let now = self.now();
-        let own = OwnState {
-            held: &self.served(),
-            suspicions: &self.suspicions,
-            leaving: self.is_leaving(),
-            stopping: self.is_stopping,
-        };
+        let own = OwnState { held: &self.served(), leaving: self.is_leaving(), stopping: self.is_stopping };
         let changes = self.topology.refresh(&self.members, own, now);
         for node in changes.reconnected {
             self.comparisons.node_reconnected(node, now);

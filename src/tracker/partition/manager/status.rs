@@ -24,6 +24,8 @@ pub struct SharedStatus {
     pub has_loaded: AtomicBool,
     /// Whether the manager has had nothing to reconcile or to watch for some seconds, and so needs fewer ticks.
     pub is_steady: AtomicBool,
+    /// Whether this node has been starved of CPU for eight seconds, and has not been well for long enough since.
+    pub is_demoted: AtomicBool,
     /// Partitions that failed over to this node.
     pub failovers: AtomicU64,
     /// Completed handoff pulls.
@@ -88,7 +90,7 @@ pub(super) fn member_statuses(routes: &Routes, members: &Members, owned: &[usize
             state,
             replicate: node.replicate,
             incarnation: node.incarnation,
-            demoted: table.demotion(at).is_some(),
+            demoted: false,
             owned: owned.get(at.index()).copied().unwrap_or_default(),
             held: member.filter(|_| node.alive).map_or(0, |member| member.held.len()),
             lag_seconds: queue.map(|queue| queue.lag.as_secs_f64()),

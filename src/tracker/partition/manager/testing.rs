@@ -8,7 +8,7 @@ use tidings_cluster::gossip::clocks::Clocks;
 use tidings_cluster::link::net::SystemNet;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
-use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember, Suspicions};
+use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember};
 use tidings_common::clock::{SystemClock, Uptime};
 use tidings_common::identity::Label;
 use tidings_config::Settings;
@@ -49,8 +49,6 @@ pub(crate) struct StubGossip {
 
 impl Gossip for StubGossip {
     fn set_held(&self, _: PartitionSet) {}
-
-    fn set_suspicions(&self, _: Suspicions) {}
 
     fn set_leaving(&self) {}
 
@@ -154,11 +152,7 @@ impl View {
     /// Refreshes the topology. New links connect only when the test yields.
     pub(crate) fn refresh(&mut self, now: Uptime) -> TopologyChanges {
         let me = self.members.get(&self.arguments.me).unwrap();
-        self.topology.refresh(
-            &self.members,
-            OwnState { held: &me.held, suspicions: &me.suspicions, leaving: false, stopping: false },
-            now,
-        )
+        self.topology.refresh(&self.members, OwnState { held: &me.held, leaving: false, stopping: false }, now)
     }
 
     /// Waits until all links are routable.

@@ -6,7 +6,7 @@
 //! * While a node's link leads to an earlier incarnation than gossip reports, its member state is frozen. Anyone with
 //!   the gossip key can forge a restart, and so does a copy of a node. A real restart ends the earlier link.
 //! * Routes are built from [`Topology::members`]: the gossip view, except that this node is listed with its actual
-//!   holdings and suspicions, and that a node with a working link is alive even if gossip has removed it. A gossip
+//!   holdings, and that a node with a working link is alive even if gossip has removed it. A gossip
 //!   failure alone must not stop announces. Placement includes a node only after it has authenticated over its link.
 //! * Routes are replaced only when members, placement or links change.
 
@@ -18,7 +18,6 @@ use std::time::Duration;
 use tidings_cluster::link::RemoteNode;
 use tidings_cluster::{
     Member, Members, NodeId, NodeIndex, PartitionSet, Placement, RoutingTable, StableMembers, StableMembership,
-    Suspicions,
 };
 use tidings_common::clock::Uptime;
 use tidings_swarm::PartitionCount;
@@ -50,7 +49,6 @@ pub(crate) struct Topology {
 #[derive(Clone, Copy)]
 pub(crate) struct OwnState<'a> {
     pub held: &'a PartitionSet,
-    pub suspicions: &'a Suspicions,
     pub leaving: bool,
     pub stopping: bool,
 }
@@ -259,7 +257,6 @@ impl Topology {
         for member in &mut members.0 {
             if member.id == self.arguments.me {
                 member.held.clone_from(own.held);
-                member.suspicions.clone_from(own.suspicions);
                 member.leaving |= own.leaving;
                 member.stopping |= own.stopping;
             } else {
@@ -306,7 +303,6 @@ impl Topology {
         let after = Arc::new(Routes::new(table, remotes));
         let before = routes.swap(after.clone());
         tracing::debug!(event = "routes_replaced", nodes = after.table.nodes().len(), "routes have changed");
-        log_demotions(&before.table, &after.table);
         (before, after)
     }
 
@@ -346,23 +342,6 @@ impl Topology {
             {
                 remote.queue.redirect_cross_region(&other.queue);
             }
-        }
-    }
-}
-
-fn log_demotions(before: &RoutingTable, after: &RoutingTable) {
-    for at in after.indexes().filter(|at| after.node(*at).alive) {
-        let node = &after.node(at).id;
-        match (before.index_of(node).and_then(|at| before.demotion(at)), after.demotion(at)) {
-            (None, Some(demotion)) => tracing::warn!(
-                event = "node_demoted",
-                %node,
-                witnesses = ?demotion.witnesses,
-                late_percent = demotion.percent,
-                "node is persistently slow; other holders take over its partitions"
-            ),
-            (Some(_), None) => tracing::info!(event = "node_restored", %node, "node is no longer demoted"),
-            _ => {}
         }
     }
 }

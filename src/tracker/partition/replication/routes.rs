@@ -74,10 +74,9 @@ impl Routes {
         self.table.partitions().iter().all(|partition| !matches!(self.next(partition, &[]), Route::NoHolder))
     }
 
-    /// Returns what a request for a partition can expect from a node. One that is demoted counts as suspected.
-    pub(crate) fn health(&self, node: NodeIndex, partition: Partition) -> Health {
-        let health = self.remote(node).map_or(Health::Unreachable, |remote| remote.link.health());
-        if self.table.avoids(node, partition) { health.max(Health::Suspected) } else { health }
+    /// Returns what a request can expect from a node.
+    pub(crate) fn health(&self, node: NodeIndex) -> Health {
+        self.remote(node).map_or(Health::Unreachable, |remote| remote.link.health())
     }
 
     /// Returns the healthiest holder of a partition in each other region that shares only peer counts. Their counts
@@ -86,9 +85,9 @@ impl Routes {
         let remote = &self.table.candidates(partition)[self.table.in_region(partition).len()..];
         remote
             .chunk_by(|a, b| self.table.node(*a).region == self.table.node(*b).region)
-            .filter_map(|region| region.iter().copied().min_by_key(|node| self.health(*node, partition)))
+            .filter_map(|region| region.iter().copied().min_by_key(|node| self.health(*node)))
             .filter(|node| self.table.node(*node).replicate == Replicate::Counts)
-            .filter(|node| self.health(*node, partition) < Health::Suspected)
+            .filter(|node| self.health(*node) < Health::Suspected)
             .collect()
     }
 
@@ -118,7 +117,7 @@ impl Routes {
             if node == self.table.me() {
                 return Route::Here(source);
             }
-            let health = self.health(node, partition);
+            let health = self.health(node);
             if health < best_health
                 && let Some(remote) = self.remote(node)
             {
@@ -139,17 +138,11 @@ impl Ownership for ArcSwap<Routes> {
         if let Some(&placed) = table.assigned(partition).first()
             && placed != owner
         {
-            let reason = if !table.node(placed).alive {
-                "down"
-            } else if table.is_demoted(placed, partition) {
-                "demoted"
-            } else {
-                "not_serving"
-            };
+            let reason = if table.node(placed).alive { "not_serving" } else { "down" };
             trace.root().set(key::FAILOVER_FROM, table.node(placed).id.to_string());
             trace.root().set(key::FAILOVER_REASON, reason);
         }
-        trace.bypass = match routes.health(owner, partition) {
+        trace.bypass = match routes.health(owner) {
             _ if owner == table.me() => None,
             Health::Prompt => None,
             Health::Behind => Some(Bypass::Behind),

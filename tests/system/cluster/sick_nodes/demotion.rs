@@ -1,4 +1,4 @@
-//! Ownership leaves a node that stalls, and its data stays.
+//! A starved node gives up its clients, and keeps its data.
 
 use serde_json::Value;
 use tidings_testkit::cluster::{Cluster, elements};
@@ -33,7 +33,7 @@ fn readiness(cluster: &Cluster) -> [Option<bool>; 3] {
 
 #[test]
 #[ignore = "slow"]
-fn stalling_node_owns_nothing_and_keeps_its_copies() {
+fn starved_node_is_unready_and_keeps_its_copies() {
     let cluster = Cluster::start(&NODES, &[]);
     let client = Client::new(cluster.announce(HEALTHY[0]));
     for swarm in 0..SWARMS {
@@ -43,18 +43,11 @@ fn stalling_node_owns_nothing_and_keeps_its_copies() {
     assert_converges("the copies of the peers", 2 * SWARMS, || NODES.map(peers).iter().sum());
     let owns_partitions = |observer| cluster.member(observer, SICK)["owned"].as_u64() > Some(0);
     wait_until("the node owns partitions", || owns_partitions(HEALTHY[0]));
-    let owned_before = cluster.member(HEALTHY[0], SICK)["owned"].clone();
     let placement_before = placement(&cluster);
     let handed_off_before = handed_off_records(&cluster);
     assert_eq!(placement_before.len(), NODES.len());
 
     let stall = cluster.stall(SICK, CPU_QUOTA);
-    for observer in HEALTHY {
-        wait_until(&format!("{observer} sees the node demoted and without partitions of its own"), || {
-            let member = cluster.member(observer, SICK);
-            member["demoted"] == true && member["owned"] == 0
-        });
-    }
     assert_converges("the demoted nodes", vec![Value::from(SICK)], || named_as_demoted(&cluster));
     assert_converges("readiness", [Some(true), Some(true), Some(false)], || readiness(&cluster));
     wait_until("only its demotion makes the node unready", || {
@@ -68,7 +61,6 @@ fn stalling_node_owns_nothing_and_keeps_its_copies() {
 
     // This takes about a minute.
     if is_full_scale() {
-        assert_converges("owned partitions", owned_before, || cluster.member(HEALTHY[0], SICK)["owned"].clone());
         assert_converges("the demoted nodes", Vec::new(), || named_as_demoted(&cluster));
         assert_converges("readiness", [Some(true); 3], || readiness(&cluster));
         assert_eq!(handed_off_records(&cluster), handed_off_before);

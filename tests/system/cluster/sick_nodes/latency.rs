@@ -30,7 +30,7 @@ const P99_MARGIN: Duration = Duration::from_millis(15);
 /// A quarter of the maximum without hedging.
 const MAX_LATENCY_IN_SILENCE: Duration = Duration::from_millis(64);
 
-/// Each fault with its name, and the p99 of UDP announces without hedging and demotion, in milliseconds.
+/// Each fault with its name, and the p99 of UDP announces without hedging and suspicion, in milliseconds.
 const FAULTS: [(&str, Fault, u64); 5] = [
     ("stopped 80 of every 100 ms", Fault::Stall(CPU_QUOTA), 79),
     ("stopped 200 ms of every second", Fault::Stall(LONG_PAUSES), 164),
@@ -79,7 +79,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Runs a workload until the end of a fault. The cluster is new, so that no earlier fault has demoted the node.
+    /// Runs a workload until the end of a fault. The cluster is new, so that no earlier fault has made the node suspect.
     fn run(workload: Workload, fault: Fault, faulty: Range<Duration>) -> Self {
         let network = Network::wan(&[("eu", "us", SOUND_LINE)]);
         let cluster = workload.start_cluster(network, &[HEALTHY[0], HEALTHY[1], SICK]);

@@ -4,13 +4,13 @@
 //! * A node is measured against the others of its region, including this one. So neither distance, nor a slow observer,
 //!   nor a host that is as slow as all others raises a suspicion.
 //! * A single pause, however long, raises no suspicion.
-//! * A suspicion ends in steps, and lasts longer after each relapse, so that ownership does not flap.
+//! * A suspicion lasts longer after each relapse, so that routes do not flap. It affects only this node's requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_cluster::link::{Class, Link};
-use tidings_cluster::{Level, MAX_SUSPICIONS, NodeId, Region, Suspicion, Suspicions};
+use tidings_cluster::{NodeId, Region};
 use tidings_common::clock::Uptime;
 
 #[cfg(test)]
@@ -28,16 +28,14 @@ const RULES: [Rule; 2] = [Rule { bad: 3, of_last: 5 }, Rule { bad: 6, of_last: 3
 const THREAD_WAKE_UPS: u32 = 8;
 /// A slot is bad for this node if one of its own timers was this late.
 const LOCAL_PAUSE: Duration = Duration::from_millis(25);
-/// Consecutive slots for which this node must be starved to suspect itself. One pause counts as starvation for five.
+/// Consecutive slots for which this node must be starved to demote itself. One pause counts as starvation for five.
 const STARVED_SLOTS: u32 = 8;
-/// Time for which a first suspicion stays at its full level after the node was last late.
+/// Time for which a first suspicion lasts after the node was last late.
 const HOLD_DOWN: Duration = Duration::from_secs(30);
 /// Each relapse doubles the hold-down, up to eight minutes.
 const MAX_RELAPSES: u32 = 4;
 /// Time after a hold-down within which a new suspicion is a relapse.
 const RELAPSE_PERIOD: Duration = Duration::from_mins(10);
-/// Interval at which the level drops after the hold-down.
-const STEP: Duration = Duration::from_secs(5);
 
 struct Rule {
     bad: u32,
@@ -121,7 +119,6 @@ fn usual_by_region<'a>(
 }
 
 pub(crate) struct Detector {
-    me: NodeId,
     slot_began: Uptime,
     others: BTreeMap<NodeId, LatenessHistory>,
     /// The slots in which this node has paused, one bit each. The lowest is the current slot.
@@ -143,8 +140,8 @@ struct LatenessHistory {
 }
 
 impl Detector {
-    pub(crate) fn new(me: NodeId, now: Uptime) -> Self {
-        Self { me, slot_began: now, others: BTreeMap::new(), paused_slots: 0, starved_slots: 0, own: None }
+    pub(crate) fn new(now: Uptime) -> Self {
+        Self { slot_began: now, others: BTreeMap::new(), paused_slots: 0, starved_slots: 0, own: None }
     }
 
     /// Records the readings of all links. `region` and `is_starved` describe this node.
@@ -166,16 +163,18 @@ impl Detector {
         self.paused_slots <<= 1;
         self.starved_slots = if is_starved { self.starved_slots.saturating_add(1) } else { 0 };
         if self.starved_slots >= STARVED_SLOTS {
-            self.own = Some(Episode::after(self.own, 100, now));
+            self.own = Some(Episode::after(self.own, now));
         }
     }
 
-    /// Returns the current suspicions.
-    pub(crate) fn suspicions(&self, now: Uptime) -> Suspicions {
-        let others = self.others.iter().map(|(node, history)| (node, history.episode));
-        let episodes = [(&self.me, self.own)].into_iter().chain(others);
-        let current = episodes.filter_map(|(node, episode)| Some((node.clone(), episode?.suspicion(now)?)));
-        current.take(MAX_SUSPICIONS).collect()
+    /// Whether `node` is persistently late, or was so recently.
+    pub(crate) fn suspects(&self, node: &NodeId, now: Uptime) -> bool {
+        self.others.get(node).and_then(|history| history.episode).is_some_and(|episode| now < episode.held_until())
+    }
+
+    /// Whether this node is persistently starved of CPU, or was so recently.
+    pub(crate) fn is_demoted(&self, now: Uptime) -> bool {
+        self.own.is_some_and(|episode| now < episode.held_until())
     }
 
     fn end_slot(&mut self, readings: &[Reading<'_>], region: &Region, now: Uptime) {
@@ -205,7 +204,7 @@ impl Detector {
             history.lateness = Duration::ZERO;
             history.bad_slots = history.bad_slots << 1 | u32::from(is_bad);
             if is_bad && RULES.iter().any(|rule| rule.is_met(history.bad_slots, self.paused_slots)) {
-                history.episode = Some(Episode::after(history.episode, percent, now));
+                history.episode = Some(Episode::after(history.episode, now));
             }
         }
     }
@@ -228,8 +227,6 @@ impl Rule {
 /// A period in which a node was persistently late.
 #[derive(Clone, Copy)]
 struct Episode {
-    /// The lateness at its beginning. It is not updated, because every change is gossiped and rebuilds all routes.
-    percent: u8,
     /// Uptime at which the node was last found late.
     last_late: Uptime,
     relapses: u32,
@@ -237,23 +234,16 @@ struct Episode {
 
 impl Episode {
     /// Returns the episode of a node that is late now: `previous` prolonged, or a new one.
-    fn after(previous: Option<Self>, percent: u8, now: Uptime) -> Self {
+    fn after(previous: Option<Self>, now: Uptime) -> Self {
         let relapses = match previous {
             Some(previous) if now < previous.held_until() => return Self { last_late: now, ..previous },
             Some(previous) if now < previous.held_until() + RELAPSE_PERIOD => MAX_RELAPSES.min(previous.relapses + 1),
             _ => 0,
         };
-        Self { percent, last_late: now, relapses }
+        Self { last_late: now, relapses }
     }
 
     fn held_until(self) -> Uptime {
         self.last_late + HOLD_DOWN * 2u32.pow(self.relapses)
-    }
-
-    fn suspicion(self, now: Uptime) -> Option<Suspicion> {
-        let held_until = self.held_until();
-        let steps = if now < held_until { 0 } else { 1 + now.duration_since(held_until).as_secs() / STEP.as_secs() };
-        let quarters = Level::FULL.quarters().checked_sub(steps.try_into().ok()?)?;
-        Some(Suspicion { level: Level::new(quarters)?, percent: self.percent })
     }
 }

@@ -19,7 +19,7 @@ struct Observer {
 impl Observer {
     fn new(nodes: &[&str]) -> Self {
         Self {
-            detector: Detector::new("eu-0".into(), Uptime::ZERO),
+            detector: Detector::new(Uptime::ZERO),
             nodes: nodes.iter().map(|id| (NodeId::from(*id), Region::from(&id[..2]))).collect(),
             incarnation: 1,
             is_starved: false,
@@ -41,17 +41,16 @@ impl Observer {
         }
     }
 
-    /// Returns each suspicion as "node level percent".
     fn suspects(&self) -> Vec<String> {
-        let text = |(node, it): (NodeId, Suspicion)| format!("{node} {} {}", it.level.quarters(), it.percent);
-        self.detector.suspicions(self.now).into_iter().map(text).collect()
+        let nodes = self.nodes.iter().map(|(node, _)| node);
+        nodes.filter(|node| self.detector.suspects(node, self.now)).map(NodeId::to_string).collect()
     }
 
-    /// Makes the first node late, and returns for how many seconds it then stays fully suspected.
+    /// Makes the first node late, and returns for how many seconds it then stays suspected.
     fn hold_down(&mut self) -> u32 {
         self.run(3, &[800]);
         let mut seconds = 0;
-        while self.suspects() == ["eu-1 4 80"] {
+        while self.suspects() == ["eu-1"] {
             self.run(1, &[]);
             seconds += 1;
         }
@@ -131,7 +130,7 @@ fn node_that_pauses_as_often_as_this_one_is_not_suspected() {
         assert_eq!(observer.suspects(), NONE);
     }
     observer.run(4, &[200]);
-    assert_eq!(observer.suspects(), ["eu-1 4 20"]);
+    assert_eq!(observer.suspects(), ["eu-1"]);
 }
 
 #[test]
@@ -145,20 +144,16 @@ fn hedge_delay_follows_the_region_and_not_the_node() {
 }
 
 #[test]
-fn late_node_is_suspected_after_three_seconds_and_restored_in_steps() {
+fn late_node_is_suspected_after_three_seconds_and_for_thirty_more() {
     let mut observer = Observer::new(&["eu-1", "eu-2"]);
     observer.run(2, &[190]);
     assert_eq!(observer.suspects(), NONE);
     observer.run(1, &[190]);
-    assert_eq!(observer.suspects(), ["eu-1 4 19"]);
+    assert_eq!(observer.suspects(), ["eu-1"]);
     observer.run(100, &[700]);
     observer.run(29, &[]);
-    assert_eq!(observer.suspects(), ["eu-1 4 19"], "the evidence must not change");
+    assert_eq!(observer.suspects(), ["eu-1"]);
     observer.run(1, &[]);
-    for expected in ["eu-1 3 19", "eu-1 2 19", "eu-1 1 19"] {
-        assert_eq!(observer.suspects(), [expected]);
-        observer.run(5, &[]);
-    }
     assert_eq!(observer.suspects(), NONE);
 }
 
@@ -172,7 +167,7 @@ fn one_pause_is_forgiven_but_repeated_ones_are_not() {
     }
     observer.run(4, &[]);
     observer.run(1, &[4_000]);
-    assert_eq!(observer.suspects(), ["eu-1 4 100"]);
+    assert_eq!(observer.suspects(), ["eu-1"]);
 }
 
 #[test]
@@ -184,8 +179,8 @@ fn only_outliers_are_suspected() {
     };
     assert_eq!(suspects(&[40, 0, 0, 490]), NONE);
     assert_eq!(suspects(&[300, 200, 390]), NONE, "the observer is slow");
-    assert_eq!(suspects(&[300, 200, 400]), ["eu-3 4 40"]);
-    assert_eq!(suspects(&[50, 0, 900, 500]), ["eu-1 4 5", "eu-3 4 90", "us-1 4 50"]);
+    assert_eq!(suspects(&[300, 200, 400]), ["eu-3"]);
+    assert_eq!(suspects(&[50, 0, 900, 500]), ["eu-1", "eu-3", "us-1"]);
 }
 
 #[test]
@@ -201,23 +196,21 @@ fn relapses_double_the_hold_down_until_they_are_forgotten() {
 fn restart_ends_a_suspicion() {
     let mut observer = Observer::new(&["eu-1"]);
     observer.run(10, &[800]);
-    assert_eq!(observer.suspects(), ["eu-1 4 80"]);
+    assert_eq!(observer.suspects(), ["eu-1"]);
     observer.incarnation += 1;
     observer.run(1, &[800]);
     assert_eq!(observer.suspects(), NONE);
 }
 
 #[test]
-fn node_suspects_itself_if_it_stays_starved() {
+fn node_demotes_itself_if_it_stays_starved() {
     let mut observer = Observer::new(&["eu-1"]);
     let mut starve_for = |seconds| {
         observer.is_starved = true;
         observer.run(seconds, &[]);
         observer.is_starved = false;
         observer.run(29, &[]);
-        observer.suspects()
+        observer.detector.is_demoted(observer.now)
     };
-    assert_eq!(starve_for(7), NONE);
-    assert_eq!(starve_for(7), NONE);
-    assert_eq!(starve_for(8), ["eu-0 4 100"]);
+    assert_eq!([7, 7, 8].map(&mut starve_for), [false, false, true]);
 }
