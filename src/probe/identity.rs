@@ -55,7 +55,8 @@ pub(crate) fn identities(targets: usize, random: &mut StdRng) -> Vec<Identities>
     let mut all = Vec::with_capacity(targets);
     for _ in 0..targets {
         let swarm = InfoHash(random.random());
-        let shared = InfoHash(random.random());
+        let mut shared = InfoHash(random.random());
+        shared.0[12..].copy_from_slice(&health_check::SHARED_SUFFIX);
         all.push(Identities {
             seeder: next(swarm, 0, random),
             leecher: next(swarm, 1, random),

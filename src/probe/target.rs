@@ -23,7 +23,7 @@ use crate::spec::Spec;
 const MAX_LAG_RETRIES: u32 = 3;
 const LAG_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The most addresses of one name that are probed.
-const MAX_ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 256;
 
 /// One address of a target, and its state in the round.
 pub(crate) struct TargetProbe<'a> {
@@ -271,7 +271,7 @@ fn has_route(addr: &SocketAddr) -> bool {
     socket_to(*addr).is_ok()
 }
 
-/// Resolves a target to between 1 and 16 addresses of the requested family.
+/// Resolves a target to between 1 and 256 addresses of the requested family.
 ///
 /// # Errors
 /// Fails if the lookup fails, times out or finds no such address.

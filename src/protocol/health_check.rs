@@ -14,6 +14,9 @@ const PREFIX: &[u8; 19] = b"tidings-healthcheck";
 /// The info hash with which a public node probes its own frontends. It is not reserved.
 pub const READINESS: InfoHash = InfoHash(*b"tidings readiness v1");
 
+/// The end of the otherwise random info hash through which `tidings probe` checks that trackers share their peers.
+pub const SHARED_SUFFIX: [u8; 8] = *b"-tidings";
+
 /// Whether announces for `info_hash` come from health checks or readiness probes rather than from clients.
 pub fn is_probe(info_hash: &InfoHash) -> bool {
     is_reserved(info_hash) || *info_hash == READINESS

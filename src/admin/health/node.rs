@@ -147,6 +147,10 @@ fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
     let hidden = owners.iter().filter_map(|owner| *owner.status().hidden_seeder.lock());
     // An external address would only list the strangers behind a shared one under the address of this host.
     let hidden = hidden.filter(|it| now < it.at + context.settings.announce.interval && shared != Some(it.ip));
+    // A seeder on this host announces in both families, and one external address makes it reachable.
+    let has_external =
+        context.settings.announce.external_ipv4.is_some() || context.settings.announce.external_ipv6.is_some();
+    let hidden = hidden.filter(|it| !(has_external && it.ip.is_loopback()));
     if let Some(HiddenSeeder { info_hash, ip, .. }) = hidden.max_by_key(|it| it.at) {
         let setting = if ip.is_ipv4() { "announce.external_ipv4" } else { "announce.external_ipv6" };
         let cause = format!(

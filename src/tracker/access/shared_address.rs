@@ -9,7 +9,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tidings_common::clock::Uptime;
-use tidings_protocol::{Announce, InfoHash};
+use tidings_protocol::{Announce, Event, InfoHash};
 
 /// More clients than one machine is likely to run.
 const MANY_CLIENTS: usize = 12;
@@ -36,6 +36,7 @@ struct Client {
     peer_id: [u8; 20],
     port: u16,
     info_hash: InfoHash,
+    is_seeder: bool,
 }
 
 impl Client {
@@ -66,12 +67,17 @@ impl SharedAddresses {
         if state.clients.len() == MAX_ADDRESSES && !state.clients.contains_key(&ip) {
             return;
         }
-        let client = Client { peer_id, port: announce.peer.port(), info_hash: announce.info_hash };
+        let client =
+            Client { peer_id, port: announce.peer.port(), info_hash: announce.info_hash, is_seeder: announce.seeder };
         let known = state.clients.entry(ip).or_default();
-        if !known.iter().any(|other| other.may_be(&client)) {
+        if announce.event == Event::Stopped {
+            known.retain(|other| other.peer_id != peer_id);
+        } else if !known.iter().any(|other| other.may_be(&client)) {
+            known.truncate(MANY_CLIENTS - 1);
             known.push(client);
         }
-        if known.len() == MANY_CLIENTS {
+        // An operator may seed each torrent with a process of its own.
+        if known.len() == MANY_CLIENTS && known.iter().any(|client| !client.is_seeder) {
             known.clear();
             state.found = Some((ip, now));
         }
@@ -86,26 +92,30 @@ impl SharedAddresses {
 
 #[cfg(test)]
 mod tests {
-    use tidings_protocol::{Event, PeerAddr};
+    use tidings_protocol::PeerAddr;
 
     use super::*;
 
     const IP: [u8; 4] = [172, 17, 0, 1];
+
+    fn announce(port: u8, torrent: u8) -> Announce {
+        Announce {
+            info_hash: InfoHash([torrent; 20]),
+            peer: PeerAddr::new(IP.into(), 6881 + u16::from(port)),
+            event: Event::Started,
+            seeder: false,
+            has_downloaded: false,
+            num_want: 0,
+            takes_both_families: false,
+        }
+    }
 
     /// `client` maps a number to a peer ID, a port and a torrent. An announce arrives every `seconds`.
     fn announce_100(seconds: u64, client: impl Fn(u8) -> (u8, u8, u8)) -> SharedAddresses {
         let addresses = SharedAddresses::new(Duration::from_mins(30));
         for number in 0..100 {
             let (peer_id, port, torrent) = client(number);
-            let announce = Announce {
-                info_hash: InfoHash([torrent; 20]),
-                peer: PeerAddr::new(IP.into(), 6881 + u16::from(port)),
-                event: Event::Started,
-                seeder: false,
-                has_downloaded: false,
-                num_want: 0,
-                takes_both_families: false,
-            };
+            let announce = announce(port, torrent);
             addresses.note(IP.into(), &announce, [peer_id; 20], Uptime::from_secs(seconds * u64::from(number)));
         }
         addresses
@@ -119,6 +129,21 @@ mod tests {
             assert_eq!(addresses.latest(Uptime::from_secs(1800)), Some(IP.into()));
             assert_eq!(addresses.latest(Uptime::from_secs(1801)), None);
         }
+    }
+
+    #[test]
+    fn neither_seeders_alone_nor_clients_that_have_stopped_are_noticed() {
+        let addresses = SharedAddresses::new(Duration::from_mins(30));
+        let note = |number: u8, event, seeder| {
+            let announce = Announce { event, seeder, ..announce(number, number) };
+            addresses.note(IP.into(), &announce, [number; 20], Uptime::ZERO);
+            addresses.latest(Uptime::ZERO)
+        };
+        for number in 0..20 {
+            assert_eq!([note(number, Event::Started, false), note(number, Event::Stopped, false)], [None; 2]);
+        }
+        assert!((20..40).all(|number| note(number, Event::Started, true).is_none()));
+        assert_eq!(note(40, Event::Started, false), Some(IP.into()));
     }
 
     #[test]

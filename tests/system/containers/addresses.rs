@@ -13,7 +13,7 @@ use super::engine::{self, docker};
 use crate::diagnosis::addresses::{STATUS_DELAY, crowd};
 
 /// A node with default settings on Docker's default network, and a host on the internet.
-struct Site {
+struct Host {
     container: String,
     port: u16,
     internet: Namespace,
@@ -21,23 +21,23 @@ struct Site {
     public_ip: Ipv4Addr,
 }
 
-impl Site {
+impl Host {
     fn start() -> Self {
         let id = std::process::id();
-        let [host, remote] = [1, 2].map(|last| Ipv4Addr::from_bits(0xC613_0000 + id % 0x4000 * 4 + last));
+        let [public_ip, remote] = [1, 2].map(|last| Ipv4Addr::from_bits(0xC613_0000 + id % 0x4000 * 4 + last));
         let internet = Namespace::with_loopback();
         let link = format!("tidings{id}");
         let ip = |line: &str| engine::output(engine::command(10, "ip").args(line.split(' ')));
         ip(&format!("link add {link} up type veth peer name eth0 netns {}", internet.name()));
-        ip(&format!("address add {host}/30 dev {link}"));
+        ip(&format!("address add {public_ip}/30 dev {link}"));
         internet.ip(&["address", "add", &format!("{remote}/30"), "dev", "eth0"]);
         internet.ip(&["link", "set", "eth0", "up"]);
 
         let port = free_udp_addr().port();
         let container = run_node(&["--publish", &format!("{port}:6969/udp")]);
-        let site = Self { container, port, internet, public_ip: host };
-        wait_until("the node is healthy", || site.status().contains("healthy"));
-        site
+        let host = Self { container, port, internet, public_ip };
+        wait_until("the node is healthy", || host.status().contains("No health condition"));
+        host
     }
 
     fn status(&self) -> String {
@@ -52,7 +52,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for Host {
     fn drop(&mut self) {
         engine::remove(&engine::project());
     }
@@ -67,26 +67,26 @@ fn run_node(options: &[&str]) -> String {
 #[test]
 #[ignore = "needs docker, root, ip"]
 fn docker_proxy_that_gives_ipv6_clients_one_address_is_named() {
-    let site = Site::start();
-    site.client(&site.internet.file()).announce_all(1, crowd());
-    assert!(!site.status().contains("shared_address"), "Docker keeps IPv4 addresses");
+    let host = Host::start();
+    host.client(&host.internet.file()).announce_all(1, crowd());
+    assert!(!host.status().contains("shared_address"), "Docker keeps IPv4 addresses");
 
-    Client::new((Ipv6Addr::LOCALHOST, site.port).into()).announce_all(1, crowd());
-    let gateway = docker(&["inspect", "--format", "{{.NetworkSettings.Networks.bridge.Gateway}}", &site.container]);
-    let status = site.status();
+    Client::new((Ipv6Addr::LOCALHOST, host.port).into()).announce_all(1, crowd());
+    let gateway = docker(&["inspect", "--format", "{{.NetworkSettings.Networks.bridge.Gateway}}", &host.container]);
+    let status = host.status();
     assert!(status.contains("shared_address") && status.contains(&gateway), "{status}");
 }
 
 #[test]
 #[ignore = "needs docker, root, ip"]
 fn seeder_in_a_container_beside_the_tracker_is_named() {
-    let site = Site::start();
+    let host = Host::start();
     let process = docker(&["inspect", "--format", "{{.State.Pid}}", &run_node(&[])]);
     let neighbour = File::open(format!("/proc/{process}/ns/net")).unwrap();
-    site.client(&neighbour).announce(&Announce { left: 0, ..leecher(6881) });
-    assert!(!site.status().contains("hidden_seeder"), "nobody misses it yet");
+    host.client(&neighbour).announce(&Announce { left: 0, ..leecher(6881) });
+    assert!(!host.status().contains("hidden_seeder"), "nobody misses it yet");
 
-    assert_eq!(site.client(&site.internet.file()).announce(&leecher(6882)).peers, []);
-    let status = site.status();
+    assert_eq!(host.client(&host.internet.file()).announce(&leecher(6882)).peers, []);
+    let status = host.status();
     assert!(status.contains(&hex::encode(HASH)) && status.contains("announce.external_ipv4"), "{status}");
 }

@@ -391,7 +391,10 @@ impl OwnerState {
         if let Some(requester) = &requester {
             let both_families = has_other_family && announce.takes_both_families;
             self.partitions.reply(&request.key(), requester, both_families, second, &mut self.reply);
-            if let Some(ip) = self.reply.hidden_seeder.filter(|_| !health_check::is_probe(&announce.info_hash)) {
+            if let Some(ip) = self.reply.hidden_seeder
+                && !health_check::is_probe(&announce.info_hash)
+                && !announce.info_hash.0.ends_with(&health_check::SHARED_SUFFIX)
+            {
                 let hidden = HiddenSeeder { info_hash: announce.info_hash, ip, at: now.uptime };
                 *self.status.hidden_seeder.lock() = Some(hidden);
             }
