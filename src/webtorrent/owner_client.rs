@@ -14,8 +14,7 @@ use tidings_protocol::Source;
 use tidings_swarm::{KeyedHash, Partition};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::{ErrorType, TraceContext};
-use tidings_tracker::partition::Routes;
-use tidings_tracker::router::Router;
+use tidings_tracker::router::{Router, Routes};
 use tokio::sync::oneshot;
 
 use super::service::WebTorrentRequest;

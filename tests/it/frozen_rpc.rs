@@ -7,7 +7,8 @@ use tidings_cluster::link::testing::{freeze, rpc_format};
 use tidings_cluster::rpc::{Opening, RejectReason, Request, ServiceId, Welcome};
 use tidings_private::Unregistered;
 use tidings_tracker::metadata::MetadataService;
-use tidings_tracker::router::{ReplicationService, TrackerService};
+use tidings_tracker::partition::ReplicationService;
+use tidings_tracker::router::TrackerService;
 use tidings_webtorrent::WebTorrentService;
 
 fn freeze_service<S: Service>(name: &'static str) -> (ServiceId, &'static str) {

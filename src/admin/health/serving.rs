@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_api::MemberState;
 use tidings_cluster::{Conflict, NodeId};
 use tidings_common::clock::Uptime;
-use tidings_tracker::partition::Route;
+use tidings_tracker::router::Route;
 
 use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
 use crate::context::{ClusterView, Context};

@@ -1,4 +1,4 @@
-//! The typed view of a cluster's members, including which nodes each one suspects of answering late.
+//! The typed view of a cluster's members.
 
 use std::fmt;
 use std::net::SocketAddr;

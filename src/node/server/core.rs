@@ -13,10 +13,10 @@ use tidings_telemetry::trace::Traces;
 use tidings_tracker::access::Emergency;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::{
-    AnnounceSink, ManagerMessage, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Routes, SharedRoutes,
-    Supervisor, SupervisorArguments, SupervisorMessage, snapshot,
+    AnnounceSink, ManagerMessage, OwnerContext, OwnerIndex, OwnerThread, Owners, Replication, Supervisor,
+    SupervisorArguments, SupervisorMessage, snapshot,
 };
-use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, StaleCache};
+use tidings_tracker::router::{ClusterRouting, HedgeBudget, Router, RouterMetrics, Routes, SharedRoutes, StaleCache};
 use tidings_tracker::workers::WorkerRegistry;
 
 /// Maximum number of remote swarms in the stale cache.

@@ -20,7 +20,7 @@ use procfs::ProcResult;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
 use tidings_common::clock::Clock;
 use tidings_tracker::net::{advise_huge_pages, trim_heap};
-use tidings_tracker::partition::SharedRoutes;
+use tidings_tracker::router::SharedRoutes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 

@@ -12,7 +12,8 @@ use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Partition, Second, Stamp, Store};
 use tidings_tracker::partition::anti_entropy::scan::{ScanCursor, ScanScope};
 use tidings_tracker::partition::anti_entropy::source::ChunkWriter;
-use tidings_tracker::partition::{Owners, SharedRoutes, merge};
+use tidings_tracker::partition::{Owners, merge};
+use tidings_tracker::router::SharedRoutes;
 
 use super::World;
 use super::node::OWNERS;

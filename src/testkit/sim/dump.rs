@@ -8,7 +8,8 @@ use tidings_node::server::Cluster;
 use tidings_protocol::{Counts, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Checksum, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
 use tidings_tracker::partition::anti_entropy::digest::{Window, checksum};
-use tidings_tracker::partition::{Owners, Partitions, SharedRoutes};
+use tidings_tracker::partition::{Owners, Partitions};
+use tidings_tracker::router::SharedRoutes;
 
 use super::EPOCH;
 use super::plan::{Plan, TTL, info_hash};

@@ -32,11 +32,9 @@ pub use owner::{
     HiddenSeeder, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
     SupervisorArguments, SupervisorMessage, UdpClient,
 };
-pub use replication::{Replication, Route, Routes, SharedRoutes};
+pub(crate) use replication::DeltaQueue;
+pub use replication::{Replication, ReplicationService};
 pub use sink::{AnnounceSink, ExportedAnnounce};
 
 #[cfg(test)]
-pub(crate) use self::{
-    owner::OwnerStatus,
-    replication::{DeltaQueue, RemoteHandle},
-};
+pub(crate) use self::owner::OwnerStatus;

@@ -6,7 +6,7 @@ use tidings_cluster::link::Link;
 use tidings_common::clock::Uptime;
 use tidings_swarm::Partition;
 
-use crate::partition::Routes;
+use super::Routes;
 
 /// Number of attempts that may time out before the client gets a stale reply.
 pub(super) const MAX_TIMEOUTS: u32 = 2;

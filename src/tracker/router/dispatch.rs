@@ -15,13 +15,11 @@ use tidings_telemetry::trace::{BatchTimes, Caller};
 use tokio::sync::oneshot;
 
 use super::budget::{MAX_TIMEOUTS, max_extension};
-use super::forward::Forwarding;
-use super::{OWNER_TIMEOUT, Router, Unavailable, receive};
+use super::{OWNER_TIMEOUT, Route, Router, Routes, Unavailable, receive};
 use crate::net::outbox::Outbox;
 use crate::outcomes::TraceSlot;
 use crate::partition::{
-    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerHandle, OwnerIndex, OwnerMessage, Route,
-    RoutedReply, Routes,
+    AnnounceBatch, AnnounceReplyTo, AnnounceRequest, CachedReply, OwnerHandle, OwnerIndex, OwnerMessage, RoutedReply,
 };
 
 /// Owners and routes, loaded once per batch.
@@ -93,17 +91,12 @@ impl RoutedBatch {
         }
         let Some(routes) = &snapshot.routes else { return };
         for (node, list) in routes.table.indexes().zip(&mut self.by_node) {
-            if !list.is_empty()
-                && let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times)
-            {
-                forwarding.send(take(list), routes, node);
+            if !list.is_empty() {
+                router.forward(take(list), routes, node, Some(outbox.clone()), times);
             }
         }
         if !self.no_holder.is_empty() {
-            let requests = std::mem::take(&mut self.no_holder);
-            if let Some(forwarding) = Forwarding::new(router, Some(outbox.clone()), times) {
-                forwarding.answer_stale(requests);
-            }
+            router.answer_stale(std::mem::take(&mut self.no_holder), times);
         }
     }
 }
@@ -205,11 +198,10 @@ impl Router {
         let partition = self.owners.partition(request.hash);
         // A standalone node has only local destinations.
         let Some(routes) = &snapshot.routes else { return Duration::ZERO };
-        let Some(forwarding) = Forwarding::new(self, None, times) else { return Duration::ZERO };
-        let request_timeout = forwarding.cluster.request_timeout;
+        let Some(request_timeout) = self.cluster.as_ref().map(|it| it.request_timeout) else { return Duration::ZERO };
         match destination {
-            Destination::Remote(node) => forwarding.send(vec![request], routes, node),
-            _ => forwarding.answer_stale(vec![request]),
+            Destination::Remote(node) => self.forward(vec![request], routes, node, None, times),
+            _ => self.answer_stale(vec![request], times),
         }
         // The last attempt may fall back to a local owner.
         request_timeout * MAX_TIMEOUTS + max_extension(routes, partition) + OWNER_TIMEOUT

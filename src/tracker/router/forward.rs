@@ -1,135 +1,178 @@
-//! A batch of announces that this node forwards, and answers once each, however many holders it asks.
+//! Forwards a batch of announces to other holders, and answers from stale data if none of them does.
 //!
-//! Invariants:
-//! * An announce stays in its slot until it is answered. Whoever takes it replies and writes its event.
-//! * Each [`Ticket`] is counted in its slot. It passes from one [`Attempt`] to the next, and a hedge gets another. When
-//!   the last is returned without a reply, the announce is answered from stale data.
-//! * All attempts carry the same time, so a duplicate is the same record, and loses to the peer's later announces.
-//! * No attempt starts while the slots are locked, because it may fail at once.
+//! [`Attempts`] decides whom to ask. This module sends those requests, and each [`Call`] reports back what becomes of it.
+//!
+//! Invariant: nothing is sent while the batch is locked, because a request may fail at once, and its call then locks the
+//! batch.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_cluster::NodeIndex;
+use tidings_cluster::link::{Class, Completion, VERSIONS};
+use tidings_cluster::rpc::TrackerRequest;
+use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES};
+use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, Audience, Source, is_private_peer};
-use tidings_swarm::HlcTime;
+use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
-use super::attempt::{Attempt, Target};
-use super::budget::Budget;
-use super::{ClusterRouting, Router};
+use super::attempt::{Attempts, Holder, Kind, Path, Transmit};
+use super::budget::{Budget, allowance};
+use super::call::Call;
+use super::{ClusterRouting, Route, Router, Routes};
 use crate::net::outbox::Outbox;
-use crate::partition::{AnnounceRequest, CachedReply, Routes};
+use crate::partition::{AnnounceRequest, CachedReply};
 
 /// An in-flight batch of forwarded announces.
 pub(super) struct Forwarding {
-    pub(super) router: Router,
-    pub(super) cluster: Arc<ClusterRouting>,
+    pub router: Router,
+    pub cluster: Arc<ClusterRouting>,
     /// `None` if the batch has no UDP announces.
-    pub(super) outbox: Option<Arc<Outbox>>,
-    pub(super) times: BatchTimes,
-    pub(super) slots: Mutex<Vec<Slot>>,
+    pub outbox: Option<Arc<Outbox>>,
+    pub times: BatchTimes,
+    pub batch: Mutex<Batch>,
 }
 
-/// One announce of a batch.
-pub(super) struct Slot {
-    /// `None` once answered.
-    pub(super) request: Option<AnnounceRequest>,
-    pub(super) time: HlcTime,
-    pub(super) tickets: u16,
-    pub(super) is_hedged: bool,
+pub(super) struct Batch {
+    pub attempts: Attempts,
+    /// By slot. An answered announce stays here, and an abandoned one is taken out.
+    pub requests: Vec<Option<AnnounceRequest>>,
 }
 
-/// The duty to get a reply for a slot.
-#[derive(Clone, Copy)]
-pub(super) struct Ticket {
-    pub(super) slot: usize,
-    /// The role of the holder that is asked.
-    pub(super) source: Source,
+impl Router {
+    /// Sends announces to the remote node that `routes` have chosen for them.
+    pub(super) fn forward(
+        &self,
+        requests: Vec<AnnounceRequest>,
+        routes: &Routes,
+        node: NodeIndex,
+        outbox: Option<Arc<Outbox>>,
+        times: BatchTimes,
+    ) {
+        let Some(cluster) = self.cluster.clone() else { return };
+        cluster.hedges.earn(requests.len());
+        let timed = requests.iter().zip(cluster.issue_times(requests.len(), times.received));
+        let announces = timed.map(|(request, time)| (request.announce.event, time, request.source));
+        let budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
+        let attempts = Attempts::new(routes.table.node(node).id.clone(), announces, budget, times.received);
+        let batch = Mutex::new(Batch { attempts, requests: requests.into_iter().map(Some).collect() });
+        Arc::new(Forwarding { router: self.clone(), cluster, outbox, times, batch }).drive();
+    }
 }
 
 impl Forwarding {
-    /// Returns `None` on a standalone node.
-    pub(super) fn new(router: &Router, outbox: Option<Arc<Outbox>>, times: BatchTimes) -> Option<Self> {
-        let cluster = router.cluster.clone()?;
-        Some(Self { router: router.clone(), cluster, outbox, times, slots: Mutex::default() })
-    }
-
-    /// Returns the time budget of the first attempt.
-    pub(super) fn budget(&self) -> Budget {
-        Budget::new(self.cluster.request_timeout, self.cluster.clock.uptime())
-    }
-
-    /// Sends announces to the remote node that was chosen for them.
-    pub(super) fn send(mut self, requests: Vec<AnnounceRequest>, routes: &Routes, node: NodeIndex) {
-        self.cluster.hedges.earn(requests.len());
-        let ticket = |(slot, request): (usize, &AnnounceRequest)| Ticket { slot, source: request.source };
-        let tickets = requests.iter().enumerate().map(ticket).collect();
-        let times = self.cluster.issue_times(requests.len(), self.times.received);
-        let slot = |(request, time)| Slot { request: Some(request), time, tickets: 1, is_hedged: false };
-        *self.slots.get_mut() = requests.into_iter().zip(times).map(slot).collect();
-        Attempt::first(Arc::new(self)).send(tickets, routes, Target::Remote(node));
-    }
-
-    /// Takes back tickets for which no holder is left to ask.
-    pub(super) fn give_up(&self, tickets: &[Ticket]) {
-        let mut unanswered = Vec::new();
-        let mut slots = self.slots.lock();
-        for ticket in tickets {
-            let slot = &mut slots[ticket.slot];
-            slot.tickets -= 1;
-            if let Some(request) = slot.request.take_if(|_| slot.tickets == 0) {
-                // A holder may have applied it without replying.
-                unanswered.push(AnnounceRequest { time: Some(slot.time), ..request });
+    /// Sends the requests that are due, and answers the announces that have been abandoned.
+    pub(super) fn drive(self: &Arc<Self>) {
+        let mut batch = self.batch.lock();
+        while batch.attempts.has_output() {
+            // Loaded under the lock, these routes are at least as new as those that have chosen the holder.
+            let routes = self.cluster.routes.load();
+            let remote = |holder: &NodeId| routes.table.index_of(holder).and_then(|at| Some((at, routes.remote(at)?)));
+            let path_to = |holder: &NodeId| match remote(holder) {
+                Some((_, it)) => {
+                    Some(Path::Link { allowance: allowance(&it.link), hedge_delay: it.link.hedge_delay() })
+                }
+                None => (*holder == self.cluster.id).then_some(Path::Local),
+            };
+            let now = self.cluster.clock.uptime();
+            let Some(Transmit { id, kind, holder, timeout }) = batch.attempts.poll_transmit(now, path_to) else {
+                break;
+            };
+            let Batch { attempts, requests } = &mut *batch;
+            let mut forwarded = Vec::with_capacity(requests.len());
+            let mut spans = Vec::new();
+            let mut spans_by_slot = Vec::new();
+            for entry in attempts.waiting(id) {
+                let Some(request) = &mut requests[entry.slot] else { continue };
+                if let Some(trace) = request.trace.get() {
+                    let span = trace.begin_call(span::CALL_ANNOUNCES, holder.to_string());
+                    spans.push((forwarded.len() as u16, span));
+                    spans_by_slot.push((entry.slot, span));
+                }
+                let user = request.user.as_ref().map(|user| user.client);
+                forwarded.push(Forwarded { announce: request.announce, time: attempts.time(entry.slot), user });
             }
+            drop(batch);
+            let mut call = Call { forwarding: self.clone(), id, holder, sent: now, spans: spans_by_slot };
+            if let Some(((node, remote), timeout)) = remote(&call.holder).zip(timeout) {
+                self.cluster.count_forwarded(&routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
+                let mut packed = Vec::with_capacity(forwarded.len() * (MIN_ANNOUNCE_BYTES + 1));
+                for announce in &forwarded {
+                    announces::push_announce(&mut packed, announce, remote.link.version());
+                }
+                let request = TrackerRequest::Announces(packed.into());
+                remote.link.send_traced(Class::Request, &request, &spans, timeout, Box::new(call));
+            } else {
+                self.router.apply_forwarded(forwarded, &spans, VERSIONS[1], move |part, last| call.reply(part, last));
+            }
+            batch = self.batch.lock();
         }
-        drop(slots);
-        if !unanswered.is_empty() {
-            self.answer_stale(unanswered);
+        let Batch { attempts, requests } = &mut *batch;
+        // A holder may have applied an announce without replying, so it keeps its time.
+        let abandoned = attempts.poll_abandoned().into_iter();
+        let abandoned: Vec<_> = abandoned
+            .filter_map(|slot| Some(AnnounceRequest { time: Some(attempts.time(slot)), ..requests[slot].take()? }))
+            .collect();
+        drop(batch);
+        if !abandoned.is_empty() {
+            self.router.answer_stale(abandoned, self.times);
         }
     }
 
+    /// Returns the holder to ask about an announce after those in `tried`.
+    pub(super) fn next_holder(&self, request: &AnnounceRequest, tried: &[NodeId]) -> Option<Holder> {
+        match self.cluster.routes.load().next(self.router.owners.partition(request.hash), tried) {
+            // A node that is alone is always its own next holder.
+            Route::Here(source) if !tried.contains(&self.cluster.id) => Some((self.cluster.id.clone(), source)),
+            Route::Node(_, link, source) => Some((link.target().id.clone(), source)),
+            Route::Here(_) | Route::NoHolder => None,
+        }
+    }
+}
+
+impl Router {
     /// Fallback when no holder is reachable in time: a local owner stores the announces until the holders return, and
     /// then replies from the stale cache or its store.
-    pub(super) fn answer_stale(&self, requests: Vec<AnnounceRequest>) {
-        let now = self.cluster.clock.uptime();
+    pub(super) fn answer_stale(&self, requests: Vec<AnnounceRequest>, times: BatchTimes) {
+        let Some(cluster) = &self.cluster else { return };
+        let now = cluster.clock.uptime();
         let mut here = Vec::with_capacity(requests.len());
         for mut request in requests {
-            self.cluster.metrics.last_resort.fetch_add(1, Relaxed);
+            cluster.metrics.last_resort.fetch_add(1, Relaxed);
             request.source = Source::Stale;
-            if !self.is_unclaimed(&request)
-                && let Some(trace) = request.trace(SamplingReason::Failed, self.times, &self.router.outcomes)
+            if !self.is_unclaimed(cluster, &request)
+                && let Some(trace) = request.trace(SamplingReason::Failed, times, &self.outcomes)
             {
                 trace.fail(ErrorType::NoHolder);
             }
-            let cached = self.cached_reply(&request, now);
+            let cached = self.cached_reply(cluster, &request, now);
             here.push((request, cached));
         }
-        self.router.send_to_owners(here, self.times);
+        self.send_to_owners(here, times);
     }
 
     /// Whether all nodes run, and none holds the partition yet. That is how a cluster starts, and no failure.
-    fn is_unclaimed(&self, request: &AnnounceRequest) -> bool {
-        let table = &self.cluster.routes.load().table;
-        table.candidates(self.router.owners.partition(request.hash)).is_empty()
+    fn is_unclaimed(&self, cluster: &ClusterRouting, request: &AnnounceRequest) -> bool {
+        let table = &cluster.routes.load().table;
+        table.candidates(self.owners.partition(request.hash)).is_empty()
             && table.nodes().iter().all(|node| node.alive && !node.is_stopping)
     }
 
-    fn cached_reply(&self, request: &AnnounceRequest, now: Uptime) -> Option<CachedReply> {
+    fn cached_reply(&self, cluster: &ClusterRouting, request: &AnnounceRequest, now: Uptime) -> Option<CachedReply> {
         // A stopping node no longer holds its partitions, but its copies are better than any earlier reply.
-        let table = &self.cluster.routes.load().table;
-        if table.is_stopping() && table.is_assigned_here(self.router.owners.partition(request.hash)) {
+        let table = &cluster.routes.load().table;
+        if table.is_stopping() && table.is_assigned_here(self.owners.partition(request.hash)) {
             return None;
         }
         let Announce { peer, num_want, .. } = request.announce;
         let family = peer.family();
-        let audience = self.router.local_networks.audience(peer.ip());
-        let (counts, peers) = self.cluster.stale.get(request.hash, family, audience, num_want, now)?;
+        let audience = self.local_networks.audience(peer.ip());
+        let (counts, peers) = cluster.stale.get(request.hash, family, audience, num_want, now)?;
         // The cached reply may have been for a local client, and so may have private addresses.
-        let external = self.router.local_networks.external().get(family).filter(|_| audience != Audience::Local);
+        let external = self.local_networks.external().get(family).filter(|_| audience != Audience::Local);
         let usable = |peer: &[u8]| match external {
             _ if audience.reaches(peer) => Some(peer.to_vec()),
             Some(IpAddr::V4(ip)) if is_private_peer(peer) => Some([&ip.octets(), &peer[4..]].concat()),

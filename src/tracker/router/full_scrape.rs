@@ -12,9 +12,9 @@ use tidings_protocol::{Counts, Family, InfoHash};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
-use super::{Router, Unavailable};
+use super::{Route, Router, Unavailable};
 use crate::access::Refusal;
-use crate::partition::{OwnerIndex, Partitions, Route};
+use crate::partition::{OwnerIndex, Partitions};
 use crate::workers::run_blocking;
 
 /// Swarms per batch; takes owners a few dozen microseconds.

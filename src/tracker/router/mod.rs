@@ -5,11 +5,13 @@
 
 mod attempt;
 mod budget;
+mod call;
 mod dispatch;
 mod forward;
 mod full_scrape;
 mod hedge;
 mod replay;
+pub(crate) mod routes;
 mod scrape;
 mod service;
 mod stale;
@@ -25,7 +27,8 @@ pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
 pub(crate) use full_scrape::MAX_FULL_SCRAPES;
 pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
 pub use hedge::HedgeBudget;
-pub use service::{ReplicationService, TrackerService};
+pub use routes::{Route, Routes, SharedRoutes};
+pub use service::TrackerService;
 pub use stale::StaleCache;
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::{Clock, Uptime};
@@ -40,8 +43,7 @@ use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
 use crate::partition::{
-    AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, Route, Routes,
-    SharedRoutes, backdate,
+    AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, backdate,
 };
 
 /// Timeout for requests to a local owner.

@@ -12,10 +12,10 @@ use tidings_protocol::private::UserClient;
 use tidings_protocol::{InfoHash, PeerAddr, Source};
 use tidings_swarm::{AddressFamily, Layout, MAX_SKEW, Record, Second, Stamp};
 
-use super::{Router, Unavailable};
+use super::{Route, Router, Unavailable};
 use crate::partition::merge::MergeCounts;
 use crate::partition::record_codec::{self, RecordBatch};
-use crate::partition::{Route, serving, with_layout};
+use crate::partition::{serving, with_layout};
 
 /// Timeout of one attempt, before the allowance for the link.
 const RPC_TIMEOUT: Duration = Duration::from_secs(4);
@@ -137,7 +137,7 @@ impl Router {
     }
 
     /// Merges packed records on this node's owners. It hands them on if their partitions are not its own.
-    pub(super) async fn replay_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
+    pub(crate) async fn replay_here(&self, records: &[u8], dry_run: bool) -> Result<MergeCounts, RejectReason> {
         let owners = &self.owners;
         let mut counts = MergeCounts::default();
         let mut visits = BTreeMap::<_, Vec<(_, RecordBatch)>>::new();

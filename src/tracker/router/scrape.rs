@@ -14,8 +14,8 @@ use tidings_swarm::SwarmKey;
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, allowance};
-use super::{ClusterRouting, OWNER_TIMEOUT, Router, Unavailable, receive};
-use crate::partition::{OwnerMessage, Route, Routes};
+use super::{ClusterRouting, OWNER_TIMEOUT, Route, Router, Routes, Unavailable, receive};
+use crate::partition::OwnerMessage;
 
 /// A requested swarm and its index in the scrape.
 type ScrapeItem = (usize, SwarmKey);

@@ -33,10 +33,10 @@ use tidings_telemetry::trace::names;
 use tidings_tracker::access::Access;
 use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::partition::{
-    Gossip, HandoverRound, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedRoutes,
-    SharedStatus,
+    Gossip, HandoverRound, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager, SharedStatus,
 };
 use tidings_tracker::router;
+use tidings_tracker::router::SharedRoutes;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::lifecycle::{Origin, TableCopy};
 use tidings_tracker::workers::Workers;
@@ -193,7 +193,7 @@ impl Cluster {
         let status = Arc::<SharedStatus>::default();
         let arguments = manager_arguments(settings, core, &identity, &routes, &links, gossip, &status);
         let (manager, task) = PartitionManager::start(arguments).await?;
-        router::ReplicationService::register(&services, core.router.clone(), manager.clone());
+        tidings_tracker::partition::ReplicationService::register(&services, core.router.clone(), manager.clone());
         let manager_exited = CancellationToken::new();
         let exit_guard = manager_exited.clone().drop_guard();
         workers.monitor("partition-manager", async move {

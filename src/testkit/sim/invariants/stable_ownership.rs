@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_cluster::{NodeId, RoutingTable};
-use tidings_tracker::partition::Routes;
+use tidings_tracker::router::Routes;
 
 use crate::sim::faults::Spell;
 use crate::sim::plan::{Event, Plan, Profile, name};

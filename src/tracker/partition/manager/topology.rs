@@ -24,7 +24,8 @@ use tidings_swarm::PartitionCount;
 use tidings_telemetry::trace::names;
 
 use super::ManagerArguments;
-use crate::partition::replication::{DeltaQueue, RemoteHandle, Routes};
+use crate::partition::replication::DeltaQueue;
+use crate::router::routes::{RemoteHandle, Routes};
 
 /// Shorter link outages need no repair, because all deltas are still queued.
 const MIN_OUTAGE: Duration = Duration::from_secs(1);

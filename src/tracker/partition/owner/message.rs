@@ -42,7 +42,7 @@ pub(crate) type Visit = Box<dyn FnOnce(&mut Partitions, Now) + Send>;
 
 /// An in-flight announce and the destination of its reply.
 ///
-/// It is either [answered](Self::answer), deferred until a replica acknowledges, forwarded, or [shed](Self::shed).
+/// It is either [answered](Self::answer), forwarded, or [shed](Self::shed).
 pub struct AnnounceRequest {
     pub announce: Announce,
     /// The keyed hash of the info hash.

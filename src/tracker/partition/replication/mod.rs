@@ -3,7 +3,7 @@
 
 mod coalesce;
 mod queue;
-mod routes;
+mod service;
 mod window;
 
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ use tidings_swarm::{AddressFamily, Layout, PartitionCount, Record, Second, UserV
 use tidings_telemetry::trace::TraceContext;
 
 pub(crate) use self::queue::DeltaQueue;
-pub(crate) use self::routes::RemoteHandle;
-pub use self::routes::{Route, Routes, SharedRoutes};
+pub use self::service::ReplicationService;
 use crate::partition::record_codec::RecordBatch;
 use crate::partition::{StoredFamily, with_layout};
+use crate::router::routes::{RemoteHandle, Routes, SharedRoutes};
 
 /// One changed record.
 #[derive(Clone, Copy, Debug)]

@@ -11,8 +11,8 @@ use tidings_swarm::Partition;
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{Bypass, RequestTrace};
 
-use super::queue::DeltaQueue;
 use crate::outcomes::Ownership;
+use crate::partition::DeltaQueue;
 
 /// The current routes. Load once per batch.
 pub type SharedRoutes = Arc<ArcSwap<Routes>>;
