@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chitchat::transport::ChannelTransport;
-use tidings_cluster::gossip::seal::MAX_PAYLOAD;
+use tidings_cluster::gossip_transport::seal::MAX_PAYLOAD;
 use tidings_cluster::{
     Members, Membership, MembershipConfig, NodeDescriptor, PartitionSet, Placement, StableMember, StableMembers,
 };

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_api::{PopReport, ReplayCounts};
-use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::Links;
 use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
 use tidings_common::clock::Clock;

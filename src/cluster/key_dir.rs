@@ -28,7 +28,7 @@ use tidings_common::clock::Clock;
 use tidings_common::tls::explain_pem;
 
 use super::node_verifier::{NodeVerifier, server_name, verify_node};
-use crate::gossip::keyring::{KeyRing, KeyRingError};
+use crate::gossip_transport::keyring::{KeyRing, KeyRingError};
 use crate::membership::member::NodeId;
 
 /// File name of the CA certificate.

@@ -3,7 +3,7 @@
 
 #![warn(unreachable_pub)]
 
-pub mod gossip;
+pub mod gossip_transport;
 pub mod key_dir;
 pub mod link;
 pub mod membership;
@@ -12,7 +12,7 @@ pub mod placement;
 pub mod rpc;
 mod version_vector;
 
-pub use gossip::SealedTransport;
+pub use gossip_transport::SealedTransport;
 pub use key_dir::{KeyDir, KeyDirError};
 pub use membership::{
     Conflict, Difference, Disagreement, Member, Members, Membership, MembershipConfig, NodeDescriptor, NodeId,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use tidings_cluster::gossip::keyring::MAX_KEYS;
+use tidings_cluster::gossip_transport::keyring::MAX_KEYS;
 use tidings_cluster::key_dir::{CERT, KeyDirError};
 use tidings_common::format::FormatError;
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tidings_cluster::gossip::keyring::MAX_KEYS;
+use tidings_cluster::gossip_transport::keyring::MAX_KEYS;
 use tidings_cluster::key_dir::{CA, GOSSIP_KEYS, SECRET};
 use tidings_common::files::Staged;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
-use tidings_cluster::gossip::clocks::ClockReading;
+use tidings_cluster::gossip_transport::clocks::ClockReading;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::error::ApiError;

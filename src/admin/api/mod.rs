@@ -17,8 +17,8 @@ pub(super) mod nodes;
 pub mod openapi;
 pub(super) mod partitions;
 mod plans;
+mod pop;
 mod replay;
-mod site;
 pub(super) mod summary;
 mod swarm;
 pub(super) mod swarms;
@@ -68,7 +68,7 @@ crate::routes!(
     plans::list_plans,
     plans::publish_plan,
     replay::replay,
-    site::report_site,
+    pop::report_pop,
     swarm::get_counts,
     swarm::get_swarm,
     swarms::list_swarms,

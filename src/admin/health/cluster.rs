@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_api::{MemberState, MemberStatus, Severity};
-use tidings_cluster::gossip::clocks::ClockReading;
+use tidings_cluster::gossip_transport::clocks::ClockReading;
 use tidings_cluster::link::{Class, ConnectFailure};
 use tidings_cluster::{Member, NodeId};
 use tidings_config::Replicate;

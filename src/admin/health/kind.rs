@@ -113,7 +113,7 @@ kinds! {
     TraceExport, "trace_export", Warning, Unrelated;
     EventExport, "event_export", Warning, Unrelated;
     EmergencyMode, "emergency_mode", Warning, Unrelated;
-    SiteDepreferenced, "site_depreferenced", Warning, Requests;
+    PopDepreferenced, "site_depreferenced", Warning, Requests;
     ConfigDrift, "config_drift", Warning, Drift;
     ReloadPending, "reload_pending", Warning, Setup;
     StartupWarning, "startup_warning", Warning, Setup;
@@ -129,7 +129,7 @@ impl Kind {
         Self::DiskFailing,
         Self::WorkerFailed,
         Self::EmergencyMode,
-        Self::SiteDepreferenced,
+        Self::PopDepreferenced,
         Self::StartupWarning,
     ];
 

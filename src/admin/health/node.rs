@@ -75,8 +75,8 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         let cause = format!("emergency mode is active for another {} min", emergency.as_secs().div_ceil(60));
         raised.about(Kind::EmergencyMode, "cluster", cause);
     }
-    if context.pop.lock().as_ref().is_some_and(|site| site.depreferenced) {
-        raised.own(Kind::SiteDepreferenced, format!("the PoP of {me} is depreferenced: traffic goes to other PoPs"));
+    if context.pop.lock().as_ref().is_some_and(|pop| pop.depreferenced) {
+        raised.own(Kind::PopDepreferenced, format!("the PoP of {me} is depreferenced: traffic goes to other PoPs"));
     }
 }
 

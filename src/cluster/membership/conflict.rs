@@ -12,7 +12,7 @@ use tidings_common::identity::{ClusterId, Label};
 use tidings_config::Replicate;
 use tidings_swarm::MAX_SKEW;
 
-use crate::gossip::clocks::{ClockReading, side};
+use crate::gossip_transport::clocks::{ClockReading, side};
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::member::NodeId;
 

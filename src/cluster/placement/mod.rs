@@ -1,10 +1,10 @@
 //! Partition placement: [`StableMembership`] debounces the member list, [`Placement`] assigns partitions to those
 //! members, and [`RoutingTable`] routes requests to live holders.
 
-mod preference;
+mod ring;
 mod routing_table;
 mod stability;
 
-pub use preference::Placement;
+pub use ring::Placement;
 pub use routing_table::{NodeIndex, RoutingTable, TableNode};
 pub use stability::{StableMember, StableMembers, StableMembership};

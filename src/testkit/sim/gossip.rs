@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tidings_cluster::gossip::clocks::{Clocks, SealHeader};
+use tidings_cluster::gossip_transport::clocks::{Clocks, SealHeader};
 use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
 use tidings_cluster::membership::view::{GossipId, ObservedNode, View};

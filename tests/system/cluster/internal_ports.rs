@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use tidings_cluster::gossip::seal::VERSION;
+use tidings_cluster::gossip_transport::seal::VERSION;
 use tidings_cluster::link::VERSIONS;
 use tidings_cluster::node_verifier::server_name;
 use tidings_cluster::rpc::{self, Hello, Opening, TrackerRequest};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Parser;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tidings_cluster::gossip::keyring::KeyRing;
+use tidings_cluster::gossip_transport::keyring::KeyRing;
 use tidings_cluster::key_dir::{self, KeyDir, KeyDirError};
 use tidings_cluster::node_verifier::{server_name, verify_node};
 use tidings_common::clock::{Clock, SystemClock};

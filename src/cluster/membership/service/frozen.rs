@@ -6,7 +6,7 @@ use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
 use super::*;
-use crate::gossip::seal::VERSION;
+use crate::gossip_transport::seal::VERSION;
 use crate::node_verifier::NodeRevocation;
 
 fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertised {

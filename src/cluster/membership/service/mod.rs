@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::gossip::clocks::Clocks;
+use crate::gossip_transport::clocks::Clocks;
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
 use crate::membership::member::{Members, NodeId, PartitionSet};

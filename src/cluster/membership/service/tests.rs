@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::gossip::SealedTransport;
-use crate::gossip::keyring::KeyRing;
+use crate::gossip_transport::SealedTransport;
+use crate::gossip_transport::keyring::KeyRing;
 use crate::membership::advertised::NodeDescriptor;
 use crate::membership::member::NodeId;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
 
-use crate::gossip::clocks::ClockReading;
+use crate::gossip_transport::clocks::ClockReading;
 use crate::membership::advertised::{Advertised, AdvertisedError, NodeDescriptor};
 use crate::membership::conflict::{Conflict, Difference, Group, IncompatibleGroups};
 use crate::membership::member::{Member, Members, NodeId};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tidings_config::Replicate;
 use tidings_swarm::{Partition, PartitionCount};
 
-use crate::placement::preference::RegionPlacement;
+use crate::placement::ring::RegionPlacement;
 use crate::{Member, Members, NodeId, Placement, Region};
 
 #[cfg(test)]

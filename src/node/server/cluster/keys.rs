@@ -14,7 +14,7 @@ use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tidings_admin::setup::{Facts, FingerprintKey};
-use tidings_cluster::gossip::keyring::KeyRing;
+use tidings_cluster::gossip_transport::keyring::KeyRing;
 use tidings_cluster::key_dir::{Authorities, CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
 use tidings_cluster::{KeyDir, KeyDirError, Membership, NodeId, NodeVerifier, node_verifier};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
-use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::{Conflict, Members, Membership, MembershipConfig, PartitionSet};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;

@@ -22,7 +22,7 @@ use membership::MembershipHandle;
 use ractor::ActorRef;
 use tidings_admin::{ClusterView, Connectivity};
 use tidings_api::{ManagerStatus, MemberState};
-use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
 use tidings_cluster::{Conflict, KeyDir, Members, Membership, NodeId, SealedTransport};

@@ -11,7 +11,7 @@
 //! * A stopping node serves no partitions, and keeps their records for its snapshot.
 
 mod comparisons;
-mod failover;
+mod failover_repair;
 mod handover;
 mod inventory;
 mod outliers;
@@ -29,7 +29,7 @@ use std::time::Duration;
 use itertools::Itertools;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
-use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
 use tidings_cluster::membership::events;
 use tidings_cluster::{Members, NodeId, PartitionSet};
@@ -376,9 +376,9 @@ impl ManagerState {
 
         let Some((before, after)) = changes.routes else { return };
         let partitions = self.arguments.partitions;
-        let failed_over = failover::log_failovers(&before.table, &after.table, partitions);
+        let failed_over = failover_repair::log_failovers(&before.table, &after.table, partitions);
         self.arguments.status.failovers.fetch_add(failed_over, Relaxed);
-        for (partition, node) in failover::comparisons(&before.table, &after.table, partitions) {
+        for (partition, node) in failover_repair::comparisons(&before.table, &after.table, partitions) {
             self.comparisons.holder_died(partition, node, now);
         }
     }

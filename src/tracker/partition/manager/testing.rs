@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tidings_cluster::gossip::clocks::Clocks;
+use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::net::SystemNet;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};

@@ -354,7 +354,7 @@ fn target(member: &Member) -> RemoteNode {
 
 #[cfg(test)]
 mod tests {
-    use tidings_cluster::gossip::clocks::SealHeader;
+    use tidings_cluster::gossip_transport::clocks::SealHeader;
     use tidings_common::clock::Now;
 
     use super::*;

@@ -65,7 +65,7 @@ mod tests {
     use tokio::net::UdpSocket;
 
     use super::*;
-    use crate::gossip::seal::VERSION;
+    use crate::gossip_transport::seal::VERSION;
 
     const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 

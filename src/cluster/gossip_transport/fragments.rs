@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use crate::gossip::seal::{MAX_DATAGRAM, MAX_PAYLOAD, OpenError};
+use crate::gossip_transport::seal::{MAX_DATAGRAM, MAX_PAYLOAD, OpenError};
 
 /// Maximum UDP payload sent, in bytes. As in QUIC (RFC 9000, section 14), it fits the minimum MTU of IPv6.
 const MAX_SENT_DATAGRAM: usize = 1200;
@@ -87,7 +87,7 @@ mod tests {
     use tidings_common::frozen::Format;
 
     use super::*;
-    use crate::gossip::seal::VERSION;
+    use crate::gossip_transport::seal::VERSION;
 
     #[test]
     fn frozen_fragments() {

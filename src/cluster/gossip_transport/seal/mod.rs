@@ -25,9 +25,9 @@ use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Uptime};
 use tidings_swarm::MAX_SKEW;
 
-use crate::gossip::clocks::{Clocks, SealHeader};
-use crate::gossip::keyring::{Key, KeyRing};
-use crate::gossip::replay::{MAX_SENDERS, ReplayError, ReplayFilter};
+use crate::gossip_transport::clocks::{Clocks, SealHeader};
+use crate::gossip_transport::keyring::{Key, KeyRing};
+use crate::gossip_transport::replay::{MAX_SENDERS, ReplayError, ReplayFilter};
 use crate::membership::member::NodeId;
 
 /// The version of the gossip protocol, and the first byte of each datagram. `tests/formats/gossip` has its samples.

@@ -11,11 +11,12 @@ use crate::state::SharedState;
 #[utoipa::path(
     post,
     path = "/api/v1/site",
+    operation_id = "report_site",
     params(Bearer),
     request_body = PopReport,
     responses((status = OK, body = PopReport), AuthResponses, BodyResponses)
 )]
-pub(super) async fn report_site(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
+pub(super) async fn report_pop(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
     blocking(move || {
         let report = parse(&body)?;
         *state.context.pop.lock() = Some(report.clone());

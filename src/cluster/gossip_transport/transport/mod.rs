@@ -18,11 +18,11 @@ use tidings_common::clock::{Clock, Uptime};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-use crate::gossip::blocks;
-use crate::gossip::clocks::Clocks;
-use crate::gossip::fragments::{self, Reassembler};
-use crate::gossip::keyring::KeyRing;
-use crate::gossip::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
+use crate::gossip_transport::blocks;
+use crate::gossip_transport::clocks::Clocks;
+use crate::gossip_transport::fragments::{self, Reassembler};
+use crate::gossip_transport::keyring::KeyRing;
+use crate::gossip_transport::seal::{MAX_DATAGRAM, OpenError, Seal, SealCounts};
 use crate::membership::member::NodeId;
 
 /// Timeout for a pass through the codec. Undecodable datagrams are dropped silently and surface as timeouts.
