@@ -35,7 +35,7 @@ use crate::setup::Setup;
 /// The components of a node that the admin API and the statistics page report on.
 pub struct Context {
     pub settings: Settings,
-    /// The site whose data the node has, and its mode.
+    /// The cluster whose data the node has, and its mode.
     pub label: Label,
     pub addrs: Addrs,
     /// Number of threads that serve announces.

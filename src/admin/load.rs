@@ -303,7 +303,7 @@ fn read_objectives(context: &Context) -> ObjectiveCounts {
     [
         [lost, responses + lost],
         [wrong, responses + bad_proxy],
-        late(&[Source::Owner, Source::Replica], slo.region_latency_threshold),
+        late(&[Source::Primary, Source::Replica], slo.region_latency_threshold),
         late(&[Source::RemoteRegion], slo.cross_region_latency_threshold),
     ]
 }

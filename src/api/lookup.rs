@@ -137,7 +137,8 @@ pub struct Holder {
     /// The node's `node.region`.
     pub region: String,
     /// Whether it owns the partition in its region. Otherwise it is a replica.
-    pub is_owner: bool,
+    #[serde(rename = "is_owner")]
+    pub is_primary: bool,
     /// The node's IPv4 peers of the torrent; null if it did not respond.
     pub ipv4: Option<SwarmPeers>,
     /// The node's IPv6 peers of the torrent; null if it did not respond.

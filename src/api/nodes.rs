@@ -122,7 +122,8 @@ pub struct NodeSummary {
     /// Inbound handoffs in progress.
     pub transfers: Vec<Transfer>,
     /// Last report of the PoP's edge agent; null without an agent.
-    pub site: Option<PopReport>,
+    #[serde(rename = "site")]
+    pub pop: Option<PopReport>,
     /// Links to other nodes, at most 1,024.
     pub links: Vec<LinkSummary>,
     /// How clients reach the node.

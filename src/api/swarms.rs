@@ -88,7 +88,8 @@ pub struct RegionHolders {
     /// Name of the region.
     pub region: String,
     /// Id of the owning node.
-    pub owner: String,
+    #[serde(rename = "owner")]
+    pub primary: String,
     /// Ids of the other holders.
     pub replicas: Vec<String>,
     /// The owner's counts for the swarm; null if it did not respond.

@@ -122,7 +122,7 @@ impl NodeSpan {
         if let Some(reason) = failure.or(attribute(key::WARNING)).and_then(Reason::from_label) {
             sentences.push(format!("{}: {}", reason.label(), reason.explanation()));
         }
-        let Some(owner) = attribute(key::OWNER) else { return sentences };
+        let Some(owner) = attribute(key::PRIMARY) else { return sentences };
         if let Some((node, reason)) = attribute(key::FAILOVER_FROM).zip(attribute(key::FAILOVER_REASON)) {
             sentences
                 .push(format!("{owner} owns this partition in place of {node}, which is {}", reason.replace('_', " ")));

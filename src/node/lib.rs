@@ -1,6 +1,6 @@
 //! Tidings: a clustered BitTorrent tracker.
 //!
-//! Every node serves every torrent. Consistent hashing assigns each info hash to an owner and to replicas in every
+//! Every node serves every torrent. Consistent hashing assigns each info hash to a primary and to replicas in every
 //! region, so nodes can join, leave and fail without interrupting the clients of other nodes. A standalone tracker runs
 //! the same code.
 //!

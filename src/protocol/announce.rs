@@ -125,7 +125,13 @@ impl AnnounceReply {
     /// Returns a reply without peers and counts.
     pub fn empty(family: Family) -> Self {
         let peers = PeerList { family, compact: Vec::new() };
-        Self { counts: Counts::default(), peers, other_peers: Vec::new(), awaits_seeder: false, source: Source::Owner }
+        Self {
+            counts: Counts::default(),
+            peers,
+            other_peers: Vec::new(),
+            awaits_seeder: false,
+            source: Source::Primary,
+        }
     }
 }
 
@@ -134,8 +140,9 @@ impl AnnounceReply {
 #[strum(serialize_all = "snake_case")]
 pub enum Source {
     /// The first holder of the partition in this region.
-    Owner,
-    /// Another holder in this region, because the owner was unreachable.
+    #[strum(serialize = "owner")]
+    Primary,
+    /// Another holder in this region, because the primary was unreachable.
     Replica,
     /// A holder in another region, because all holders in this region were unreachable.
     RemoteRegion,
@@ -145,7 +152,7 @@ pub enum Source {
 
 impl Source {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 4] = [Self::Owner, Self::Replica, Self::RemoteRegion, Self::Stale];
+    pub const ALL: [Self; 4] = [Self::Primary, Self::Replica, Self::RemoteRegion, Self::Stale];
 
     /// The metric label value.
     pub fn label(self) -> &'static str {

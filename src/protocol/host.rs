@@ -51,7 +51,7 @@ impl Audience {
 /// | Address | Host | Prefix |
 /// |---|---|---|
 /// | IPv4 | The address | Its /24 |
-/// | IPv6 | Its /64, since one machine can use all of it | Its /48, the largest usual allocation to a site (RFC 6177) |
+/// | IPv6 | Its /64, since one machine can use all of it | Its /48, the largest usual allocation to a customer (RFC 6177) |
 /// | In a [local network](LocalNetworks) | The address | The address |
 ///
 /// Both are opaque numbers, which reveal the address. A prefix may have the same number as one of its hosts.

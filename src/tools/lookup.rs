@@ -95,7 +95,7 @@ fn holder_cells(holder: &Holder) -> [String; 6] {
     [
         holder.node.clone(),
         holder.region.clone(),
-        if holder.is_owner { "owner" } else { "replica" }.into(),
+        if holder.is_primary { "owner" } else { "replica" }.into(),
         peers(&holder.ipv4),
         peers(&holder.ipv6),
         age.map_or("-".into(), |age| ago(age.into())),

@@ -48,7 +48,7 @@ impl Owner {
 
     pub(super) fn source(&self) -> Source {
         match self {
-            Self::Here => Source::Owner,
+            Self::Here => Source::Primary,
             Self::Remote(_, source) => *source,
         }
     }
@@ -93,7 +93,7 @@ impl OwnerClient {
         let Some(node) = table.candidates(partition).iter().copied().filter(usable).min_by_key(rank) else {
             return Owner::Here;
         };
-        let source = if table.is_in_own_region(node) { Source::Owner } else { Source::RemoteRegion };
+        let source = if table.is_in_own_region(node) { Source::Primary } else { Source::RemoteRegion };
         routes.remote(node).map_or(Owner::Here, |remote| Owner::Remote(remote.link.clone(), source))
     }
 

@@ -453,7 +453,7 @@ impl Session {
             Response::Announce { key, result: Err(reason) } => {
                 (protocol::announce_failure(key.info_hash, TrackerMessage::Overloaded, SHORT_INTERVAL), Err(reason))
             }
-            Response::Scrape(Ok(swarms)) => (protocol::scrape_reply(swarms), Ok(Source::Owner)),
+            Response::Scrape(Ok(swarms)) => (protocol::scrape_reply(swarms), Ok(Source::Primary)),
             Response::Scrape(Err(reason)) => (protocol::scrape_failure(TrackerMessage::Overloaded), Err(reason)),
         };
         let is_queued = self.outbox.push(message);

@@ -52,7 +52,7 @@ fn from_table(table: &RoutingTable) -> Vec<NodePartitions> {
         for node in table.candidates(partition) {
             let region = &table.node(*node).region;
             nodes[node.index()].held.push(partition.0);
-            // The first candidate in each region is its owner.
+            // The first candidate in each region is its primary.
             if previous_region != Some(region) {
                 nodes[node.index()].owned.push(partition.0);
             }

@@ -55,7 +55,7 @@ pub(crate) fn local(context: &Context) -> NodeSummary {
         unreplicated_replies: 0,
         memory_bytes: process::resident_bytes(),
         listeners: Some(listeners(context)),
-        site: context.pop.lock().clone(),
+        pop: context.pop.lock().clone(),
         peers: sum(|totals| totals.leechers + totals.partial_seeds + totals.seeders),
         ..NodeSummary::default()
     };

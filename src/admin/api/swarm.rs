@@ -52,7 +52,7 @@ pub(super) async fn get_counts(state: SharedState, Segment(list): Segment) -> Re
     Ok(ok(&counts.into_iter().map(report).collect::<Vec<_>>()))
 }
 
-/// Looks up a swarm on this node and at its owner in every region.
+/// Looks up a swarm on this node and at its primary in every region.
 async fn find(context: &Context, hex: &str) -> Result<SwarmReport, ApiError> {
     let info_hash: InfoHash = hex.parse()?;
     let owners = context.router.owners();
@@ -97,10 +97,10 @@ async fn webrtc_swarm(context: &Context, info_hash: InfoHash) -> Option<WebTorre
     })
 }
 
-/// Fetches the counts from the region's owner, or takes them from `local` if that is this node.
+/// Fetches the counts from the region's primary, or takes them from `local` if that is this node.
 async fn fill_counts(region: &mut RegionHolders, context: &Context, info_hash: &InfoHash, local: Counts) {
-    let is_local = region.owner == context.settings.node.id;
-    let counts = if is_local { Some(local) } else { fanout::scrape(context, &region.owner, info_hash).await };
+    let is_local = region.primary == context.settings.node.id;
+    let counts = if is_local { Some(local) } else { fanout::scrape(context, &region.primary, info_hash).await };
     region.counts = counts.map(report);
 }
 
@@ -120,7 +120,7 @@ pub(super) fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<
             Some(last) => last.replicas.push(node.id.to_string()),
             None => regions.push(RegionHolders {
                 region: node.region.to_string(),
-                owner: node.id.to_string(),
+                primary: node.id.to_string(),
                 replicas: Vec::new(),
                 counts: None,
             }),

@@ -104,7 +104,7 @@ fn holder_row(holder: &Holder) -> Markup {
         tr {
             th scope="row" { (holder.node) }
             td data-label="Region" { (holder.region) }
-            td data-label="Role" { (if holder.is_owner { "owner" } else { "replica" }) }
+            td data-label="Role" { (if holder.is_primary { "owner" } else { "replica" }) }
             td data-label="IPv4" { (peers(&holder.ipv4)) }
             td data-label="IPv6" { (peers(&holder.ipv6)) }
             td data-label="Last announce" { (age.map_or("–".into(), |age| format!("{} ago", uptime(age.into())))) }

@@ -189,7 +189,7 @@ impl<'a> Execution<'a> {
         let digest = state.at(self.clock.now().wall_millis).digest();
         let has_applied = |pop: &String| {
             let report = nodes.iter().find(|node| node.id == *pop).and_then(|node| node.report.as_ref());
-            report.and_then(|report| report.site.as_ref()).is_some_and(|pop| pop.state_digest == digest)
+            report.and_then(|report| report.pop.as_ref()).is_some_and(|pop| pop.state_digest == digest)
         };
         let pending: Vec<_> = self.plan.changes.keys().filter(|pop| !has_applied(pop)).cloned().collect();
         if pending.is_empty() { Ok(()) } else { Err(PlanError::PopsPending(pending)) }

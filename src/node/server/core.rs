@@ -64,7 +64,7 @@ impl Core {
         let quota = quota.with_host_caps(in_swarm, limits.max_peers_per_host, seed);
         let mut outcomes = Outcomes::new(clock.clone(), traces, hash, partitions);
         if let Some(routes) = &routes {
-            outcomes = outcomes.with_ownership(routes.clone());
+            outcomes = outcomes.with_primaries(routes.clone());
         }
         let common = Arc::new(OwnerContext {
             hash,

@@ -155,7 +155,7 @@ pub trait WebTorrentTracker: UpgradeHandler + WebRtcSwarms {
     fn register_service(self: Arc<Self>, services: &Services);
 
     /// Spawns the worker that keeps this node's peers registered with their owners. It runs once the node has joined its
-    /// cluster, because the node would take itself for the owner of all swarms before.
+    /// cluster, because the node would take itself for the primary of all swarms before.
     fn spawn_renewal(self: Arc<Self>, workers: &Workers);
 }
 

@@ -99,7 +99,7 @@ impl ReplySource {
     }
 }
 
-/// Why an announce was answered by another node than its owner, recorded as `tidings.bypass`.
+/// Why an announce was answered by another node than its primary, recorded as `tidings.bypass`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Bypass {
@@ -119,7 +119,7 @@ impl Bypass {
         self.into_str()
     }
 
-    /// Returns the reason as a clause about the owner.
+    /// Returns the reason as a clause about the primary.
     pub const fn explanation(self) -> &'static str {
         match self {
             Self::Unreachable => "it could not be reached",
@@ -155,7 +155,7 @@ pub struct RequestTrace {
     /// Declared before `root` so that children are dropped, and thus exported, before their parent.
     steps: Steps,
     root: OpenSpan,
-    /// Why the owner is not asked, or not alone. It is recorded only if another holder replies.
+    /// Why the primary is not asked, or not alone. It is recorded only if another holder replies.
     pub bypass: Option<Bypass>,
 }
 
@@ -236,10 +236,10 @@ impl RequestTrace {
         self.root.set(key::PARTITION, i64::from(summary.partition));
     }
 
-    /// Records that this node is the owner, as a standalone node always is.
-    pub fn owned_here(&mut self) {
+    /// Records that this node is the primary, as a standalone node always is.
+    pub fn served_here(&mut self) {
         let node = self.root.inner.options.node.clone();
-        self.root.set(key::OWNER, node);
+        self.root.set(key::PRIMARY, node);
     }
 
     /// Records the steps that precede the dispatch of a request.
@@ -282,7 +282,7 @@ impl RequestTrace {
         }
     }
 
-    /// Records that the reply has come from another holder than the owner.
+    /// Records that the reply has come from another holder than the primary.
     pub fn answered_by_other_holder(&mut self) {
         if let Some(bypass) = self.bypass {
             self.root.set(key::BYPASS, bypass.label());

@@ -131,13 +131,13 @@ pub mod key {
     /// Why the interval has its value: `normal`, `emergency`, `retry` or `no_seeder`.
     pub const INTERVAL_REASON: &str = "tidings.interval.reason";
     pub const PARTITION: &str = "tidings.partition";
-    /// ID of the node that owns the partition, as seen by the node that has received the announce.
-    pub const OWNER: &str = "tidings.owner";
-    /// ID of the node that placement makes the owner, if another has taken over from it.
+    /// ID of the partition's primary, as seen by the node that has received the announce.
+    pub const PRIMARY: &str = "tidings.owner";
+    /// ID of the node that placement makes the primary, if another has taken over from it.
     pub const FAILOVER_FROM: &str = "tidings.failover.from";
     /// Why it has: that node is `down`, or `not_serving` the partition, as when it starts or stops.
     pub const FAILOVER_REASON: &str = "tidings.failover.reason";
-    /// Why the reply did not come from the owner. [`Bypass`](crate::trace::Bypass) has the values.
+    /// Why the reply did not come from the primary. [`Bypass`](crate::trace::Bypass) has the values.
     pub const BYPASS: &str = "tidings.bypass";
     /// Source of the reply: `local`, `remote` or `cache`.
     pub const SOURCE: &str = "tidings.source";

@@ -140,7 +140,7 @@ impl Exchange {
     fn source(&self) -> Source {
         match self.routed {
             Some(Routed { result: Ok(source), .. }) => source,
-            _ => Source::Owner,
+            _ => Source::Primary,
         }
     }
 
@@ -160,7 +160,7 @@ impl Exchange {
             self.outcomes.served(self.caller.transport, family, source, latency, 1);
         }
 
-        // Only the router has an owner in each region. Without it, a distant owner is no fault.
+        // Only the router has a primary in each region. Without it, a distant primary is no fault.
         let is_distant = !self.caller.transport.is_routed() && source == Source::RemoteRegion;
         if self.permit.as_ref().is_some_and(|permit| permit.has_failed()) {
             self.start_trace(SamplingReason::Failed);

@@ -38,9 +38,9 @@ type ByReason = [AtomicU64; Reason::ALL.len()];
 type ByKind = ByOrigin<[ByReason; Action::ALL.len()]>;
 
 /// Knows which node owns each partition of a cluster.
-pub trait Ownership: Send + Sync {
+pub trait Primaries: Send + Sync {
     /// Records in the trace of an announce which node owns its partition, and why that node would be bypassed now.
-    fn record_owner(&self, partition: Partition, trace: &mut RequestTrace);
+    fn record_primary(&self, partition: Partition, trace: &mut RequestTrace);
 }
 
 /// Outcomes and latencies since node startup, shared by all threads.
@@ -50,7 +50,7 @@ pub struct Outcomes {
     hash: KeyedHash,
     partitions: PartitionCount,
     /// `None` on a standalone node.
-    ownership: Option<Arc<dyn Ownership>>,
+    primaries: Option<Arc<dyn Primaries>>,
     requests: ByKind,
     /// Warnings about the requests of this node's clients.
     warnings: ByKind,
@@ -108,7 +108,7 @@ impl Outcomes {
             traces,
             hash,
             partitions,
-            ownership: None,
+            primaries: None,
             requests: by_kind(),
             warnings: by_kind(),
             forwarded_warnings: by_reason(),
@@ -122,8 +122,8 @@ impl Outcomes {
     }
 
     /// Makes traces name the owners of a cluster, instead of this node.
-    pub fn with_ownership(self, ownership: Arc<dyn Ownership>) -> Self {
-        Self { ownership: Some(ownership), ..self }
+    pub fn with_primaries(self, primaries: Arc<dyn Primaries>) -> Self {
+        Self { primaries: Some(primaries), ..self }
     }
 
     pub fn clock(&self) -> &dyn Clock {
@@ -271,11 +271,11 @@ impl Outcomes {
         if let Some(announce) = &request.announce {
             let summary = self.summary(announce);
             trace.describe(&summary);
-            // The routing table says nothing about the owner of an announce that is not routed.
+            // The routing table says nothing about the primary of an announce that is not routed.
             if request.caller.is_some_and(|caller| caller.transport.is_routed()) {
-                match &self.ownership {
-                    Some(ownership) => ownership.record_owner(Partition(summary.partition), trace),
-                    None => trace.owned_here(),
+                match &self.primaries {
+                    Some(primaries) => primaries.record_primary(Partition(summary.partition), trace),
+                    None => trace.served_here(),
                 }
             }
         }

@@ -122,7 +122,7 @@ impl Call {
             let Some(request) = &mut requests[slot] else { continue };
             if let Some((trace, span)) = self.span(slot, request, Some(SamplingReason::Failed)) {
                 trace.fail_call(span, error);
-                if source == Source::Owner {
+                if source == Source::Primary {
                     trace.bypass = Some(Bypass::Failed);
                 }
             }
@@ -156,7 +156,7 @@ impl Completion for Call {
             // This starts a trace, in which the span of this call stays open.
             if let Some(request) = &mut requests[slot]
                 && let Some((trace, _)) = self.span(slot, request, Some(SamplingReason::Slow))
-                && source == Source::Owner
+                && source == Source::Primary
             {
                 trace.bypass = Some(Bypass::Overdue);
             }

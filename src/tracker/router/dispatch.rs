@@ -49,14 +49,14 @@ pub(crate) struct RoutedBatch {
 
 impl RoutingSnapshot<'_> {
     /// Whether this node owns every partition, and so forwards no announce.
-    pub(crate) fn owns_all(&self) -> bool {
-        self.routes.as_ref().is_none_or(|routes| routes.owns_all)
+    pub(crate) fn serves_all(&self) -> bool {
+        self.routes.as_ref().is_none_or(|routes| routes.serves_all)
     }
 
     fn route(&self, hash: u64) -> (Destination, Source) {
         let partition = self.router.owners.partition(hash);
         let owner = || Destination::Local(self.router.owners.owner_of(partition, self.owners.len()));
-        let Some(routes) = &self.routes else { return (owner(), Source::Owner) };
+        let Some(routes) = &self.routes else { return (owner(), Source::Primary) };
         match routes.next(partition, &[]) {
             Route::Here(source) => (owner(), source),
             Route::Node(node, _, source) => (Destination::Remote(node), source),

@@ -11,7 +11,7 @@ use tidings_swarm::Partition;
 use tidings_telemetry::trace::names::key;
 use tidings_telemetry::trace::{Bypass, RequestTrace};
 
-use crate::outcomes::Ownership;
+use crate::outcomes::Primaries;
 use crate::partition::DeltaQueue;
 
 /// The current routes. Load once per batch.
@@ -21,8 +21,8 @@ pub type SharedRoutes = Arc<ArcSwap<Routes>>;
 pub struct Routes {
     /// Holders and assigned nodes of each partition.
     pub table: RoutingTable,
-    /// Whether this node owns every partition that has an owner.
-    pub(crate) owns_all: bool,
+    /// Whether this node is the primary of every partition that has one.
+    pub(crate) serves_all: bool,
     /// Indexed by [`NodeIndex`]; `None` for the local node.
     remotes: Vec<Option<RemoteHandle>>,
 }
@@ -49,9 +49,9 @@ pub enum Route<'a> {
 impl Routes {
     /// Creates routes. `remotes` must be in the order of the table's nodes.
     pub fn new(table: RoutingTable, remotes: Vec<Option<RemoteHandle>>) -> Self {
-        let is_own = |partition| table.candidates(partition).first().is_none_or(|owner| *owner == table.me());
-        let owns_all = table.is_alone() || table.partitions().iter().all(is_own);
-        Self { table, owns_all, remotes }
+        let is_own = |partition| table.candidates(partition).first().is_none_or(|primary| *primary == table.me());
+        let serves_all = table.is_alone() || table.partitions().iter().all(is_own);
+        Self { table, serves_all, remotes }
     }
 
     /// Returns a node's link and queue; `None` for the local node.
@@ -96,7 +96,7 @@ impl Routes {
     pub fn next(&self, partition: Partition, tried: &[NodeId]) -> Route<'_> {
         if self.table.is_alone() {
             // Until it holds the partition, it may yet find a node that does.
-            return Route::Here(if self.table.is_held_here(partition) { Source::Owner } else { Source::Stale });
+            return Route::Here(if self.table.is_held_here(partition) { Source::Primary } else { Source::Stale });
         }
         let in_region = self.table.in_region(partition).len();
         let mut best = Route::NoHolder;
@@ -107,7 +107,7 @@ impl Routes {
             }
             let source = match at {
                 at if at >= in_region => Source::RemoteRegion,
-                0 => Source::Owner,
+                0 => Source::Primary,
                 _ => Source::Replica,
             };
             let is_confined = at >= in_region && self.table.crosses_residency_boundary(node);
@@ -129,21 +129,21 @@ impl Routes {
     }
 }
 
-impl Ownership for ArcSwap<Routes> {
-    fn record_owner(&self, partition: Partition, trace: &mut RequestTrace) {
+impl Primaries for ArcSwap<Routes> {
+    fn record_primary(&self, partition: Partition, trace: &mut RequestTrace) {
         let routes = self.load();
         let table = &routes.table;
-        let Some(&owner) = table.candidates(partition).first() else { return };
-        trace.root().set(key::OWNER, table.node(owner).id.to_string());
+        let Some(&primary) = table.candidates(partition).first() else { return };
+        trace.root().set(key::PRIMARY, table.node(primary).id.to_string());
         if let Some(&placed) = table.assigned(partition).first()
-            && placed != owner
+            && placed != primary
         {
             let reason = if table.node(placed).alive { "not_serving" } else { "down" };
             trace.root().set(key::FAILOVER_FROM, table.node(placed).id.to_string());
             trace.root().set(key::FAILOVER_REASON, reason);
         }
-        trace.bypass = match routes.health(owner) {
-            _ if owner == table.me() => None,
+        trace.bypass = match routes.health(primary) {
+            _ if primary == table.me() => None,
             Health::Prompt => None,
             Health::Behind => Some(Bypass::Behind),
             Health::Suspected => Some(Bypass::Suspected),

@@ -117,12 +117,12 @@ impl Router {
     }
 
     /// Like [`Self::scrape`]. Also returns [`Source::Stale`] if no holder has replied for some swarm, and otherwise
-    /// [`Source::Owner`].
+    /// [`Source::Primary`].
     pub(crate) async fn scrape_with_source(
         &self,
         info_hashes: &[InfoHash],
     ) -> Result<(Vec<Counts>, Source), Unavailable> {
-        let mut source = Source::Owner;
+        let mut source = Source::Primary;
         let mut counts = vec![Counts::default(); info_hashes.len()];
         let keys = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash));
         let mut pending: Vec<ScrapeItem> = keys.enumerate().collect();

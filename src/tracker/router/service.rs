@@ -139,7 +139,7 @@ impl Router {
             Some(AnnounceRequest {
                 announce,
                 hash,
-                source: Source::Owner,
+                source: Source::Primary,
                 time: Some(time),
                 reply_to: AnnounceReplyTo::Forwarded { index, version },
                 trace,

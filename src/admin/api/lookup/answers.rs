@@ -195,7 +195,7 @@ fn answer(
             answer.returned = explanation.returned;
             answer.lacks_seeder &= explanation.available_seeders() == 0;
             answer.withheld = explanation.withheld().map(|(reason, count)| withheld(reason, count)).collect();
-            answer.interval = Some(interval(context, ReplyKind::of(Source::Owner, explanation.awaits_seeder)));
+            answer.interval = Some(interval(context, ReplyKind::of(Source::Primary, explanation.awaits_seeder)));
         }
         // The announce succeeds with a warning.
         Some(Outcome::Ok) => answer.interval = Some(interval(context, ReplyKind::Stale)),

@@ -251,17 +251,17 @@ fn add_holders(report: &mut LookupReport, context: &Context, info_hash: &InfoHas
     let owners = context.router.owners();
     let partition = owners.partition(owners.hash(info_hash));
     report.partition = Some(partition.0);
-    let holder = |node: &str, region: &str, is_owner| {
+    let holder = |node: &str, region: &str, is_primary| {
         let swarm = parts.iter().find(|(id, _)| id == node).and_then(|(_, part)| part.swarm.as_ref());
         let (ipv4, ipv6) = swarm.map(|swarm| swarm.peers.clone()).map(|[ipv4, ipv6]| (ipv4, ipv6)).unzip();
-        Holder { node: node.into(), region: region.into(), is_owner, ipv4, ipv6 }
+        Holder { node: node.into(), region: region.into(), is_primary, ipv4, ipv6 }
     };
     match context.router.routes() {
         None => report.holders.push(holder(&context.settings.node.id, &context.settings.node.region, true)),
         Some(routes) => {
             let (_, regions) = swarm::holders(&routes.table, partition);
             for region in regions {
-                report.holders.push(holder(&region.owner, &region.region, true));
+                report.holders.push(holder(&region.primary, &region.region, true));
                 report.holders.extend(region.replicas.iter().map(|replica| holder(replica, &region.region, false)));
             }
         }

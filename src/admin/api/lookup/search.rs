@@ -239,7 +239,7 @@ pub(super) fn merge(report: &mut LookupReport, parts: &[(String, LocalLookup)]) 
         for swarm in &search.swarms {
             let key = [&swarm.info_hash, &swarm.address, &swarm.role].map(String::as_str);
             let known = merged.entry(key).or_insert_with(|| ClientSwarm { nodes: Vec::new(), ..swarm.clone() });
-            // Most renewals are not replicated, so only the owner knows the latest.
+            // Most renewals are not replicated, so only the primary knows the latest.
             if swarm.age_seconds < known.age_seconds {
                 *known = ClientSwarm { nodes: std::mem::take(&mut known.nodes), ..swarm.clone() };
             }

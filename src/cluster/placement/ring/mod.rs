@@ -7,7 +7,7 @@
 //!
 //! The bound increases data movement, because overflow spills to the next node. Even spacing reduces that: with hashed
 //! positions, chance alone would fill some nodes. The table shows the worst of 400 random sets of node names (100 sets
-//! for 100 nodes) with R = 2. Each cell has the maximum copies and maximum ownerships per node, both relative to the
+//! for 100 nodes) with R = 2. Each cell has the maximum copies and maximum primaries per node, both relative to the
 //! mean, and the copies moved by a join or leave, relative to 1/N.
 //!
 //! | nodes | partitions | hashed, bound 1.2 | even, bound 1.15 | even, bound 1.2 | even, bound 1.25 |
@@ -87,7 +87,7 @@ impl Placement {
         self.regions.iter().map(|placement| &placement.region)
     }
 
-    /// Returns the distinct nodes of `region` that are assigned `partition`, owner first. Empty for an unknown region
+    /// Returns the distinct nodes of `region` that are assigned `partition`, primary first. Empty for an unknown region
     /// or partition.
     pub fn list(&self, region: &Region, partition: Partition) -> impl Iterator<Item = &NodeId> {
         let placement = self.region(region);
@@ -175,7 +175,7 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
         for node in list.iter() {
             held[usize::from(*node)] += 1;
         }
-        // Reordering the list moves no data, so ownership can be balanced too: the owner is the first node below its
+        // Reordering the list moves no data, so primaries can be balanced too: the primary is the first node below its
         // bound, or the node that exceeds it least.
         let excess = |node: &u16| (owned[usize::from(*node)] + 1).saturating_sub(max_owned[usize::from(*node)]);
         let first = (0..copies).min_by_key(|at| excess(&list[*at])).unwrap_or_default();

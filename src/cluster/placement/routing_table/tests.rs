@@ -54,18 +54,18 @@ fn candidates_start_with_local_region() {
 }
 
 #[test]
-fn unavailable_owner_only_receives_deltas() {
+fn unavailable_primary_only_receives_deltas() {
     let members = nine();
     let placement = placement(&members, 2);
     let [first, second, third] = order(&placement, "a").try_into().unwrap();
     let me: NodeId = third.as_str().into();
     for dead in [true, false] {
         let mut members = members.clone();
-        let owner = members.0.iter_mut().find(|member| member.id.as_str() == first).unwrap();
+        let primary = members.0.iter_mut().find(|member| member.id.as_str() == first).unwrap();
         if dead {
-            owner.alive = false;
+            primary.alive = false;
         } else {
-            owner.held.remove(Partition(0));
+            primary.held.remove(Partition(0));
         }
         let table = RoutingTable::build(&me, &members, &placement, PARTITIONS);
         assert_eq!(names(&table, table.in_region(Partition(0))), [&*second, &*third]);

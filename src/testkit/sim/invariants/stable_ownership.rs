@@ -1,4 +1,4 @@
-//! Stable ownership: a sick node is avoided, and nothing else changes.
+//! Stable primarieship: a sick node is avoided, and nothing else changes.
 //!
 //! - Before the first fault, nobody is suspected, and at the end nobody is any more.
 //! - A clearly sick node in a region of three is suspected by its neighbours.
@@ -18,7 +18,7 @@ use crate::sim::plan::{Event, Plan, Profile, name};
 use crate::sim::sickness::{Flow, Scope, Symptom};
 use crate::sim::{Running, World};
 
-pub const NAME: &str = "stable ownership";
+pub const NAME: &str = "stable primarieship";
 /// Name under which suspicions are counted among the checks.
 pub const SUSPICIONS: &str = "suspicions";
 /// Name under which the suspicions that had to occur are counted among the checks.
@@ -34,7 +34,7 @@ struct View {
     suspected: BTreeSet<NodeId>,
     ever_suspected: BTreeSet<NodeId>,
     /// By partition, since the first fault.
-    owners: BTreeMap<u16, NodeId>,
+    primaries: BTreeMap<u16, NodeId>,
     /// At the first fault.
     data: Option<DataPlacement>,
 }
@@ -56,7 +56,7 @@ pub fn check(world: &World, observed: &mut OwnershipViews) {
         if has_faults && plan.profile == Profile::Sick {
             world.checked(NAME);
             view.check_data(world, *node, running);
-            view.check_owners(world, *node, &routes.table);
+            view.check_primaries(world, *node, &routes.table);
         }
     }
 }
@@ -96,7 +96,7 @@ impl View {
         }
     }
 
-    fn check_owners(&mut self, world: &World, node: usize, table: &RoutingTable) {
+    fn check_primaries(&mut self, world: &World, node: usize, table: &RoutingTable) {
         // A node that seems dead is failed over, which has nothing to do with its health.
         if table.nodes().len() < world.plan.nodes.len() || table.nodes().iter().any(|it| !it.alive) {
             return;
@@ -105,11 +105,13 @@ impl View {
             if table.in_region(partition).len() < table.assigned(partition).len() {
                 continue;
             }
-            let Some(owner) = table.in_region(partition).first().map(|owner| &table.node(*owner).id) else { continue };
-            if let Some(before) = self.owners.insert(partition.0, owner.clone())
-                && before != *owner
+            let Some(primary) = table.in_region(partition).first().map(|primary| &table.node(*primary).id) else {
+                continue;
+            };
+            if let Some(before) = self.primaries.insert(partition.0, primary.clone())
+                && before != *primary
             {
-                world.violated(NAME, format!("n{node} sees partition {} move from {before} to {owner}", partition.0));
+                world.violated(NAME, format!("n{node} sees partition {} move from {before} to {primary}", partition.0));
             }
         }
     }

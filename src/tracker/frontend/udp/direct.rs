@@ -247,7 +247,7 @@ impl UdpFrontend {
         let mut connects = 0;
         let context = self.context.clone();
         let snapshot = context.router.snapshot();
-        self.coalescing.set_queue(if snapshot.owns_all() { Queue::Udp } else { Queue::ForwardedUdp });
+        self.coalescing.set_queue(if snapshot.serves_all() { Queue::Udp } else { Queue::ForwardedUdp });
         let handler = Handler::new(&context, now, waited, context.reply_bytes);
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
@@ -310,8 +310,15 @@ impl UdpFrontend {
                     trace.steps().step(span::ROUTE);
                 }
                 let reply_to = AnnounceReplyTo::Udp(UdpClient { transaction_id, socket, endpoint: from });
-                let request =
-                    AnnounceRequest { announce, hash, source: Source::Owner, time: None, reply_to, trace, user: None };
+                let request = AnnounceRequest {
+                    announce,
+                    hash,
+                    source: Source::Primary,
+                    time: None,
+                    reply_to,
+                    trace,
+                    user: None,
+                };
                 self.announces.push(request, snapshot);
             }
             Disposition::Task(pending) => self.spawn(pending, remote.ip(), from),

@@ -23,7 +23,7 @@ use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::router::routes::Routes;
 
 /// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
-/// and, if this node is the owner in its region, the owners of other regions.
+/// and, if this node is the primary in its region, the primaries of other regions.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(45);
 /// On a node below [`SCAN_BUDGET`], the regular comparisons of this period start together, and share their packets and
 /// wake-ups. On a larger node, their scans would add up to a load spike.
@@ -293,8 +293,8 @@ impl RoundRobin {
 /// Returns the partners for regular comparisons of a partition.
 fn regular_partners(table: &RoutingTable, partition: Partition) -> Vec<NodeIndex> {
     let in_region = table.in_region(partition);
-    let is_owner = in_region.first() == Some(&table.me());
-    let cross_region = if is_owner { table.first_in_other_regions(partition) } else { &[] };
+    let is_primary = in_region.first() == Some(&table.me());
+    let cross_region = if is_primary { table.first_in_other_regions(partition) } else { &[] };
     in_region.iter().filter(|node| **node != table.me()).chain(cross_region).copied().collect()
 }
 
@@ -304,12 +304,12 @@ fn other_holder(table: &RoutingTable, partition: Partition) -> Option<NodeIndex>
 }
 
 /// Returns whether to compare a partition with a reconnected node: either it is a holder in this region, or it is a
-/// holder elsewhere and this node is the owner in its region.
+/// holder elsewhere and this node is the primary in its region.
 fn is_shared(table: &RoutingTable, partition: Partition, node: &NodeId) -> bool {
     let Some(node) = table.index_of(node) else { return false };
     let in_region = table.in_region(partition);
-    let is_owner = in_region.first() == Some(&table.me());
-    in_region.contains(&node) || is_owner && table.candidates(partition).contains(&node)
+    let is_primary = in_region.first() == Some(&table.me());
+    in_region.contains(&node) || is_primary && table.candidates(partition).contains(&node)
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Failover detection and repair.
 //!
 //! A dead node may have had deltas from other regions that it had not relayed within its region, and deltas of its own
-//! region that it had not sent to the others. It need not have been the owner: it may have answered
-//! in place of a slow owner.
+//! region that it had not sent to the others. It need not have been the primary: it may have answered
+//! in place of a slow primary.
 //!
-//! Invariant: when a holder of a partition dies, the owner in its region (the first candidate there) and the owners of
+//! Invariant: when a holder of a partition dies, the primary in its region (the first candidate there) and the primaries of
 //! the other regions compare their copies. No other node needs to act.
 
 use std::collections::BTreeMap;
@@ -24,15 +24,15 @@ pub(crate) fn comparisons(
     let Some(own_region) = after.own_region() else { return found };
     let me = after.node(after.me());
     for partition in partitions.iter() {
-        let new = owners(after, partition);
-        if new.get(own_region).is_none_or(|owner| owner.id != me.id) {
+        let new = primaries(after, partition);
+        if new.get(own_region).is_none_or(|primary| primary.id != me.id) {
             continue;
         }
         let holders = || before.candidates(partition).iter().map(|at| before.node(*at));
         let lost_holder = |region: &Region| holders().any(|holder| holder.region == *region && is_gone(after, holder));
-        for (region, owner) in new.iter().filter(|(region, _)| **region != own_region) {
+        for (region, primary) in new.iter().filter(|(region, _)| **region != own_region) {
             if lost_holder(region) || lost_holder(own_region) {
-                found.push((partition, owner.id.clone()));
+                found.push((partition, primary.id.clone()));
             }
         }
     }
@@ -46,10 +46,10 @@ pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partiti
         if after.in_region(partition).first() != Some(&after.me()) {
             continue;
         }
-        let owner = before.in_region(partition).first().map(|node| before.node(*node));
-        // If the owner was this node, it is not gone, since it is running.
-        if let Some(owner) = owner.filter(|owner| is_gone(after, owner)) {
-            *failed_over.entry(&owner.id).or_default() += 1;
+        let primary = before.in_region(partition).first().map(|node| before.node(*node));
+        // If the primary was this node, it is not gone, since it is running.
+        if let Some(primary) = primary.filter(|primary| is_gone(after, primary)) {
+            *failed_over.entry(&primary.id).or_default() += 1;
         }
     }
     for (node, partitions) in &failed_over {
@@ -70,13 +70,13 @@ fn is_gone(table: &RoutingTable, node: &TableNode) -> bool {
     now.is_none_or(|now| !now.alive || now.incarnation != node.incarnation)
 }
 
-/// The owner in each region, which is its first candidate.
-fn owners(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &TableNode> {
-    let mut owners = BTreeMap::new();
+/// The primary in each region, which is its first candidate.
+fn primaries(table: &RoutingTable, partition: Partition) -> BTreeMap<&Region, &TableNode> {
+    let mut primaries = BTreeMap::new();
     for node in table.candidates(partition).iter().map(|at| table.node(*at)) {
-        owners.entry(&node.region).or_insert(node);
+        primaries.entry(&node.region).or_insert(node);
     }
-    owners
+    primaries
 }
 
 #[cfg(test)]
@@ -97,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn region_owners_compare_after_failover() {
+    fn region_primaries_compare_after_failover() {
         let owned_by = |table: &RoutingTable, at: Partition, id: &str| {
-            owners(table, at).values().any(|owner| owner.id.as_str() == id)
+            primaries(table, at).values().any(|primary| primary.id.as_str() == id)
         };
         let before = table("eu-2", None);
         let lost: Vec<Partition> = PARTITIONS.iter().collect();
@@ -112,10 +112,10 @@ mod tests {
             assert_eq!(
                 found.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
                 lost,
-                "the new owner must compare all partitions that the node held"
+                "the new primary must compare all partitions that the node held"
             );
-            let is_owner = |(at, node): &(Partition, NodeId)| owned_by(&before, *at, node.as_str());
-            assert!(found.iter().all(|it| is_owner(it) && it.1.as_str().starts_with("ap")));
+            let is_primary = |(at, node): &(Partition, NodeId)| owned_by(&before, *at, node.as_str());
+            assert!(found.iter().all(|it| is_primary(it) && it.1.as_str().starts_with("ap")));
 
             let mut elsewhere: Vec<Partition> = Vec::new();
             for me in ["ap-1", "ap-2"] {

@@ -82,7 +82,7 @@ impl PartitionSummary {
         let mut summary = Self { owned: vec![0; table.nodes().len()], ..Self::default() };
         for partition in partitions.iter() {
             let mut region = None;
-            // Candidates of one region are adjacent, its owner first.
+            // Candidates of one region are adjacent, its primary first.
             for &node in table.candidates(partition) {
                 let of = &table.node(node).region;
                 if region != Some(of) {

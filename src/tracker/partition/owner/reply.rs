@@ -105,7 +105,7 @@ impl AnnounceRequest {
         if let Some(trace) = trace.get() {
             let other_peers = answer.other_peers.len() / family.other().stride();
             trace.answered(answer.peers.len() / family.stride() + other_peers, answer.from);
-            if source != Source::Owner {
+            if source != Source::Primary {
                 trace.answered_by_other_holder();
             }
         }

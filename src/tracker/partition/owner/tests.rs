@@ -105,7 +105,7 @@ impl TestOwner {
         let request = AnnounceRequest {
             announce,
             hash,
-            source: Source::Owner,
+            source: Source::Primary,
             time,
             reply_to,
             trace: TraceSlot::Unsampled,

@@ -6,7 +6,7 @@ const ANSWER: Option<Verdict> = Some(Verdict::Answer { hedge_has_won: None });
 
 /// Returns a batch of two announces, and its first attempt, which has been sent to the node `a`.
 fn batch() -> (Attempts, AttemptId) {
-    let announces = [(Event::Started, HlcTime::from_millis(WALL_MILLIS), Source::Owner); 2];
+    let announces = [(Event::Started, HlcTime::from_millis(WALL_MILLIS), Source::Primary); 2];
     let mut attempts =
         Attempts::new("a".into(), announces.into_iter(), Budget::new(TIMEOUT, Uptime::ZERO), Uptime::ZERO);
     let first = poll(&mut attempts, 0).unwrap();

@@ -121,7 +121,7 @@ async fn failed_hedge_leaves_the_announce_to_the_first_holder() {
     let to_c = it.router.routes().unwrap().remote(NodeIndex(2)).unwrap().link.clone();
     testing::until("the hedge has failed", || to_c.status().request.in_flight == 0).await;
     answer(&late, 1, Write::Skipped);
-    assert_eq!(client.await.unwrap().source, Source::Owner);
+    assert_eq!(client.await.unwrap().source, Source::Primary);
     assert_eq!(it.hedges(), [0, 1, 0]);
 }
 

@@ -147,7 +147,7 @@ fn send(router: &Router, meanwhile: Routes) {
     let request = AnnounceRequest {
         announce,
         hash,
-        source: Source::Owner,
+        source: Source::Primary,
         time: None,
         reply_to: AnnounceReplyTo::Answered,
         trace: crate::outcomes::TraceSlot::Unsampled,
