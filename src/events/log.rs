@@ -76,7 +76,7 @@ pub(crate) struct Log {
     pub dir: PathBuf,
     max_bytes: u64,
     retention_millis: u64,
-    /// The last one is never deleted, because its name preserves the offset.
+    /// Offsets are stored only in the names of segments, so the last one is never deleted.
     segments: VecDeque<Segment>,
     /// The last segment and the time of its first write. `None` makes the next write start a segment.
     active: Option<(File, u64)>,
@@ -167,11 +167,12 @@ impl Log {
 
     /// Deletes the segments that exceed the size or the age limit, or have no event from the offset `needed` on.
     pub(crate) fn trim(&mut self, needed: u64, now: u64) -> io::Result<()> {
-        // A segment spans at most this long, and goes that much early, so that no event outlives the retention.
+        // Only whole segments are deleted, by the time of their last write. Their first event is up to one span older, so
+        // a segment is deleted one span early, and no event outlives the retention.
         let span = self.retention_millis / u64::from(SEGMENTS);
         let is_due = self.active.as_ref().is_none_or(|(_, started)| now.abs_diff(*started) >= span);
         let must_roll = is_due && self.segments.back().is_some_and(|last| last.bytes > 0);
-        // A full disk may fail this, and must not prevent the deletions.
+        // A new segment cannot be created on a full disk. The deletions are what frees it, so the error waits for them.
         let rolled = if must_roll { self.roll(now) } else { Ok(()) };
         let mut bytes = self.bytes();
         while let (Some(oldest), Some(next)) = (self.segments.front(), self.segments.get(1)) {
@@ -245,7 +246,8 @@ impl LogReader {
     pub(crate) fn read(&mut self) -> io::Result<Option<(u64, &[u8])>> {
         while !self.advance()? {
             let segments = Segment::list(&self.dir)?;
-            // The writer may have completed this segment just before it began another.
+            // The writer may have added to this segment and begun another since the last read. Moving on without a second
+            // look would skip those lines.
             if self.advance()? {
                 break;
             }

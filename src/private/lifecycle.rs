@@ -136,8 +136,11 @@ impl Private {
         Ok(())
     }
 
-    /// The roster proves a hand-over, but not that it is still the node's last word: the node may have served again
-    /// while all others were down. So that knowledge is never stored. Running nodes pass it on to each other instead.
+    /// Updates the nodes that have handed over all their announces, so that nobody need wait for them.
+    ///
+    /// The roster records that a node handed over when it stopped. But that node may have started again while all others
+    /// were down, and then has announces that the roster knows nothing of. Only a node that has been running ever since
+    /// can rule that out. The set is therefore never stored, and running nodes pass it on to each other.
     async fn update_handovers(&self, neighbours: &Neighbours) {
         let before = self.handed_over.lock().clone();
         let mut nodes = &before | &neighbours.stopped;
@@ -159,7 +162,8 @@ impl Private {
         self.roster.list().into_iter().filter(is_other).map(|(id, _)| id.as_str().into())
     }
 
-    /// Empty files prove nothing. The cluster is new only if every node that this one has heard of says the same.
+    /// A node that has lost its disk has empty files too. The cluster is therefore new only if every node that this one
+    /// has heard of is empty as well.
     fn is_cluster_new(&self, expected: &BTreeSet<NodeId>, neighbours: &Neighbours) -> bool {
         if faults::TRUST_EMPTY_DISK.is_on() {
             return !self.is_complete();
@@ -224,7 +228,8 @@ impl Private {
     pub async fn prepare_to_leave(&self, patience: Duration) -> Result<(), HandoverError> {
         let _leaving = self.leaving.lock().await;
         let was_leaving = self.accounting.update_profile(|profile| profile.is_leaving = true).await.is_leaving;
-        // An agreement up to the present is newer than the announcement, so two nodes cannot rely on each other.
+        // Two nodes may leave at once. A successor that agrees up to the present has also shown whether it is leaving, so
+        // they cannot each take the other for the one that stays.
         let result = self.wait_for_successor(self.accounting.now(), patience).await;
         if result.is_err() {
             self.accounting.update_profile(move |profile| profile.is_leaving = was_leaving).await;
@@ -264,7 +269,8 @@ impl Private {
         if let Err(HandoverError::Pending) = confirmed {
             return confirmed;
         }
-        // The later announces need no comparison, which takes seconds, if a node that stays stored each before its reply.
+        // Announces have arrived since the confirmation. Comparing again takes seconds, and is needless if a node that
+        // stays has stored each of them before its client got the reply.
         let others_stay = self.accounting.replicas().iter().all(|replica| !replica.profile.is_leaving);
         if confirmed.is_err() || !others_stay || unreplicated() > unreplicated_before {
             self.wait_for_successor(self.accounting.latest(), RESIGN_TIMEOUT).await?;

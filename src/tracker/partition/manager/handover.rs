@@ -91,7 +91,7 @@ pub(super) async fn hand_over_and_drop(arguments: &ManagerArguments, partition: 
     match offer(arguments, partition, window, successors).await {
         None => return owners.unconfirmed.add_since(partition, window.from),
         Some(0) => {}
-        // Keeping them would only fill this node too.
+        // The successor is full. Kept here, the records would serve no client, because this node gives up the partition.
         Some(records) => tracing::warn!(
             event = "records_refused",
             %partition,
@@ -148,7 +148,7 @@ async fn offer_until_confirmed(
         owners.unconfirmed.add_since(partition, window.from);
         return 0;
     }
-    // Records that cannot even be counted must not pass for confirmed.
+    // The count is missing if the owner is unavailable. Zero would mean that all are confirmed, so one is assumed.
     count_records(owners, partition, window).await.unwrap_or(1)
 }
 
@@ -186,7 +186,8 @@ async fn offer(
 /// Sends the records in `window` that the other node of `job` may lack. Returns the number that it had no room for.
 async fn push(job: &PullJob, window: Window) -> Result<u64, PullError> {
     let selection = match pull::locate_surplus(job, &job.local, window, job.peer_ttl).await {
-        // It shows its digests only while it holds the partition and replicates it to this node.
+        // A node shows its digests only while it holds the partition and replicates it to this one. Without them, there is
+        // no telling what it lacks, so it gets the whole window.
         Err(PullError::Refused(RejectReason::NotHeld)) => Selection { windows: vec![window], ..Selection::all() },
         selection => selection?,
     };
@@ -235,7 +236,7 @@ async fn drop_partition(arguments: &ManagerArguments, partition: Partition) {
         let unconfirmed = owners.unconfirmed.clone();
         let step = owners.visit(partition, move |partitions, _| {
             let is_empty = map_stores!(&*partitions, |store| store.partition_len(partition) == 0);
-            // The handover of a stopping node takes the marks of records that it has yet to send.
+            // A stopping node clears the mark of a partition before it has sent the records, so its marks prove nothing.
             if unconfirmed.contains(partition) || routes.load().table.is_stopping() || !is_empty.contains(&false) {
                 return false;
             }

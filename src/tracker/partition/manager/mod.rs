@@ -291,7 +291,8 @@ impl ManagerState {
         self.complete_leave();
         let ahead_after_handoff = self.inventory.complete_handoff(&self.arguments.routes.load().table);
         if ahead_after_handoff || self.comparisons.take_is_ahead(self.now()) {
-            // For example announces that this node accepted while it knew of no other node.
+            // This node has records that others lack, such as announces that it accepted while it knew of no other node.
+            // Only a pull moves records, so the others must be asked for one.
             for remote in self.topology.remotes() {
                 pull_job::request_comparison(&remote.link);
             }
@@ -416,7 +417,7 @@ impl ManagerState {
         let job = PullJob::new(arguments, partition, kind, link);
         let restore = self.restores.get(&arguments.owners.owner_of(partition, arguments.owners.load().len())).cloned();
         tokio::spawn(async move {
-            // An earlier pull would fetch what is on disk.
+            // The owner is still reading its snapshot. A pull fetches all that it lacks, so it waits for that.
             if let Some(restore) = restore {
                 let _ = tokio::time::timeout(RESTORE_TIMEOUT, restore.cancelled()).await;
                 // After a timeout, later pulls need not wait again.
@@ -452,7 +453,7 @@ impl ManagerState {
         let routes = self.arguments.routes.load_full();
         let handovers = self.inventory.start_handovers(&routes, &self.arguments.owners.unconfirmed, self.now());
         if !handovers.is_empty() {
-            // From now on, this node must confirm no digest of these partitions.
+            // These copies are about to be dropped, so no other node may take them for a second copy any more.
             self.refresh_routes();
         }
         for (partition, successors) in handovers {
@@ -469,7 +470,8 @@ impl ManagerState {
     /// region to propagate the fetched records.
     fn start_comparisons(&mut self, myself: &ActorRef<ManagerMessage>) {
         if self.arguments.quota.is_full() {
-            // A repair would fetch the same records again and again. Urgent comparisons wait until there is room.
+            // A full node discards what it fetches, so every repair would fetch the same records again. Even urgent
+            // comparisons therefore wait until there is room.
             return;
         }
         let routes = self.arguments.routes.load_full();
