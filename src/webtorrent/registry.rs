@@ -266,11 +266,14 @@ impl Registry {
         }
         match &result {
             Ok(selection) => {
+                let has_age = |peer: &LocalPeer| peer.info.since != u64::MAX;
+                let had_age = self.lock(partition).peers.get(&(key, socket)).is_some_and(has_age);
                 self.set_standing(key, socket, selection.standing);
                 // The other host may be this client before a change of address, and WebTorrent 3.0 takes a refusal as
                 // final. A new owner may have accepted the claim, so all get it anew, now that it has lost its age.
+                // Doing that again would put it behind the standbys that have come since.
                 if selection.standing == Standing::Contested {
-                    self.restore(self.remove(socket, [key]));
+                    self.restore(self.remove(socket, had_age.then_some(key)));
                     return self.count(key.info_hash, trace).await;
                 }
             }

@@ -66,6 +66,7 @@ in_each_layout!(
     offline_browser_is_skipped_and_keeps_its_socket,
     offline_browser_is_closed_after_two_minutes,
     waiting_for_a_peer_id_gains_no_right_to_it,
+    page_that_has_changed_its_address_comes_before_a_later_stranger,
     answers_keep_a_seeder_that_announces_once,
     seeder_without_visitors_stays_for_an_hour,
     only_the_torrent_without_announces_expires,
@@ -239,6 +240,16 @@ fn waiting_for_a_peer_id_gains_no_right_to_it(script: &mut Script, nodes: Nodes)
     script[second].connectivity = Connectivity::Online;
     script.advance(DELIVERY);
     assert_visit(script, nodes.other, "t", &[(second, "page")]);
+}
+
+fn page_that_has_changed_its_address_comes_before_a_later_stranger(script: &mut Script, nodes: Nodes) {
+    let before = join(script, nodes.own, "page", 0);
+    let after = join(script, nodes.own, "page", 0);
+    join(script, nodes.other, "page", 1);
+    request(script, after, &announce("t", "page", 0, 0));
+    script[before].hang_up();
+    script.advance(DELIVERY);
+    assert_visit(script, nodes.other, "t", &[(after, "page")]);
 }
 
 /// Announces the torrents `t` and `u` as anacrolix/torrent does: once, with one offer each.
