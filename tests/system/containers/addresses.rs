@@ -45,9 +45,14 @@ impl Host {
         engine::command(60, "docker").args(["exec", &self.container, "tidings", "status"]).outcome().1
     }
 
+    /// Returns the address of Docker's host on its bridge.
+    fn gateway(&self) -> String {
+        docker(&["inspect", "--format", "{{.NetworkSettings.Networks.bridge.Gateway}}", &self.container])
+    }
+
     /// Connects to the published port from a network namespace.
-    fn client(&self, network: &File) -> Client {
-        let route = Route::to(SocketAddr::new(self.public_ip.into(), self.port)).source(Ipv4Addr::UNSPECIFIED);
+    fn client(&self, network: &File, ip: Ipv4Addr) -> Client {
+        let route = Route::to(SocketAddr::new(ip.into(), self.port));
         namespace::enter(network, || wait_for("the node replies", || Client::over(route)))
     }
 }
@@ -68,13 +73,12 @@ fn run_node(options: &[&str]) -> String {
 #[ignore = "needs docker, root, ip"]
 fn docker_proxy_that_gives_ipv6_clients_one_address_is_named() {
     let host = Host::start();
-    host.client(&host.internet.file()).announce_all(1, crowd());
+    host.client(&host.internet.file(), host.public_ip).announce_all(1, crowd());
     assert!(!host.status().contains("shared_address"), "Docker keeps IPv4 addresses");
 
     Client::new((Ipv6Addr::LOCALHOST, host.port).into()).announce_all(1, crowd());
-    let gateway = docker(&["inspect", "--format", "{{.NetworkSettings.Networks.bridge.Gateway}}", &host.container]);
     let status = host.status();
-    assert!(status.contains("shared_address") && status.contains(&gateway), "{status}");
+    assert!(status.contains("shared_address") && status.contains(&host.gateway()), "{status}");
 }
 
 #[test]
@@ -83,10 +87,10 @@ fn seeder_in_a_container_beside_the_tracker_is_named() {
     let host = Host::start();
     let process = docker(&["inspect", "--format", "{{.State.Pid}}", &run_node(&[])]);
     let neighbour = File::open(format!("/proc/{process}/ns/net")).unwrap();
-    host.client(&neighbour).announce(&Announce { left: 0, ..leecher(6881) });
+    host.client(&neighbour, host.gateway().parse().unwrap()).announce(&Announce { left: 0, ..leecher(6881) });
     assert!(!host.status().contains("hidden_seeder"), "nobody misses it yet");
 
-    assert_eq!(host.client(&host.internet.file()).announce(&leecher(6882)).peers, []);
+    assert_eq!(host.client(&host.internet.file(), host.public_ip).announce(&leecher(6882)).peers, []);
     let status = host.status();
     assert!(status.contains(&hex::encode(HASH)) && status.contains("announce.external_ipv4"), "{status}");
 }

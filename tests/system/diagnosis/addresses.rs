@@ -37,7 +37,7 @@ fn udp_through_traefik_is_named() {
     let _traefik = Process::logging_to(traefik, &cluster.dir.path().join("traefik.log"));
 
     for (announce, host) in crowd().zip(1..) {
-        let route = Route::to(proxy).source([127, 77, host, 1]);
+        let route = Route::to(proxy).source([127, 77, host, 1]).timeout(Duration::from_secs(2));
         wait_for("Traefik forwards", || Client::over(route)).announce(&announce);
     }
     sleep(STATUS_DELAY);
