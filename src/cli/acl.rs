@@ -1,6 +1,5 @@
 //! `tidings acl`: shows and edits the cluster-wide access control lists.
 
-use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -204,17 +203,19 @@ impl EditArgs {
 impl Import {
     fn run(self, node: &AdminArgs) -> Result<(), Failure> {
         let Self { list, file, replace, allow_empty, options } = self;
-        let (entries, unreadable) =
+        let (mut entries, unreadable) =
             read(list, &file).map_err(|error| Failure::Settings(anyhow!(printable(&format!("{error:#}")))))?;
         if entries.is_empty() && unreadable.is_empty() && !allow_empty {
             let hint = if replace { "; to empty the list, add --allow-empty" } else { "" };
             return Err(Failure::Settings(anyhow!("{} has no entries{hint}", printable(&file.to_string_lossy()))));
         }
+        entries.sort();
+        entries.dedup();
         // A file that cannot be read may be that of a listed torrent.
         let effect = if replace && unreadable.is_empty() {
             options.replace(node, list, &entries)?
         } else {
-            options.apply(node, list, AclAction::Add, &Vec::from_iter(HashSet::<String>::from_iter(entries)))?
+            options.apply(node, list, AclAction::Add, &entries)?
         };
         effect.print(options.json)?;
         warn_if_ineffective(node, list);
@@ -223,16 +224,26 @@ impl Import {
 }
 
 impl ChangeOptions {
-    /// Makes a list equal to `entries`, by sending only the difference.
+    /// Makes a list equal to `entries`, which are sorted and distinct, by sending only the difference.
     fn replace(&self, node: &AdminArgs, list: AclName, entries: &[String]) -> Result<Effect, Failure> {
-        let mut missing: HashSet<&str> = entries.iter().map(String::as_str).collect();
-        let size = missing.len();
+        let size = entries.len();
+        let mut is_listed = vec![false; size];
         let mut surplus = Vec::new();
+        let mut next = 0;
         read_pages(node, list, |listed| {
-            surplus.extend(listed.into_iter().filter(|entry| !missing.remove(entry.as_str())));
+            for entry in listed {
+                // Info hashes arrive in the same order, so a long list needs hardly any search.
+                let found = if entries.get(next) == Some(&entry) { Ok(next) } else { entries.binary_search(&entry) };
+                if let Ok(at) = found {
+                    is_listed[at] = true;
+                    next = at + 1;
+                } else {
+                    surplus.push(entry);
+                }
+            }
             Ok(Reader::Open)
         })?;
-        let missing: Vec<String> = missing.into_iter().map(str::to_owned).collect();
+        let missing: Vec<String> = (0..size).filter(|at| !is_listed[*at]).map(|at| entries[at].clone()).collect();
         let mut lists = node.call(async |client| client.acls().await)?.lists.into_iter();
         let remembered = lists.find(|it| it.name == list).map_or(0, |it| it.removed) + surplus.len();
         if remembered > size / REWRITE_DIVISOR && !self.dry_run {
@@ -289,11 +300,13 @@ fn read(list: AclName, file: &Path) -> anyhow::Result<(Vec<String>, Vec<String>)
             return Ok((hashes.map(|hash| hash.to_string()).collect(), unreadable));
         }
         AclName::AllowedTorrents | AclName::DeniedTorrents => {
-            let hashes = match file.to_str().and_then(Torrent::parse).filter(|_| !file.exists()) {
+            let mut hashes: Vec<_> = match file.to_str().and_then(Torrent::parse).filter(|_| !file.exists()) {
                 Some(torrent) => torrent.info_hashes().collect(),
                 None if is_torrent_file(file) => Torrent::read(file)?.info_hashes().collect(),
                 None => read_torrents(file, "the file")?,
             };
+            // Hashes sort much faster than their texts.
+            hashes.sort_unstable();
             texts.extend(hashes.iter().map(ToString::to_string));
         }
         AclName::BlockedNetworks => {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 /// An info hash as trackers see it: the SHA-1 of a v1 info dictionary, or the first 20 bytes of the SHA-256 of a v2 one
 /// (BEP 52). A hybrid torrent has both, and so two swarms.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,17 +21,15 @@ impl FromStr for InfoHash {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut bytes = [0; 20];
-        hex::decode_to_slice(text, &mut bytes).map_err(|_| InfoHashError)?;
+        let text: &[u8; 40] = text.as_bytes().try_into().map_err(|_| InfoHashError)?;
+        HEXLOWER_PERMISSIVE.decode_mut(text, &mut bytes).map_err(|_| InfoHashError)?;
         Ok(Self(bytes))
     }
 }
 
 impl fmt::Display for InfoHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in self.0 {
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        f.write_str(HEXLOWER.encode_mut_str(&self.0, &mut [0; 40]))
     }
 }
 

@@ -104,7 +104,7 @@ pub fn without_comment(line: &[u8]) -> &[u8] {
 
 /// Returns the first field of a line, without the name or comment that may follow.
 pub(super) fn first_field(line: &[u8]) -> &[u8] {
-    line.split(|byte| byte.is_ascii_whitespace() || b"#;,".contains(byte)).next().unwrap_or_default()
+    line.split(|byte| byte.is_ascii_whitespace() || matches!(byte, b'#' | b';' | b',')).next().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -186,10 +186,12 @@ impl LayeredHashes {
     /// Returns the first `limit` info hashes greater than `after`, in order.
     fn sorted_after(&self, after: Option<InfoHash>, limit: usize) -> Vec<InfoHash> {
         let mut page: Vec<InfoHash> = Vec::new();
-        for layer in &self.layers {
-            page.extend(layer.added.iter_after(after).filter(|hash| self.contains(hash)).take(limit));
+        for (at, layer) in self.layers.iter().enumerate() {
+            let is_removed = |hash: &InfoHash| self.layers[at + 1..].iter().any(|above| above.removed.contains(hash));
+            page.extend(layer.added.iter_after(after).filter(|hash| !is_removed(hash)).take(limit));
         }
-        page.sort_unstable_by_key(|hash| hash.0);
+        // This sort merely merges the runs of the layers.
+        page.sort();
         page.dedup();
         page.truncate(limit);
         page
