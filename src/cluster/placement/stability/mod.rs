@@ -1,6 +1,6 @@
 //! Debounces membership for placement, so that a brief outage moves no partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
@@ -48,6 +48,8 @@ impl FromIterator<StableMember> for StableMembers {
 /// - A leaving member is removed immediately. A restart within the delay changes nothing.
 /// - The delay starts when this node detects the failure, or first sees an already dead member.
 /// - A member that is no longer listed counts as dead.
+/// - If all members of a region are dead, they remain for as long as they are listed. No node could take their
+///   partitions, and changes are queued only for nodes that are assigned some.
 #[derive(Debug)]
 pub struct StableMembership {
     rebalance_delay: Duration,
@@ -77,7 +79,10 @@ impl StableMembership {
     /// Applies the current member list and returns the eligible members. Call on every change, and periodically.
     pub fn update(&mut self, uptime: Uptime, members: &Members) -> StableMembers {
         self.record(uptime, members);
-        let counting = self.known.iter().filter(|(_, known)| known.counts(uptime));
+        let served: BTreeSet<&Region> =
+            self.known.values().filter(|it| it.counts(uptime)).map(|it| &it.region).collect();
+        let is_cut_off = |id, region| members.get(id).is_some() && !served.contains(region);
+        let counting = self.known.iter().filter(|(id, known)| known.counts(uptime) || is_cut_off(id, &known.region));
         counting
             .map(|(id, known)| StableMember { region: known.region.clone(), id: id.clone(), weight: known.weight })
             .collect()

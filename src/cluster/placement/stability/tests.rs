@@ -109,3 +109,18 @@ fn tracks_regions_and_member_changes() {
     let moved = StableMember { region: "us".into(), id: "e".into(), weight: 3 };
     assert!(stable.update(at(80), &now).as_slice().contains(&moved));
 }
+
+#[test]
+fn region_that_is_cut_off_remains_while_it_is_listed() {
+    let dead = |id| crate::Member { alive: false, ..crate::Member::example(id) };
+    let mut members = Members(vec![crate::Member::example("eu-1"), dead("eu-2"), dead("us-1")]);
+    let mut stability = StableMembership::new(Duration::from_secs(60));
+    let mut ids_at = |second, members: &Members| {
+        let stable = stability.update(Uptime::from_secs(second), members);
+        stable.as_slice().iter().map(|member| member.id.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(ids_at(0, &members), ["eu-1", "eu-2", "us-1"]);
+    assert_eq!(ids_at(3000, &members), ["eu-1", "us-1"]);
+    members.0.pop();
+    assert_eq!(ids_at(3600, &members), ["eu-1"]);
+}
