@@ -154,7 +154,7 @@ fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
     if let Some(HiddenSeeder { info_hash, ip, .. }) = hidden.max_by_key(|it| it.at) {
         let setting = if ip.is_ipv4() { "announce.external_ipv4" } else { "announce.external_ipv6" };
         let cause = format!(
-            "leechers of {info_hash} get no seeder, because they cannot reach the one at {ip}: if that is your own, set \
+            "leechers of {info_hash} get no seeder, because its seeder has a private address: if that is your own, set \
              {setting} to its public address; if it is a proxy or tunnel, have that pass on its clients' addresses"
         );
         raised.about(Kind::HiddenSeeder, "cluster", cause);
