@@ -605,3 +605,31 @@ async fn modified_local_state_restarts_gossip() {
     .await;
     assert_eq!((a.status().gossip_restarts, a.conflict().borrow().clone()), (1, None));
 }
+
+#[test]
+fn node_is_not_dead_within_four_gossip_intervals_of_a_heartbeat() {
+    let start = crate::membership::view::GossipId { id: "n2".into(), generation: 1, gossip: free_addr() };
+    let advertised = Ok(Advertised::new(config("n2", None, 500).me));
+    let mut heartbeats = super::gossiper::Heartbeats::default();
+    let mut is_alive_at = |millis, alive, heartbeat| {
+        let node = crate::membership::view::ObservedNode {
+            start: start.clone(),
+            alive,
+            heartbeat,
+            advertised: advertised.clone(),
+        };
+        let mut observed = [node];
+        heartbeats.update(
+            &mut observed,
+            Duration::from_millis(500),
+            tidings_common::clock::Uptime::from_millis(millis),
+        );
+        observed[0].alive
+    };
+    assert!(is_alive_at(0, true, 20));
+    // After the burst of a resumed node, chitchat gives up before the next heartbeat is due.
+    assert!(is_alive_at(400, false, 20));
+    assert!(is_alive_at(500, false, 21));
+    assert!(is_alive_at(2499, false, 21));
+    assert!(!is_alive_at(2500, false, 21));
+}
