@@ -1,4 +1,4 @@
-//! Clustering for Tidings: encrypted [`gossip`], [`membership`], partition [`placement`], and [`rpc`] over an
+//! Clustering for Tidings: encrypted [gossip](gossip_transport), [`membership`], partition [`placement`], and [`rpc`] over an
 //! authenticated [`link`] to each node.
 
 #![warn(unreachable_pub)]
