@@ -44,7 +44,10 @@ impl Search {
 /// Returns announces for torrents that have the guide's prefix, and whose primary is eu-2.
 fn announces(cluster: &Cluster) -> Vec<Announce> {
     let info_hashes = (0..=u8::MAX).map(|number| std::array::from_fn(|at| if at < 19 { 0x5a } else { number }));
+    let client = cluster.client("eu-1");
     let is_at_eu_2 = |info_hash: &[u8; 20]| {
+        // The API describes only swarms that exist.
+        client.announce(&Announce { info_hash: *info_hash, ..leecher(4001) });
         cluster.report("eu-1", &format!("/api/v1/swarms/{}", hex::encode(info_hash)))["regions"][0]["owner"] == "eu-2"
     };
     info_hashes.filter(is_at_eu_2).take(10).map(|info_hash| Announce { info_hash, ..leecher(4001) }).collect()

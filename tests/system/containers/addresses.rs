@@ -23,7 +23,8 @@ struct Host {
 
 impl Host {
     fn start() -> Self {
-        let id = std::process::id();
+        let port = free_udp_addr().port();
+        let id = u32::from(port);
         let [public_ip, remote] = [1, 2].map(|last| Ipv4Addr::from_bits(0xC613_0000 + id % 0x4000 * 4 + last));
         let internet = Namespace::with_loopback();
         let link = format!("tidings{id}");
@@ -33,7 +34,6 @@ impl Host {
         internet.ip(&["address", "add", &format!("{remote}/30"), "dev", "eth0"]);
         internet.ip(&["link", "set", "eth0", "up"]);
 
-        let port = free_udp_addr().port();
         let container = run_node(&["--publish", &format!("{port}:6969/udp")]);
         let host = Self { container, port, internet, public_ip };
         wait_until("the node is healthy", || host.status().contains("No health condition"));
