@@ -101,7 +101,7 @@ fn tracks_regions_and_member_changes() {
     stable.update(at(10), &now);
     let left = stable.update(at(70), &now);
     assert!(!left.contains(&"e".into()), "one of five");
-    assert!(!left.contains(&"f".into()), "one of one");
+    assert!(left.contains(&"f".into()), "the last of its region");
 
     now.0[4].alive = true;
     now.0[4].region = "us".into();
