@@ -104,7 +104,7 @@ impl Call {
             sink.append(&mut applied);
         }
         if has_output {
-            forwarding.drive();
+            forwarding.drive(None);
         }
     }
 
@@ -128,7 +128,7 @@ impl Call {
             }
         }
         drop(batch);
-        forwarding.drive();
+        forwarding.drive(None);
     }
 }
 
@@ -162,7 +162,7 @@ impl Completion for Call {
             }
         }
         drop(batch);
-        forwarding.drive();
+        forwarding.drive(None);
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {

@@ -59,17 +59,20 @@ impl Router {
         let budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
         let attempts = Attempts::new(routes.table.node(node).id.clone(), announces, budget, times.received);
         let batch = Mutex::new(Batch { attempts, requests: requests.into_iter().map(Some).collect() });
-        Arc::new(Forwarding { router: self.clone(), cluster, outbox, times, batch }).drive();
+        Arc::new(Forwarding { router: self.clone(), cluster, outbox, times, batch }).drive(Some(routes));
     }
 }
 
 impl Forwarding {
     /// Sends the requests that are due, and answers the announces that have been abandoned.
-    pub(super) fn drive(self: &Arc<Self>) {
+    ///
+    /// `first` are the routes that have chosen the first holder, which newer ones may lack.
+    pub(super) fn drive(self: &Arc<Self>, mut first: Option<&Routes>) {
         let mut batch = self.batch.lock();
         while batch.attempts.has_output() {
-            // Loaded under the lock, these routes are at least as new as those that have chosen the holder.
-            let routes = self.cluster.routes.load();
+            // Loaded under the lock, these routes are at least as new as those that have chosen a later holder.
+            let current = self.cluster.routes.load();
+            let routes = first.take().unwrap_or(&current);
             let remote = |holder: &NodeId| routes.table.index_of(holder).and_then(|at| Some((at, routes.remote(at)?)));
             let path_to = |holder: &NodeId| match remote(holder) {
                 Some((_, it)) => {
@@ -98,7 +101,7 @@ impl Forwarding {
             drop(batch);
             let mut call = Call { forwarding: self.clone(), id, holder, sent: now, spans: spans_by_slot };
             if let Some(((node, remote), timeout)) = remote(&call.holder).zip(timeout) {
-                self.cluster.count_forwarded(&routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
+                self.cluster.count_forwarded(routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
                 let mut packed = Vec::with_capacity(forwarded.len() * (MIN_ANNOUNCE_BYTES + 1));
                 for announce in &forwarded {
                     announces::push_announce(&mut packed, announce, remote.link.version());
