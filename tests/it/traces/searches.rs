@@ -79,15 +79,12 @@ fn follow_a_takeover(settings: &[&str]) {
         cluster.resume("eu-2");
     });
     cluster.wait_ready();
-    // Requests are on their way to the node when it dies.
+    // An announce fails if neither of its holders answers.
     cluster.pause("eu-2");
-    let pid = cluster.pid("eu-2");
-    std::thread::scope(|threads| {
-        threads.spawn(|| announce(&cluster));
-        sleep(Duration::from_millis(5));
-        rustix::process::kill_process(pid, Signal::KILL).unwrap();
-    });
-    cluster.wait_for_exit("eu-2");
+    cluster.pause("eu-3");
+    announce(&cluster);
+    cluster.resume("eu-3");
+    cluster.signal("eu-2", Signal::KILL);
     wait_for_tag("tidings.failover.from", &mut || announce(&cluster));
     // Gossip forgets a dead node after 20 s.
     sleep(Duration::from_secs(30));
