@@ -61,9 +61,9 @@ fn follow_a_takeover(settings: &[&str]) {
     let announces = announces(&cluster);
     let announce = |cluster: &Cluster| cluster.client("eu-1").announce_all(10, announces.clone());
     let is_found = |search: &Search| receiver.spans().iter().any(|seen| search.finds(seen));
-    let wait_for_tag = |key: &str, act: &mut dyn FnMut()| {
-        let search = Search::all().into_iter().find(|search| search.tags[0].0 == key).unwrap();
-        wait_until(key, || {
+    let wait_for_tag = |tag: (&str, &str), act: &mut dyn FnMut()| {
+        let search = Search::all().into_iter().find(|search| search.tags[0] == tag).unwrap();
+        wait_until(tag.0, || {
             act();
             sleep(Duration::from_millis(300));
             is_found(&search)
@@ -72,20 +72,25 @@ fn follow_a_takeover(settings: &[&str]) {
 
     let client = cluster.client("eu-1");
     client.socket.send(&leecher(4001).bytes(client.id, 1)[..50]).unwrap();
-    wait_for_tag("tidings.bypass", &mut || {
+    wait_for_tag(("tidings.bypass", "overdue"), &mut || {
         announce(&cluster);
         cluster.pause("eu-2");
         announce(&cluster);
         cluster.resume("eu-2");
     });
     cluster.wait_ready();
-    // An announce fails if neither of its holders answers.
-    cluster.pause("eu-2");
-    cluster.pause("eu-3");
-    announce(&cluster);
-    cluster.resume("eu-3");
+    // An announce fails if neither of its holders answers. Only a few of each second are traced for that.
+    wait_for_tag(("tidings.sampling.reason", "failed"), &mut || {
+        sleep(Duration::from_secs(1));
+        cluster.pause("eu-2");
+        cluster.pause("eu-3");
+        announce(&cluster);
+        cluster.resume("eu-2");
+        cluster.resume("eu-3");
+    });
+    cluster.wait_ready();
     cluster.signal("eu-2", Signal::KILL);
-    wait_for_tag("tidings.failover.from", &mut || announce(&cluster));
+    wait_for_tag(("tidings.failover.from", "eu-2"), &mut || announce(&cluster));
     // Gossip forgets a dead node after 20 s.
     sleep(Duration::from_secs(30));
 
