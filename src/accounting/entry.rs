@@ -228,26 +228,16 @@ pub struct Entry {
 }
 
 /// Serializes an event as its number in BEP 15.
-pub(crate) mod event_code {
+mod event_code {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
     use tidings_protocol::Event;
 
-    const EVENTS: [Event; 5] = [Event::None, Event::Completed, Event::Started, Event::Stopped, Event::Paused];
-
-    pub(crate) fn of(event: Event) -> u8 {
-        EVENTS.iter().position(|known| *known == event).unwrap_or_default() as u8
+    pub(super) fn serialize<S: Serializer>(event: &Event, output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_u8(*event as u8)
     }
 
-    pub(crate) fn parse(code: u64) -> Option<Event> {
-        EVENTS.get(usize::try_from(code).ok()?).copied()
-    }
-
-    pub(crate) fn serialize<S: Serializer>(event: &Event, output: S) -> Result<S::Ok, S::Error> {
-        output.serialize_u8(of(*event))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Event, D::Error> {
-        parse(u64::deserialize(input)?).ok_or_else(|| D::Error::custom("unknown event"))
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Event, D::Error> {
+        Event::from_code(u64::deserialize(input)?).ok_or_else(|| D::Error::custom("unknown event"))
     }
 }

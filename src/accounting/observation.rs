@@ -9,7 +9,7 @@ use serde_bytes::ByteBuf;
 use tidings_protocol::Event;
 
 use crate::codec::{Reader, Writer};
-use crate::entry::{Counters, Factors, LedgerTime, UploadRate, event_code};
+use crate::entry::{Counters, Factors, LedgerTime, UploadRate};
 
 /// The two clocks of a [`Moment`] may differ by this much through rounding and ordinary skew.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
@@ -103,7 +103,7 @@ impl Observation {
         [
             stamp,
             lead,
-            event_code::of(self.event).into(),
+            self.event as u64,
             self.echo.map_or(0, |echo| stamp.wrapping_sub(echo.0)),
             self.counters.uploaded,
             self.counters.received,
@@ -121,7 +121,7 @@ impl Observation {
         Some(Self {
             stamp: LedgerTime(stamp),
             time: Moment::from_fields([stamp, lead])?.time,
-            event: event_code::parse(event)?,
+            event: Event::from_code(event)?,
             counters: Counters { uploaded, received, corrupt },
             left,
             factors: Factors { upload, download },

@@ -3,23 +3,33 @@
 use super::{Family, InfoHash, PeerAddr};
 
 /// The `event` of an announce (BEP 3, BEP 15, BEP 21).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+///
+/// The numbers are those of BEP 15. The RPC protocol and the ledger use them too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::FromRepr, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
+#[repr(u8)]
 pub enum Event {
     /// A periodic announce. Unknown events are parsed as this.
     #[default]
-    None,
-    /// The first announce of a session.
-    Started,
+    None = 0,
     /// The download has just finished.
-    Completed,
+    Completed = 1,
+    /// The first announce of a session.
+    Started = 2,
     /// The peer is leaving the swarm. Best effort: this announce is often lost.
-    Stopped,
+    Stopped = 3,
     /// The peer is a partial seed: it has finished its selected files, but not the whole torrent (BEP 21).
-    Paused,
+    /// Its number is not in BEP 15, but sent by libtorrent.
+    Paused = 4,
 }
 
 impl Event {
+    /// Returns the event with this number, if there is one.
+    #[inline]
+    pub fn from_code(code: u64) -> Option<Self> {
+        Self::from_repr(code.try_into().ok()?)
+    }
+
     /// The name in logs, metrics and traces.
     pub fn label(self) -> &'static str {
         self.into()

@@ -76,17 +76,10 @@ pub struct Malformed;
 /// Appends an announce for a link with the protocol `version`.
 pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded, version: u16) {
     let Forwarded { announce, time, user } = forwarded;
-    let event = match announce.event {
-        Event::None => 0,
-        Event::Completed => 1,
-        Event::Started => 2,
-        Event::Stopped => 3,
-        Event::Paused => 4,
-    };
     let key_v4 = V4::key(announce.peer);
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
     let has_needs = version >= NEEDS_VERSION;
-    out.push(peer_flags | MAY_LAG | event << 4 | flag(has_needs, NEEDS));
+    out.push(peer_flags | MAY_LAG | (announce.event as u8) << 4 | flag(has_needs, NEEDS));
     if has_needs {
         out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
     }
@@ -121,14 +114,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
         let num_want = u16::from_be_bytes(*take(&mut bytes)?);
         let info_hash = InfoHash(*take(&mut bytes)?);
         let peer = if flags & V6_FLAG == 0 { V4::peer(*take(&mut bytes)?) } else { V6::peer(*take(&mut bytes)?) };
-        let event = match (flags & !NEEDS) >> 4 {
-            0 => Event::None,
-            1 => Event::Completed,
-            2 => Event::Started,
-            3 => Event::Stopped,
-            4 => Event::Paused,
-            _ => return Err(Malformed),
-        };
+        let event = Event::from_repr((flags & !NEEDS) >> 4).ok_or(Malformed)?;
         // A peer flagged with the wrong family would mix strides in the reply.
         if (peer.family() == Family::V6) != (flags & V6_FLAG != 0) || announces.len() == MAX_ANNOUNCES {
             return Err(Malformed);

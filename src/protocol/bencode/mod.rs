@@ -18,7 +18,7 @@ mod reply;
 
 pub use reader::{Error, get, parse};
 pub use reply::{
-    AnnounceReply, RetryIn, write_announce, write_failure, write_scrape, write_scrape_begin, write_scrape_end,
+    AnnounceReply, write_announce, write_failure, write_scrape, write_scrape_begin, write_scrape_end,
     write_scrape_entry,
 };
 

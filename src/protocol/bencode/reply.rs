@@ -47,16 +47,12 @@ pub fn write_announce(out: &mut Vec<u8>, reply: &AnnounceReply<'_>) {
     write_int(out, reply.counts.seeders);
     out.extend_from_slice(b"10:downloaded");
     write_int(out, reply.counts.completed);
-    match reply.external_ip.map(|ip| ip.to_canonical()) {
-        Some(IpAddr::V4(ip)) => {
-            out.extend_from_slice(b"11:external ip");
-            write_bytes(out, &ip.octets());
+    if let Some(ip) = reply.external_ip {
+        out.extend_from_slice(b"11:external ip");
+        match ip.to_canonical() {
+            IpAddr::V4(ip) => write_bytes(out, &ip.octets()),
+            IpAddr::V6(ip) => write_bytes(out, &ip.octets()),
         }
-        Some(IpAddr::V6(ip)) => {
-            out.extend_from_slice(b"11:external ip");
-            write_bytes(out, &ip.octets());
-        }
-        None => {}
     }
     out.extend_from_slice(b"10:incomplete");
     write_int(out, reply.counts.leechers);
@@ -116,30 +112,19 @@ fn write_peer_entries(out: &mut Vec<u8>, family: Family, compact: &[u8]) {
     }
 }
 
-/// The `retry in` value of a failure response (BEP 31).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetryIn {
-    /// Retry after this many seconds. `retry in` is in minutes, so it is rounded up, to at least one.
-    Seconds(u32),
-    /// The failure is permanent.
-    Never,
-}
-
 /// Appends the reply to a request that has failed. Send it in an HTTP response with status 200, since many clients
 /// ignore the body of any other.
-pub fn write_failure(out: &mut Vec<u8>, reason: TrackerMessage, retry_in: Option<RetryIn>) {
+///
+/// `retry_in` is in seconds. The key `retry in` (BEP 31) is in minutes, so it is rounded up, to at least one.
+pub fn write_failure(out: &mut Vec<u8>, reason: TrackerMessage, retry_in: Option<u32>) {
     out.extend_from_slice(b"d14:failure reason");
     write_bytes(out, reason.text().as_bytes());
-    match retry_in {
-        Some(RetryIn::Seconds(seconds)) => {
-            // libtorrent ignores `retry in`, and waits 30 minutes unless there is an interval.
-            out.extend_from_slice(b"8:interval");
-            write_int(out, seconds.max(1));
-            out.extend_from_slice(b"8:retry in");
-            write_int(out, seconds.div_ceil(60).max(1));
-        }
-        Some(RetryIn::Never) => out.extend_from_slice(b"8:retry in5:never"),
-        None => {}
+    if let Some(seconds) = retry_in {
+        // libtorrent ignores `retry in`, and waits 30 minutes unless there is an interval.
+        out.extend_from_slice(b"8:interval");
+        write_int(out, seconds.max(1));
+        out.extend_from_slice(b"8:retry in");
+        write_int(out, seconds.div_ceil(60).max(1));
     }
     out.push(b'e');
 }
@@ -282,8 +267,7 @@ mod tests {
             out
         };
         assert_eq!(failure(None), b"d14:failure reason7:no hashe");
-        assert_eq!(failure(Some(RetryIn::Seconds(900))), b"d14:failure reason7:no hash8:intervali900e8:retry ini15ee");
-        assert_eq!(failure(Some(RetryIn::Never)), b"d14:failure reason7:no hash8:retry in5:nevere");
+        assert_eq!(failure(Some(900)), b"d14:failure reason7:no hash8:intervali900e8:retry ini15ee");
     }
 
     #[test]

@@ -28,7 +28,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
-pub use options::{OptionIter, Options, URL_DATA, UdpOption};
+pub use options::{Options, URL_DATA};
 pub use request::{
     Announce, Malformed, ParseError, Request, announced_hash, announced_peer_id, encode_announce, encode_connect,
     encode_scrape, parse_request,

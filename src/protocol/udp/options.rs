@@ -12,20 +12,6 @@ pub const URL_DATA: u8 = 2;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options<'a>(&'a [u8]);
 
-/// One option with a body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UdpOption<'a> {
-    /// Up to 255 bytes of the path and query of the announce URL; a longer URL takes several options.
-    UrlData(&'a [u8]),
-    /// An option of an unsupported type.
-    Unknown {
-        /// The option's type.
-        kind: u8,
-        /// The option's body.
-        data: &'a [u8],
-    },
-}
-
 impl<'a> Options<'a> {
     /// Wraps encoded options without validating them.
     pub const fn new(bytes: &'a [u8]) -> Self {
@@ -37,37 +23,19 @@ impl<'a> Options<'a> {
         self.0
     }
 
-    /// The well-formed options, in order, without padding.
-    pub fn iter(&self) -> OptionIter<'a> {
-        OptionIter(self.0)
-    }
-
-    /// The chunks of the announce URL's path and query, in order.
+    /// The chunks of the announce URL's path and query, in order. Each has up to 255 bytes.
     pub fn url_data(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.iter().filter_map(|option| match option {
-            UdpOption::UrlData(data) => Some(data),
-            UdpOption::Unknown { .. } => None,
-        })
+        UrlData(self.0)
     }
 }
 
-impl<'a> IntoIterator for Options<'a> {
-    type Item = UdpOption<'a>;
-    type IntoIter = OptionIter<'a>;
+/// Iterates over the bodies of the [`URL_DATA`] options, and skips those of unsupported types.
+struct UrlData<'a>(&'a [u8]);
 
-    fn into_iter(self) -> OptionIter<'a> {
-        self.iter()
-    }
-}
+impl<'a> Iterator for UrlData<'a> {
+    type Item = &'a [u8];
 
-/// Iterates over [`Options`].
-#[derive(Clone, Debug)]
-pub struct OptionIter<'a>(&'a [u8]);
-
-impl<'a> Iterator for OptionIter<'a> {
-    type Item = UdpOption<'a>;
-
-    fn next(&mut self) -> Option<UdpOption<'a>> {
+    fn next(&mut self) -> Option<&'a [u8]> {
         loop {
             // `take` fuses the iterator after an end marker or a malformed option.
             let (&kind, rest) = std::mem::take(&mut self.0).split_first()?;
@@ -78,10 +46,9 @@ impl<'a> Iterator for OptionIter<'a> {
                     let (&len, rest) = rest.split_first()?;
                     let (data, rest) = rest.split_at_checked(len.into())?;
                     self.0 = rest;
-                    return Some(match kind {
-                        URL_DATA => UdpOption::UrlData(data),
-                        kind => UdpOption::Unknown { kind, data },
-                    });
+                    if kind == URL_DATA {
+                        return Some(data);
+                    }
                 }
             }
         }
@@ -111,7 +78,7 @@ mod tests {
 
     #[test]
     fn stops_at_end_marker() {
-        let mut options = Options::new(b"\x00\x02\x01x").iter();
+        let mut options = Options::new(b"\x00\x02\x01x").url_data();
         assert_eq!((options.next(), options.next()), (None, None));
     }
 }

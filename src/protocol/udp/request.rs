@@ -1,7 +1,5 @@
 //! UDP request parsing and encoding.
 
-use std::fmt;
-
 use super::response;
 use super::{ANNOUNCE_REQUEST_LEN, CONNECT_MAGIC, ConnectionId, Fields, Options, TransactionId, action};
 use crate::{Event, InfoHash, TrackerMessage};
@@ -89,17 +87,11 @@ impl Malformed {
     }
 }
 
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message().text())
-    }
-}
-
 /// An invalid request, classified by whether it may get an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// May get an error reply **if the connection id is valid**. That reply is never longer than the request.
-    #[error("{reason}")]
+    #[error("{}", .reason.message())]
     Sendable {
         /// Must be verified before replying.
         connection_id: ConnectionId,
@@ -109,7 +101,7 @@ pub enum ParseError {
         reason: Malformed,
     },
     /// Must be dropped: the datagram is not a tracker request, or is shorter than the error reply would be.
-    #[error("{0}")]
+    #[error("{}", .0.message())]
     Unsendable(Malformed),
 }
 
@@ -172,14 +164,7 @@ fn parse_announce<'a>(
     let downloaded = fields.u64()?;
     let left = fields.u64()?.cast_signed();
     let _uploaded = fields.u64()?;
-    let event = match fields.u32()? {
-        1 => Event::Completed,
-        2 => Event::Started,
-        3 => Event::Stopped,
-        // Not in BEP 15, but sent by libtorrent.
-        4 => Event::Paused,
-        _ => Event::None,
-    };
+    let event = Event::from_code(fields.u32()?.into()).unwrap_or_default();
     // Ignored: trusting it would let clients direct peers at a victim.
     let _claimed_ip = fields.u32()?;
     let key = fields.u32()?;
@@ -196,13 +181,6 @@ pub fn encode_connect(out: &mut Vec<u8>, transaction_id: TransactionId) {
 
 /// Appends an announce request.
 pub fn encode_announce(out: &mut Vec<u8>, announce: &Announce<'_>, peer_id: &[u8; 20]) {
-    let event: u32 = match announce.event {
-        Event::None => 0,
-        Event::Completed => 1,
-        Event::Started => 2,
-        Event::Stopped => 3,
-        Event::Paused => 4,
-    };
     let options = announce.options.as_bytes();
     out.reserve(ANNOUNCE_REQUEST_LEN + options.len());
     write_header(out, announce.connection_id, action::ANNOUNCE, announce.transaction_id);
@@ -211,7 +189,7 @@ pub fn encode_announce(out: &mut Vec<u8>, announce: &Announce<'_>, peer_id: &[u8
     out.extend_from_slice(&announce.downloaded.to_be_bytes());
     out.extend_from_slice(&announce.left.to_be_bytes());
     out.extend_from_slice(&[0; 8]); // uploaded
-    out.extend_from_slice(&event.to_be_bytes());
+    out.extend_from_slice(&(announce.event as u32).to_be_bytes());
     out.extend_from_slice(&[0; 4]); // IP address: use the source address
     out.extend_from_slice(&announce.key.to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());

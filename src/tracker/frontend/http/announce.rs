@@ -3,9 +3,8 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
-use tidings_protocol::bencode::{self, RetryIn};
 use tidings_protocol::query::AnnounceQuery;
-use tidings_protocol::{Announce, AnnounceReply, Event, Source, health_check};
+use tidings_protocol::{Announce, AnnounceReply, Event, Source, bencode, health_check};
 use tidings_telemetry::outcome::Action;
 
 use super::context::HttpContext;
@@ -108,7 +107,7 @@ pub(super) fn failure(context: &HttpContext, refusal: Refusal) -> Vec<u8> {
 }
 
 /// Maps a uniform random number to [`RETRY_SECONDS`].
-fn retry_in(random: u32) -> RetryIn {
+fn retry_in(random: u32) -> u32 {
     let jitter = (u64::from(random) * RETRY_SECONDS.len() as u64) >> u32::BITS;
-    RetryIn::Seconds(RETRY_SECONDS.start + jitter as u32)
+    RETRY_SECONDS.start + jitter as u32
 }
