@@ -10,7 +10,7 @@ use tidings_swarm::{AddressFamily, Layout, SwarmKey, UserV4, UserV6, V4, V6};
 
 use super::format::{AppendPosition, FrameReader, SnapshotError};
 use super::{Context, MAX_CLOCK_STEP, records, visit_blocking};
-use crate::partition::merge::Merger;
+use crate::partition::merge::{MergeCounts, Merger};
 use crate::partition::record_codec::{self, AgedRecord, SwarmRecords};
 use crate::partition::{OwnerHandle, Partitions, StoredFamily};
 
@@ -27,7 +27,8 @@ const PREFETCHED_SWARMS: usize = 64;
 /// The result of a restore.
 #[derive(Default)]
 pub(super) struct Restored {
-    pub counts: RestoreCounts,
+    /// `rejected` includes the records that were lost to an unresponsive owner.
+    pub counts: MergeCounts,
     pub files: usize,
     /// Whether an owner failed during the restore.
     pub owner_failed: bool,
@@ -74,7 +75,7 @@ struct Loader<'a> {
     number: usize,
     /// Pending entries for each owner.
     batches: Vec<ReplayBatch>,
-    counts: RestoreCounts,
+    counts: MergeCounts,
     owner_failed: bool,
     /// The file has records of owners other than `number`.
     is_mixed: bool,
@@ -137,7 +138,7 @@ impl<'a> Loader<'a> {
     fn send(&mut self, owner: usize) {
         let batch = std::mem::take(&mut self.batches[owner]);
         if batch.weight() > 0 {
-            let lost = RestoreCounts { rejected: batch.records() as u64, ..RestoreCounts::default() };
+            let lost = MergeCounts { rejected: batch.records() as u64, ..MergeCounts::default() };
             let merged = visit_blocking(&self.handles[owner], move |partitions, now| batch.merge(partitions, now));
             self.owner_failed |= merged.is_none();
             let counts = merged.unwrap_or(lost);
@@ -165,25 +166,6 @@ impl<'a> Loader<'a> {
                 "cannot read all of a snapshot, and cannot quarantine it",
             ),
         }
-    }
-}
-
-/// Number of restored records by result.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RestoreCounts {
-    /// Peers and tombstones added to the store.
-    pub kept: u64,
-    /// Records that expired since they were written.
-    pub expired: u64,
-    /// Records rejected by a configured limit, or lost to an unresponsive owner.
-    pub rejected: u64,
-}
-
-impl std::ops::AddAssign for RestoreCounts {
-    fn add_assign(&mut self, other: Self) {
-        self.kept += other.kept;
-        self.expired += other.expired;
-        self.rejected += other.rejected;
     }
 }
 
@@ -239,14 +221,15 @@ impl ReplayBatch {
         self.entries + self.records
     }
 
-    pub(super) fn merge(&self, partitions: &mut Partitions, now: Now) -> RestoreCounts {
+    /// In the result, `kept` is the number of peers and tombstones added to the store.
+    pub(super) fn merge(&self, partitions: &mut Partitions, now: Now) -> MergeCounts {
         let stored = |partitions: &Partitions| partitions.totals().into_iter().map(records).sum::<u64>();
         let before = stored(partitions);
         let mut counts = self.v4.merge(partitions, now);
         counts += self.v6.merge(partitions, now);
         counts += self.user_v4.merge(partitions, now);
         counts += self.user_v6.merge(partitions, now);
-        RestoreCounts { kept: stored(partitions).saturating_sub(before), ..counts }
+        MergeCounts { kept: stored(partitions).saturating_sub(before), ..counts }
     }
 }
 
@@ -275,8 +258,8 @@ impl<F: StoredFamily> Entries<F> {
         self.entries.push(Entry { key, completed: swarm.completed, records: start..self.records.len() });
     }
 
-    fn merge(&self, partitions: &mut Partitions, now: Now) -> RestoreCounts {
-        let mut counts = RestoreCounts::default();
+    fn merge(&self, partitions: &mut Partitions, now: Now) -> MergeCounts {
+        let mut counts = MergeCounts::default();
         for entries in self.entries.chunks(PREFETCHED_SWARMS) {
             let store = F::store(partitions);
             for Entry { key, .. } in entries {
@@ -291,7 +274,7 @@ impl<F: StoredFamily> Entries<F> {
             for Entry { key, completed, records } in entries {
                 merger.replay(&key.info_hash, *completed, &self.records[records.clone()]);
             }
-            counts += RestoreCounts { kept: 0, expired: merger.counts.expired, rejected: merger.counts.rejected };
+            counts += merger.counts;
         }
         counts
     }

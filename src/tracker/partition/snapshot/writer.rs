@@ -16,7 +16,7 @@ use tidings_telemetry::trace::names;
 
 use super::file::SnapshotFile;
 use super::log::{BaseCursor, MAX_STEP};
-use super::restore::{RestoreCounts, Restored, restore};
+use super::restore::{Restored, restore};
 use super::{Context, MAX_CLOCK_STEP, Stop, records, visit_blocking};
 use crate::partition::OwnerHandle;
 
@@ -91,14 +91,13 @@ impl SnapshotWriter {
         let began = context.clock.now();
         let handles = Vec::clone(&context.owners.load());
         let mut restored = restore(&context, &handles, None);
-        if let Restored { counts: RestoreCounts { kept: peers, expired, rejected }, files: files @ 1.., .. } = restored
-        {
+        if let Restored { counts, files: files @ 1.., .. } = restored {
             let took = context.uptime().duration_since(began.uptime);
             tracing::info!(
                 event = "restore_finished",
-                peers,
-                expired,
-                rejected,
+                peers = counts.kept,
+                expired = counts.expired,
+                rejected = counts.rejected,
                 files,
                 ?took,
                 "restored the peers of the last run",
