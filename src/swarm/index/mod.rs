@@ -134,31 +134,15 @@ impl Index {
         }
         split.len -= 1;
         if (split.len as usize) < MAX_TABLE / 4 {
-            let mut table = Table::for_len(split.len as usize);
-            self.visit_all(&mut |position| table.add(hash_of(position), position));
+            let mut positions = Vec::new();
+            self.any_positions(self.len(), &mut positions);
+            let mut table = Table::for_len(positions.len());
+            for position in positions {
+                table.add(hash_of(position), position);
+            }
             *self = Self::Table(table);
         }
         true
-    }
-
-    fn visit_all(&self, visit: &mut impl FnMut(usize)) {
-        match self {
-            Self::Narrow(table) => {
-                for position in table.positions() {
-                    visit(position);
-                }
-            }
-            Self::Table(table) => {
-                for position in table.positions() {
-                    visit(position);
-                }
-            }
-            Self::Split(split) => {
-                for part in &split.parts {
-                    part.visit_all(visit);
-                }
-            }
-        }
     }
 }
 
