@@ -33,11 +33,6 @@ impl<S: Copy + Default + Ord> VersionVector<S> {
         }
     }
 
-    /// Returns whether no writer is further in `other`.
-    pub fn covers(&self, other: &Self) -> bool {
-        other.iter().all(|(writer, stamp)| stamp <= self.get(writer))
-    }
-
     /// Returns the writers and their stamps, ordered by writer.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (u64, S)> {
         self.0.iter().map(|(writer, stamp)| (*writer, *stamp))

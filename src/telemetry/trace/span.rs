@@ -224,11 +224,6 @@ impl Steps {
         self.mark
     }
 
-    /// Returns the uptime at which the next step starts.
-    pub fn mark(&self) -> Uptime {
-        self.mark
-    }
-
     /// Returns the current uptime.
     pub fn now(&self) -> Uptime {
         self.inner.now()

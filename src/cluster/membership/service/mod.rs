@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use parking_lot::Mutex;
-use tidings_common::clock::{Clock, Uptime};
+use tidings_common::clock::Clock;
 use tidings_common::task::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -65,7 +65,7 @@ impl Membership {
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
                 facts_digests: Mutex::default(),
-                status: Mutex::new(MembershipStatus { live: 1, last_update: clock.uptime(), ..Default::default() }),
+                status: Mutex::new(MembershipStatus { live: 1, ..Default::default() }),
             });
             let member_receiver = members.subscribe();
             let conflict_receiver = conflict.subscribe();
@@ -218,8 +218,6 @@ pub struct MembershipStatus {
     pub pauses: u64,
     /// Node generations ignored because of invalid gossip state.
     pub ignored: u64,
-    /// The uptime at the last update of the members.
-    pub last_update: Uptime,
 }
 
 /// State shared by the membership task and its handle.

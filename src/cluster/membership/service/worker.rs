@@ -219,7 +219,6 @@ impl Worker {
             status.dead = members.0.len() - live;
             status.pauses = self.guard.pauses();
             status.ignored = self.view.ignored();
-            status.last_update = self.clock.uptime();
         }
         for event in diff(&before, &members) {
             event.log();
