@@ -59,10 +59,12 @@ impl AdminArgs {
         }
         let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
         let (address, hint) = self.address(&settings)?;
+        // In a container without capabilities, root cannot read the files of another user.
+        let reader = if rustix::process::geteuid().is_root() { "the node's user" } else { "root" };
         // A token from the settings is only sent to that node. An unreadable one is not fatal: most reads need none.
         let (token, token_hint) = match (explicit, settings.admin_token_file().map(|file| Token::read(&file))) {
             (Some(token), _) | (None, Some(Ok(token))) => (Some(token), "the token does not match".to_owned()),
-            (None, Some(Err(error))) => (None, format!("{error}, run this as root, or pass --token-file")),
+            (None, Some(Err(error))) => (None, format!("{error}, run this as {reader}, or pass --token-file")),
             (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
         };
         Ok(AdminTarget { client: ApiClient::new(&address, token), address, hint, token_hint })
