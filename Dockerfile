@@ -1,5 +1,5 @@
-# Builds an image that contains only the static binaries and their licences, and a keepalived image for
-# deploy/docker/floating-address.yml.
+# Builds an image that contains only the static binaries, their licences and the root certificates, and a keepalived
+# image for deploy/docker/floating-address.yml.
 #
 #   docker build -t tidings .
 #
@@ -23,6 +23,7 @@ RUN CARGO_INCREMENTAL=0 deploy/docker/build --files && mv target/image /image &&
 FROM scratch AS tidings
 COPY --from=build /image/tidings* /usr/bin/
 COPY --from=build /image/licences/ /licences/
+COPY --from=build /image/ca-certificates.crt /etc/ssl/certs/
 # Empty mount points, from which volumes inherit their owner.
 COPY --from=build --chown=65532:65532 /image/owned/ /
 # An unprivileged UID that is normally unused on hosts.

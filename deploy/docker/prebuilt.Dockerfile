@@ -2,6 +2,7 @@
 FROM scratch AS tidings
 COPY tidings* /usr/bin/
 COPY licences/ /licences/
+COPY ca-certificates.crt /etc/ssl/certs/
 # Empty mount points, from which volumes inherit their owner.
 COPY --chown=65532:65532 owned/ /
 # An unprivileged UID that is normally unused on hosts.
