@@ -23,6 +23,11 @@ x-container: &container
   security_opt: ["no-new-privileges:true"]
   logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
 
+# The host reaches the nodes through the network's gateway, so it can read the consoles and use `tidings trace announce`.
+x-settings: &settings
+  TIDINGS_ADMIN__TRUSTED_READERS: '["${CLUSTER_NET:-10.83}.0.0/24"]'
+  TIDINGS_TELEMETRY__TRUSTED_PROBES: '["127.0.0.1", "${CLUSTER_NET:-10.83}.0.0/24"]'
+
 x-node: &node
   <<: *container
   volumes:
@@ -35,6 +40,8 @@ x-node: &node
   # Covers cluster.leave_timeout, draining HTTP requests and the final snapshot.
   stop_grace_period: 60s
 
+# A node's `hostname` still resolves after `docker network disconnect` and `connect`, which the service's name does not.
+# Its admin port is that of its region's console, so that the links of `tidings status` open on the host.
 services:
   # Creates the keys that are missing, and exits. It also builds the image.
   keys:
@@ -48,10 +55,13 @@ services:
 
   eu-1:
     <<: *node
+    hostname: eu-1
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: eu-1
       TIDINGS_NODE__REGION: eu
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/eu-1
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7070
       TIDINGS_CLUSTER__ADVERTISE_HOST: eu-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/eu-1
     networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.11"}}
@@ -62,56 +72,71 @@ services:
 
   eu-2:
     <<: *node
+    hostname: eu-2
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: eu-2
       TIDINGS_NODE__REGION: eu
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/eu-2
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7070
       TIDINGS_CLUSTER__ADVERTISE_HOST: eu-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/eu-2
 
   us-1:
     <<: *node
+    hostname: us-1
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: us-1
       TIDINGS_NODE__REGION: us
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/us-1
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7170
       TIDINGS_CLUSTER__ADVERTISE_HOST: us-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/us-1
     networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.21"}}
     ports:
       - ${US_TRACKER_PORT:-6970}:6969/udp
       - ${US_TRACKER_PORT:-6970}:6969/tcp
-      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7070
+      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7170
 
   us-2:
     <<: *node
+    hostname: us-2
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: us-2
       TIDINGS_NODE__REGION: us
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/us-2
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7170
       TIDINGS_CLUSTER__ADVERTISE_HOST: us-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/us-2
 
   ap-1:
     <<: *node
+    hostname: ap-1
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: ap-1
       TIDINGS_NODE__REGION: ap
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/ap-1
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7270
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-1
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-1
     networks: {default: {ipv4_address: "${CLUSTER_NET:-10.83}.0.31"}}
     ports:
       - ${AP_TRACKER_PORT:-6971}:6969/udp
       - ${AP_TRACKER_PORT:-6971}:6969/tcp
-      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7070
+      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7270
 
   ap-2:
     <<: *node
+    hostname: ap-2
     environment:
+      <<: *settings
       TIDINGS_NODE__ID: ap-2
       TIDINGS_NODE__REGION: ap
       TIDINGS_NODE__DATA_DIR: /var/lib/tidings/ap-2
+      TIDINGS_ADMIN__LISTEN: 0.0.0.0:7270
       TIDINGS_CLUSTER__ADVERTISE_HOST: ap-2
       TIDINGS_CLUSTER__KEYS_DIR: /keys/ap-2
 

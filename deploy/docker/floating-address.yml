@@ -30,11 +30,12 @@ services:
   eu-1:
     <<: *node
     network_mode: service:eu-1-keepalived
+    hostname: !reset null
     networks: !reset {}
     ports: !reset []
   eu-1-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10", ADMIN_PORT: 7070}
     networks: {default: {aliases: [eu-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.11"}}
     ports:
       - ${EU_TRACKER_PORT:-6969}:6969/udp
@@ -43,40 +44,40 @@ services:
     # Builds the image for all keepalived services.
     build: {context: ., target: keepalived, args: [RUST_IMAGE, DEBIAN_IMAGE]}
 
-  eu-2: {<<: *node, network_mode: "service:eu-2-keepalived"}
+  eu-2: {<<: *node, network_mode: "service:eu-2-keepalived", hostname: !reset null}
   eu-2-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.10", ADMIN_PORT: 7070}
     networks: {default: {aliases: [eu-2]}}
 
-  us-1: {<<: *node, network_mode: "service:us-1-keepalived", networks: !reset {}, ports: !reset []}
+  us-1: {<<: *node, network_mode: "service:us-1-keepalived", hostname: !reset null, networks: !reset {}, ports: !reset []}
   us-1-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20", ADMIN_PORT: 7170}
     networks: {default: {aliases: [us-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.21"}}
     ports:
       - ${US_TRACKER_PORT:-6970}:6969/udp
       - ${US_TRACKER_PORT:-6970}:6969/tcp
-      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7070
+      - 127.0.0.1:${US_CONSOLE_PORT:-7170}:7170
 
-  us-2: {<<: *node, network_mode: "service:us-2-keepalived"}
+  us-2: {<<: *node, network_mode: "service:us-2-keepalived", hostname: !reset null}
   us-2-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.20", ADMIN_PORT: 7170}
     networks: {default: {aliases: [us-2]}}
 
-  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived", networks: !reset {}, ports: !reset []}
+  ap-1: {<<: *node, network_mode: "service:ap-1-keepalived", hostname: !reset null, networks: !reset {}, ports: !reset []}
   ap-1-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30", ADMIN_PORT: 7270}
     networks: {default: {aliases: [ap-1], ipv4_address: "${CLUSTER_NET:-10.83}.0.31"}}
     ports:
       - ${AP_TRACKER_PORT:-6971}:6969/udp
       - ${AP_TRACKER_PORT:-6971}:6969/tcp
-      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7070
+      - 127.0.0.1:${AP_CONSOLE_PORT:-7270}:7270
 
-  ap-2: {<<: *node, network_mode: "service:ap-2-keepalived"}
+  ap-2: {<<: *node, network_mode: "service:ap-2-keepalived", hostname: !reset null}
   ap-2-keepalived:
     <<: *keepalived
-    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30"}
+    environment: {IPV4: "${CLUSTER_NET:-10.83}.0.30", ADMIN_PORT: 7270}
     networks: {default: {aliases: [ap-2]}}

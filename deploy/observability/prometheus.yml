@@ -14,7 +14,7 @@ scrape_configs:
   # The rules expect these job names.
   - job_name: tidings
     static_configs:
-      - targets: ["eu-1:7070", "eu-2:7070", "us-1:7070", "us-2:7070", "ap-1:7070", "ap-2:7070"]
+      - targets: ["eu-1:7070", "eu-2:7070", "us-1:7170", "us-2:7170", "ap-1:7270", "ap-2:7270"]
 
   # Each scrape runs a probe. For another prober, copy this job under a new job_name and use relabel_configs to set
   # `job` to tidings-probe and `prober` to its name.

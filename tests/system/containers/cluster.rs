@@ -204,7 +204,7 @@ impl Cluster {
 
     /// Returns the body of an admin API response.
     pub fn get(&self, node: &str, path: &str) -> Option<String> {
-        let addr = SocketAddr::new(self.ip(node)?.into(), 7070);
+        let addr = SocketAddr::new(self.ip(node)?.into(), admin_port(node));
         Some(http::send(addr, &format!("GET {path}"), "").ok()?.text())
     }
 
@@ -233,6 +233,11 @@ impl Cluster {
     pub fn down(&self) {
         self.compose(&["down", "-v", "--remove-orphans", "--timeout", "60"]);
     }
+}
+
+/// Returns the port of a node's admin API, which is also the default port of its region's console on the host.
+pub fn admin_port(node: &str) -> u16 {
+    7070 + 100 * REGIONS.iter().position(|region| node.starts_with(region)).unwrap() as u16
 }
 
 impl Drop for Cluster {

@@ -1,6 +1,7 @@
 //! The Compose commands of the README, run literally against the unmodified `docker-compose.yml`.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use tidings_testkit::readme::{self, Step};
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
-use super::cluster::{Cluster, NODES, REGIONS};
+use super::cluster::{Cluster, NODES, REGIONS, admin_port};
 use super::engine::{self, Compose, TOOLS_CONFIG, docker, try_docker};
 
 /// Long enough to build the images.
@@ -51,6 +52,21 @@ fn cluster_restarts_and_grows_without_losing_peers() {
     figures.assert_passed();
 }
 
+#[test]
+#[ignore = "needs docker, compose-v2"]
+fn cluster_takes_back_a_disconnected_node_and_trusts_no_other_network() {
+    let cluster = &Cluster::start_with(Compose::v2().unwrap(), &[]);
+    let node = &cluster.container("us-2");
+    docker(&["network", "disconnect", &cluster.network(), node]);
+    wait_until("us-2 is missed", || readiness(cluster.status("eu-1"), NODES.len()).is_err());
+    docker(&["network", "connect", &cluster.network(), node]);
+    cluster.wait_ready();
+
+    docker(&["network", "connect", "bridge", node]);
+    let ip = cluster.inspect("us-2", "{{.NetworkSettings.Networks.bridge.IPAddress}}").parse().unwrap();
+    assert_eq!(http::get(SocketAddr::new(ip, admin_port("us-2")), "/api/v1/cluster").status, 401);
+}
+
 fn follow_readme(cluster: &Cluster) {
     let [up, download @ .., trace, down] = &readme::steps("Docker Compose")[..] else { panic!("unexpected commands") };
     let mut figures = Figures::default();
@@ -62,6 +78,8 @@ fn follow_readme(cluster: &Cluster) {
     check_traces(cluster);
 
     download_while_killing(cluster, download, "eu-1");
+    let status = || run(cluster, "docker compose exec us-1 tidings status || true");
+    wait_until("status links to a live console", || status().contains("http://127.0.0.1:7170/runbook#"));
     wait_until("an announce is listed", || run(cluster, &trace.command).contains(" announce "));
 
     run(cluster, &down.command);
@@ -111,9 +129,12 @@ fn download_while_killing(cluster: &Cluster, steps: &[Step], victims: &str) {
     // Each download has its own swarm, so that no earlier seeder can help.
     fs::write(files.path().join("README.md"), victims).unwrap();
     // The ports of the README are the defaults, which other tests use.
-    let ports = REGIONS.map(|region| cluster.published(region).port().to_string()).join(",");
+    let [eu, us, ap] = REGIONS.map(|region| cluster.published(region).port());
+    let hosts = format!("1:{eu},2:{us},3:{ap}");
     let mut script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
-    for (printed, own) in [("/tmp/", &format!("{dir}/")), ("6969,6970,6971", &ports), ("eu-1", &victims.to_owned())] {
+    for (printed, own) in
+        [("/tmp/", &format!("{dir}/")), ("1:6969,2:6970,3:6971", &hosts), ("eu-1", &victims.to_owned())]
+    {
         assert!(script.contains(printed), "{printed} is not in {script}");
         script = script.replace(printed, own);
     }
