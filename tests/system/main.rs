@@ -13,6 +13,7 @@ mod edge;
 #[cfg(feature = "kafka")]
 mod events;
 mod files;
+mod guide;
 mod host;
 mod hosts;
 mod lifecycle;

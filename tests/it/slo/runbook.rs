@@ -76,6 +76,10 @@ fn own_commands(line: &str) -> Vec<String> {
         let command = if let Some(in_container) = command.strip_prefix("docker exec ") {
             in_container.split_once(' ')?.1.to_owned()
         } else if let Some(in_service) = command.strip_prefix("docker compose run --rm ") {
+            let in_service = match in_service.strip_prefix("-v ") {
+                Some(with_volume) => with_volume.split_once(' ')?.1,
+                None => in_service,
+            };
             // The image's entry point is the binary.
             format!("tidings {}", in_service.split_once(' ')?.1)
         } else if let Some(in_pod) = command.strip_prefix("kubectl exec ") {

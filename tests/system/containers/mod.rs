@@ -12,4 +12,5 @@ mod load;
 mod network_partition;
 mod offline;
 mod readme;
+mod recipes;
 mod rolling;

@@ -16,9 +16,11 @@ pub const PYTHON: &str = "/usr/bin/python3";
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Client {
     Transmission,
-    /// Debian 13's, from `tests/setup sites`.
+    /// Debian 13's, from `tests/setup transmission4`.
     Transmission4,
     Aria2,
+    /// It then skips UDP trackers.
+    Aria2WithoutDht,
     /// The library behind qBittorrent and Deluge, driven by a script.
     Libtorrent,
     Rtorrent,
@@ -86,9 +88,10 @@ impl Client {
                 command.env("CURL_CA_BUNDLE", directory.join("ca.pem"));
                 ("transmission", command)
             }
-            Self::Aria2 => {
+            Self::Aria2 | Self::Aria2WithoutDht => {
                 let mut command = host.command(Path::new("aria2c"));
                 command.args(aria2_options(directory, content, port));
+                command.arg(format!("--enable-dht={}", self == Self::Aria2));
                 command.arg(format!("--ca-certificate={}", directory.join("ca.pem").display())).arg(torrent);
                 ("aria2", command)
             }

@@ -8,6 +8,7 @@ mod counts;
 mod floating;
 mod host_failure;
 mod magnet;
+mod makers;
 mod namespace;
 mod own_files;
 mod paths;

@@ -13,18 +13,17 @@ use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::client::{Client, PYTHON};
 use super::has_content;
+use crate::guide;
 use crate::hosts::{Host, token_in, wait_for_cluster};
 
 /// Lets peers expire within the test.
 const SHORT_TTL: &str = "--set announce.interval=5s --set announce.peer_ttl=20s";
 
-/// Runs the recipe's `console` block with this `number`, with `srv` as `/srv`, and returns the output.
+/// Runs the recipe's `console` block with this `number`, with `srv` as `/srv`, and returns the last output.
 fn run_block(number: usize, host: &mut Host<'_>, srv: &Path, token: &str) -> String {
-    let recipe = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/own-files.md")).unwrap();
-    let block = recipe.split("```console\n").nth(number).unwrap();
     let region = &host.id[..2];
     let mut output = String::new();
-    for line in block.lines().map_while(|line| line.strip_prefix("# ")) {
+    for line in guide::commands("own-files", number) {
         if line == "systemctl restart tidings" {
             host.start();
             wait_until("the node answers", || host.run("acl show").0 == 0);
@@ -40,7 +39,7 @@ fn run_block(number: usize, host: &mut Host<'_>, srv: &Path, token: &str) -> Str
             .replace("--region us", &format!("--region {region} {own}"));
         let admin = if line.contains("--region") { " --set admin.listen=0.0.0.0:7070" } else { "" };
         let mut shell = host.network.command(region, Path::new("sh"));
-        output += &shell.env("TIDINGS_CONFIG", host.path("etc/tidings.toml")).args(["-ec", &(line + admin)]).succeed();
+        output = shell.env("TIDINGS_CONFIG", host.path("etc/tidings.toml")).args(["-ec", &(line + admin)]).succeed();
     }
     output
 }
@@ -75,6 +74,7 @@ fn listed_files_are_served_and_counted_without_the_first_host() {
     network.namespaces().set_hosts(&[
         (&eu.ip, "eu.example.org"),
         (&us.ip, "us.example.org"),
+        (&us.ip, "us4.example.org"),
         (&ap.ip, "ap.example.org"),
     ]);
     let srv = &eu.path("srv");
@@ -82,14 +82,15 @@ fn listed_files_are_served_and_counted_without_the_first_host() {
     fs::write(srv.join("files/image"), [7; 1 << 18]).unwrap();
     let token = &token_in(&run_block(1, &mut eu, srv, "")).to_owned();
     run_block(2, &mut eu, srv, token);
+    run_block(3, &mut eu, srv, token);
 
     let mut make = std::process::Command::new(PYTHON);
     make.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/make_torrents.py"));
     make.args([srv.join("files"), srv.join("torrents")]);
     make.args(REGIONS.map(|region| format!("http://{region}.example.org:6969/announce"))).succeed();
     eu.succeed(&format!("acl import allowed-torrents {}/torrents --replace", srv.display()));
-    run_block(3, &mut us, srv, token);
-    run_block(3, &mut ap, srv, token);
+    run_block(4, &mut us, srv, token);
+    run_block(4, &mut ap, srv, token);
     wait_for_cluster(&[&eu, &us, &ap]);
 
     eu.kill();
@@ -112,6 +113,6 @@ fn listed_files_are_served_and_counted_without_the_first_host() {
         assert_converges(host.id, counts.clone(), || scrape(host, &hashes));
         assert!(!network.enter("eu", || http::announce(host.addr(6969), &[1; 20], 6881, "")).is_served());
     }
-    let statistics: Value = serde_json::from_str(&run_block(4, &mut eu, srv, token)).unwrap();
+    let statistics: Value = serde_json::from_str(&run_block(5, &mut eu, srv, token)).unwrap();
     assert_eq!(statistics["downloads"], 9);
 }

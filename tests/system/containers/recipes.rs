@@ -1,0 +1,107 @@
+//! The Compose forms of the recipes, with the commands that the manual prints.
+
+use std::fs;
+
+use tempfile::TempDir;
+use tidings_testkit::process::Run;
+use tidings_testkit::tls;
+
+use super::engine::{self, TOOLS_CONFIG, docker, try_docker};
+use crate::guide;
+
+/// A directory with the production Compose file, which also stands for the root of the host's file system.
+struct Host(TempDir);
+
+impl Host {
+    fn new() -> Self {
+        let host = Self(TempDir::new().unwrap());
+        // The network of an idle container stands for the host's, whose ports other tests need.
+        let label = format!("--label={}={}", engine::LABEL, engine::project());
+        let image = format!("{}-keepalived", engine::image());
+        let network = docker(&["run", "-di", &label, "--add-host=eu.example.org:127.0.0.1", &image, "/bin/sh"]);
+        let file = include_str!("../../../deploy/compose/docker-compose.yml");
+        assert!(file.contains("network_mode: host"));
+        host.write("docker-compose.yml", &file.replace("mode: host", &format!("mode: container:{network}")));
+        host.write(".env", &format!("TIDINGS_IMAGE={}", engine::image()));
+        host.succeed("mkdir -p /srv/files /usr/local/sbin");
+        host
+    }
+
+    /// Moves the host's paths in `text` into the directory.
+    fn relocate(&self, text: &str) -> String {
+        let root = self.0.path().display();
+        let mut text = text.to_owned();
+        for path in ["/srv/", "/usr/local/", "/etc/tidings"] {
+            text = text.replace(path, &format!("{root}{path}"));
+        }
+        text
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    /// Returns the exit code and the output of a script.
+    fn run(&self, script: &str) -> (i32, String) {
+        let mut shell = engine::command(300, "sh");
+        shell.args(["-ec", &self.relocate(script)]).current_dir(self.0.path());
+        shell.env("COMPOSE_PROJECT_NAME", engine::project());
+        if try_docker(&["compose", "version"]).is_none() {
+            shell.env("DOCKER_CONFIG", TOOLS_CONFIG);
+        }
+        shell.outcome()
+    }
+
+    #[track_caller]
+    fn succeed(&self, script: &str) -> String {
+        let (code, output) = self.run(script);
+        assert_eq!(code, 0, "{script}: {output}");
+        output
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        engine::remove(&engine::project());
+    }
+}
+
+#[test]
+#[ignore = "needs docker, compose-v2, transmission-create"]
+fn own_files_are_listed() {
+    let host = Host::new();
+    host.write("srv/files/release.iso", "content");
+    host.succeed(&guide::commands("own-files", 2).join("\n"));
+    let table = host.succeed(&guide::commands("own-files", 6).join("\n"));
+    assert!(table.contains("release.iso"), "{table}");
+
+    let shown = host.succeed("transmission-show /srv/torrents/release.iso.torrent");
+    let listed = host.succeed("docker compose exec tidings tidings acl export allowed-torrents");
+    let hash = listed.split_whitespace().find(|word| word.len() == 40).expect(&listed);
+    assert!(shown.contains(hash), "{shown}");
+
+    let (_, refusal) =
+        host.run(&format!("docker compose exec -u 0 tidings tidings acl remove allowed-torrents {hash}"));
+    assert!(refusal.contains("run this as the node's user"), "{refusal}");
+}
+
+#[test]
+#[ignore = "needs docker, compose-v2, root"]
+fn https_is_served_and_checked_against_the_root_certificates() {
+    let host = Host::new();
+    host.succeed("docker compose run --rm tidings cluster init --region eu");
+    host.write("usr/local/sbin/tidings-certificate", &host.relocate(&guide::block("https", "sh", 1)));
+    host.succeed(&guide::commands("https", 3).join("\n"));
+    // These are the files and the variable with which certbot runs the hook.
+    tls::write_certificate(host.0.path(), "eu.example.org", 2100);
+    host.succeed("cp cert.pem fullchain.pem && cp key.pem privkey.pem");
+    host.succeed("RENEWED_LINEAGE=. sh /usr/local/sbin/tidings-certificate");
+    host.write("docker-compose.override.yml", &host.relocate(&guide::block("https", "yaml", 1)));
+
+    let [up, probe] = &guide::commands("https", 4)[..] else { panic!("unexpected commands") };
+    host.succeed(up);
+    // No public authority has signed this certificate.
+    let (_, refusal) = host.run(probe);
+    assert!(refusal.contains("UnknownIssuer"), "{refusal}");
+    host.succeed(&probe.replace("exec", "exec --env SSL_CERT_FILE=/tls/cert.pem"));
+}
