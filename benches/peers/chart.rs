@@ -3,6 +3,7 @@
 use crate::docs::{self, HEADLINES};
 use crate::report::{Figure, Report};
 use crate::subject::Subject;
+use crate::workload::Metric;
 
 const WIDTH: f64 = 760.0;
 const LABEL_WIDTH: f64 = 190.0;
@@ -16,7 +17,8 @@ pub fn svg(report: &Report) -> String {
     let mut body = String::new();
     for (title, workload, metric) in HEADLINES {
         y += TITLE_HEIGHT;
-        body += &format!("<text class=\"title\" x=\"0\" y=\"{}\">{title} (lower is better)</text>\n", y - 12.0);
+        let better = if metric == Metric::LivePeers { "higher" } else { "lower" };
+        body += &format!("<text class=\"title\" x=\"0\" y=\"{}\">{title} ({better} is better)</text>\n", y - 12.0);
         let figure = |subject| report.figure(workload, subject, metric);
         let value = |subject| match figure(subject) {
             Figure::Measured { median, .. } => median,

@@ -7,7 +7,7 @@ use crate::report::{Figure, Outcome, Report};
 use crate::subject::Subject;
 use crate::tools::root;
 use crate::workload::{Metric, Workload, thousands};
-use crate::{chart, memory, paced};
+use crate::{chart, memory, paced, vanished};
 
 const README: &str = "README.md";
 const PAGE: &str = "docs/results/performance.md";
@@ -16,11 +16,12 @@ const CHART: &str = "docs/results/performance.svg";
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
 /// The columns of the README's table, and the groups of the chart.
-pub const HEADLINES: [(&str, Workload, Metric); 6] = [
+pub const HEADLINES: [(&str, Workload, Metric); 7] = [
+    ("Live peers", Workload::Vanished, Metric::LivePeers),
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
     ("HTTP announce, µs", Workload::Http, Metric::CpuPerAnnounce),
-    ("Memory growth, MB", Workload::Memory, Metric::MemoryGrowth),
+    ("Memory, MB", Workload::Memory, Metric::Memory),
     ("UDP, bytes", Workload::Traffic, Metric::UdpBytes),
     ("HTTP, bytes", Workload::Traffic, Metric::HttpBytes),
 ];
@@ -47,12 +48,16 @@ pub fn write(report: &Report) -> Result<()> {
 /// Renders the README's table.
 pub fn summary(report: &Report) -> String {
     let mut text = header(&HEADLINES.map(|(heading, ..)| heading));
-    for &subject in Subject::value_variants() {
+    for &subject in Subject::value_variants().iter().filter(|subject| !subject.is_bare()) {
         let cells = HEADLINES.map(|(_, workload, metric)| median(report.figure(workload, subject, metric), metric));
         text += &format!("| {subject} | {} |\n", cells.join(" | "));
     }
     text += &format!(
-        "\nUDP: {} clients per second. HTTP: a connection each. Memory: {} peers. Bytes: sent per announce.\n{}.\n",
+        "\nLive peers: in a reply of {}, about 40 minutes after {} of {} vanished. UDP: {} clients per second.\n\
+         HTTP: a connection each. Memory: growth with {} peers. Bytes: sent per announce.\n{}.\n",
+        vanished::LIVE_PEERS,
+        vanished::PEERS - vanished::LIVE_PEERS,
+        thousands(vanished::PEERS),
         thousands(paced::HIGH_RATE),
         thousands(memory::PEERS),
         report.environment.summary()
@@ -65,7 +70,9 @@ pub fn table(report: &Report, workload: Workload) -> String {
     let mut text = match workload {
         Workload::Paced => format!("At {} clients per second:\n\n", thousands(paced::HIGH_RATE)),
         Workload::PacedSlow => format!("At {} clients per second:\n\n", thousands(paced::LOW_RATE)),
-        Workload::Saturated | Workload::Http | Workload::Memory | Workload::Traffic => String::new(),
+        Workload::Saturated | Workload::Http | Workload::Memory | Workload::Traffic | Workload::Vanished => {
+            String::new()
+        }
     };
     let metrics = workload.metrics();
     text += &header(&Vec::from_iter(metrics.iter().map(|metric| metric.heading())));

@@ -14,12 +14,14 @@ mod http;
 mod memory;
 mod paced;
 mod paced_client;
+mod population;
 mod report;
 mod saturated;
 mod servers;
 mod subject;
 mod tools;
 mod traffic;
+mod vanished;
 mod workload;
 
 use std::process::ExitCode;

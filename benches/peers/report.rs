@@ -24,8 +24,8 @@ impl Trial {
         let mut trials = Vec::new();
         for round in 1..=rounds {
             for &workload in Workload::value_variants() {
-                // Memory use and traffic vary too little to need several rounds.
-                if round == 1 || !matches!(workload, Workload::Memory | Workload::Traffic) {
+                // These vary too little to need several rounds.
+                if round == 1 || !matches!(workload, Workload::Memory | Workload::Traffic | Workload::Vanished) {
                     trials.extend(workload.subjects().iter().map(|&subject| Self { round, workload, subject }));
                 }
             }

@@ -60,11 +60,23 @@ impl Server {
             Subject::TidingsNoPause => vec![tidings(tools, "tidings", setup, &["announce.batch_delay=0s".into()])?],
             Subject::TidingsCluster => cluster(tools, setup)?,
             Subject::Aquatic => vec![aquatic(tools)?],
-            Subject::Opentracker => vec![opentracker(tools, setup.transport)?],
+            Subject::Opentracker => vec![opentracker(tools, setup.transport, &[])?],
             Subject::Bare => vec![bare(tools, setup.bare_peers, Duration::ZERO)?],
             Subject::BarePausing => vec![bare(tools, setup.bare_peers, Settings::default().announce.batch_delay)?],
         };
         Ok(Self { nodes })
+    }
+
+    /// Starts one node of Tidings or opentracker, for which a second stands for a minute.
+    pub fn start_in_fast_motion(tools: &Tools, subject: Subject) -> Result<Self> {
+        let setup = Setup { transport: Transport::Udp, sources: Sources::Few, bare_peers: 0 };
+        let node = if subject == Subject::Opentracker {
+            let library = format!("LD_PRELOAD={}", tools.path(Program::Faketime)?.display());
+            opentracker(tools, setup.transport, &[library, "FAKETIME=+0 x60".into()])?
+        } else {
+            tidings(tools, "tidings", setup, &["announce.interval=30s".into(), "announce.peer_ttl=60s".into()])?
+        };
+        Ok(Self { nodes: vec![node] })
     }
 
     /// Returns the address of the first node.
@@ -185,12 +197,14 @@ fn aquatic(tools: &Tools) -> Result<Node> {
     Node::spawn(tools, "aquatic", tools.path(Program::Aquatic)?, &args, address)?.answering(Transport::Udp)
 }
 
-/// The workload must have written the whitelist.
-fn opentracker(tools: &Tools, transport: Transport) -> Result<Node> {
+/// The workload must have written the whitelist. `environment` has the form `NAME=VALUE`.
+fn opentracker(tools: &Tools, transport: Transport, environment: &[String]) -> Result<Node> {
     let address = free_address()?;
-    let args = format!("-i {0} -P {1} -p {1} -d . -w whitelist.txt", address.ip(), address.port());
-    let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
-    let node = Node::spawn(tools, "opentracker", tools.path(Program::Opentracker)?, &args, address)?;
+    let flags = format!("-i {0} -P {1} -p {1} -d . -w whitelist.txt", address.ip(), address.port());
+    let mut args = environment.to_vec();
+    args.push(tools.path(Program::Opentracker)?.display().to_string());
+    args.extend(flags.split(' ').map(str::to_owned));
+    let node = Node::spawn(tools, "opentracker", Path::new("env"), &args, address)?;
     // It may answer before it has read the whitelist, and does not say when it has.
     std::thread::sleep(Duration::from_millis(300));
     node.answering(transport)

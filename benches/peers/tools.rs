@@ -13,6 +13,8 @@ use tidings_testkit::binary::directory_of;
 pub enum Program {
     Aquatic,
     AquaticLoadTest,
+    /// The library that speeds up the clock of another program.
+    Faketime,
     Nft,
     Opentracker,
     Wrk,
@@ -23,6 +25,10 @@ impl Program {
         match self {
             Self::Aquatic => aquatic::install("aquatic_udp"),
             Self::AquaticLoadTest => aquatic::install("aquatic_udp_load_test"),
+            Self::Faketime => {
+                let path = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+                std::fs::canonicalize(path).context("libfaketime is missing; `tests/setup` installs it")
+            }
             Self::Nft => find("nft"),
             Self::Opentracker => find("opentracker"),
             Self::Wrk => find("wrk"),

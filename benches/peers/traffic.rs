@@ -1,6 +1,6 @@
 //! The bytes that a tracker sends for an announce, with the swarms and requests of a public tracker.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +12,7 @@ use tidings_testkit::http;
 use tidings_testkit::udp_client::{Announce, Client, STARTED, STOPPED, leecher};
 
 use crate::paced_client::info_hash;
+use crate::population::{self, address};
 use crate::servers::{Server, Setup, Sources, Transport};
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
@@ -60,16 +61,11 @@ pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
     Ok(sample)
 }
 
-/// Returns the address of a host, which has a /24 to itself.
-fn address(host: u32) -> Ipv4Addr {
-    Ipv4Addr::from_bits(Ipv4Addr::new(127, 32, 0, 1).to_bits() + (host << 8))
-}
-
-/// Returns the first announce of a peer. Three quarters are seeders, and popularity follows Zipf's law.
+/// Returns the first announce of a peer. Three quarters are seeders.
 fn peer(host: u32, port: u16) -> Announce {
-    let mut random = StdRng::seed_from_u64(u64::from(host) << 16 | u64::from(port));
-    let torrent = (10.0 * f64::from(TORRENTS / 10).powf(random.random())) as u32 - 10;
-    Announce { info_hash: info_hash(torrent), left: random.random_ratio(1, 4).into(), num_want: 1, ..leecher(port) }
+    let torrent = population::torrent(u64::from(host) << 16 | u64::from(port), TORRENTS);
+    let is_leecher = (host + u32::from(port)).is_multiple_of(4);
+    Announce { info_hash: info_hash(torrent), left: is_leecher.into(), num_want: 1, ..leecher(port) }
 }
 
 /// An nftables counter of the packets that a server sends, with their IP headers. Dropping it removes its table.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
-use crate::{http, memory, paced, saturated, traffic};
+use crate::{http, memory, paced, saturated, traffic, vanished};
 
 /// The peers that every announce asks for. It is also the default of aquatic's load tester.
 pub const PEERS_WANTED: usize = 30;
@@ -27,10 +27,12 @@ pub enum Workload {
     Saturated,
     /// HTTP announces from wrk, with a connection each.
     Http,
-    /// Resident memory with a million swarms.
+    /// Resident memory with two million peers.
     Memory,
     /// Bytes sent per announce.
     Traffic,
+    /// Replies from a swarm whose peers have mostly vanished.
+    Vanished,
 }
 
 impl Workload {
@@ -43,6 +45,7 @@ impl Workload {
             Self::Http => "http",
             Self::Memory => "memory",
             Self::Traffic => "traffic",
+            Self::Vanished => "vanished",
         }
     }
 
@@ -52,8 +55,8 @@ impl Workload {
             Self::Paced | Self::PacedSlow => Subject::value_variants(),
             Self::Saturated => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Aquatic, Subject::Bare],
             Self::Http => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Opentracker],
-            Self::Memory => &[Subject::Tidings, Subject::Aquatic],
-            Self::Traffic => &[Subject::Tidings, Subject::Opentracker],
+            Self::Memory => &[Subject::Tidings, Subject::Aquatic, Subject::Opentracker],
+            Self::Traffic | Self::Vanished => &[Subject::Tidings, Subject::Opentracker],
         }
     }
 
@@ -64,8 +67,9 @@ impl Workload {
             Self::Paced | Self::PacedSlow => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
             Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
             Self::Http => &[CpuPerAnnounce, P99, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
-            Self::Memory => &[EmptyMemory, MemoryGrowth],
+            Self::Memory => &[EmptyMemory, PairsMemory, Memory],
             Self::Traffic => &[UdpBytes, HttpBytes],
+            Self::Vanished => &[LivePeers],
         }
     }
 
@@ -75,6 +79,7 @@ impl Workload {
             Self::Saturated => Some(Program::AquaticLoadTest),
             Self::Http => Some(Program::Wrk),
             Self::Traffic => Some(Program::Nft),
+            Self::Vanished => Some(Program::Faketime),
             Self::Paced | Self::PacedSlow | Self::Memory => None,
         };
         let server = match subject {
@@ -94,6 +99,7 @@ impl Workload {
             Self::Http => http::measure(tools, subject),
             Self::Memory => memory::measure(tools, subject),
             Self::Traffic => traffic::measure(tools, subject),
+            Self::Vanished => vanished::measure(tools, subject),
         }?;
         ensure!(sample.values().all(|value| value.is_finite()), "nothing was measured: {sample:?}");
         Ok(sample)
@@ -114,9 +120,11 @@ pub enum Metric {
     Errors,
     Resets,
     EmptyMemory,
-    MemoryGrowth,
+    PairsMemory,
+    Memory,
     UdpBytes,
     HttpBytes,
+    LivePeers,
 }
 
 impl Metric {
@@ -133,9 +141,11 @@ impl Metric {
             Self::Errors => "Errors",
             Self::Resets => "Resets",
             Self::EmptyMemory => "Empty, MB",
-            Self::MemoryGrowth => "Growth, MB",
+            Self::PairsMemory => "Growth with swarms of two, MB",
+            Self::Memory => "Growth with swarms of all sizes, MB",
             Self::UdpBytes => "UDP, bytes",
             Self::HttpBytes => "HTTP, bytes",
+            Self::LivePeers => "Live peers per reply",
         }
     }
 
