@@ -123,7 +123,7 @@ impl Rollout {
 #[test]
 #[ignore = "slow"]
 fn public_cluster_loses_no_peers() {
-    /// Gets a seeder through each binary at each step, and keeps them in both directions.
+    /// Gets a finished download through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
     let cluster = Cluster::new(Network::loopback(), &[]);
@@ -136,12 +136,15 @@ fn public_cluster_loses_no_peers() {
         let load = Load::start(&rollout.cluster, "eu", &SIX_NODES, &SIX_NODES, &args);
         rollout.roll(|cluster, writer| {
             seeders += 1;
-            http::announce(cluster.announce(writer), &SWARM, 5000 + seeders, "&left=0");
+            for query in ["&event=started", "&left=0&event=completed"] {
+                http::announce(cluster.announce(writer), &SWARM, 5000 + seeders, query);
+            }
         });
         load.interrupt().check(&mut figures, 0);
         for node in SIX_NODES {
-            let counted = || http::scrape(rollout.cluster.announce(node), &[SWARM])[0][0];
-            assert_converges(&format!("the seeders at {node} after the {direction}"), u32::from(seeders), counted);
+            let counted = || http::scrape(rollout.cluster.announce(node), &[SWARM])[0];
+            let expected = [u32::from(seeders), u32::from(seeders), 0];
+            assert_converges(&format!("the seeders and downloads at {node} after the {direction}"), expected, counted);
         }
         wait_until_healthy(&rollout.cluster, "eu-1");
     }
