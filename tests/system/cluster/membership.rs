@@ -249,7 +249,7 @@ fn node_without_working_seed_serves_and_names_each_cause() {
         assert_diagnosed(&cluster, "us-1", cause);
     }
     wait_for_readiness(&cluster, "us-1", true);
-    assert_eq!([1, 2].map(|port| announce(&cluster, "us-1", port)), [0, 20]);
+    assert_eq!([1001, 1002].map(|port| announce(&cluster, "us-1", port)), [0, 20]);
     wait_until("eu-1 names the cause", || cluster.log("eu-1").contains("it probably receives no gossip"));
     assert_eq!(cluster.count_log_lines("eu-1", "found no other node"), 0, "eu-1 is its only seed");
 
@@ -259,14 +259,35 @@ fn node_without_working_seed_serves_and_names_each_cause() {
 
 #[test]
 #[ignore = "needs root, ip, iptables"]
+fn new_node_with_closed_rpc_port_asks_clients_to_retry() {
+    let mut cluster = cluster();
+    start(&mut cluster, "eu-1", SEED);
+    cluster.wait_ready();
+    iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -j DROP");
+    start(&mut cluster, "us-1", SEED);
+    assert_diagnosed(&cluster, "us-1", "no other node connects to this node at TCP 10.77.2.1:7072");
+    // It learns of the access lists only from the nodes that connect to it.
+    let reply = cluster.at("us-1", |addr| http::announce(addr, &[1; 20], 1001, ""));
+    assert!(reply.contains(b"retry in"), "{}", reply.text());
+
+    iptables(&cluster, "us-1", "-F");
+    wait_until_healthy(&cluster, &NODES[..2]);
+    assert_eq!([1001, 1002].map(|port| announce(&cluster, "us-1", port)), [0, 20]);
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
 fn node_with_closed_rpc_port_forwards_and_is_not_ready() {
     let mut cluster = cluster();
     let settings = format!("{SEED} node.region=eu");
     start(&mut cluster, "eu-1", &settings);
     start(&mut cluster, "ap-1", &settings);
-    cluster.wait_ready();
+    // us-1 keeps the access lists on its disk.
+    cluster.launch("us-1", &words(&settings));
+    wait_until_healthy(&cluster, &NODES);
+    cluster.stop("us-1");
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -j DROP");
-    start(&mut cluster, "us-1", &settings);
+    cluster.launch("us-1", &words(&settings));
     wait_until("us-1 has pulled its partitions", || {
         cluster.try_status("us-1").is_some_and(|it| it["held"].as_u64() > Some(0) && it["held"] == it["assigned"])
     });
