@@ -23,6 +23,7 @@ use tidings_testkit::route::Route;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::traffic::{Announcer, Sample, SetOnDrop};
 use tidings_testkit::udp_client::{CONNECT, CONNECT_MAGIC, Client, head, leecher};
+use tidings_testkit::wait::wait_for;
 
 use super::throttle::throttle;
 
@@ -136,8 +137,7 @@ impl FloodReport {
 fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u64) -> FloodReport {
     let sent = &AtomicU64::new(0);
     let done = &AtomicBool::new(false);
-    // A successful connect shows that the previous flood has drained.
-    Client::new(target);
+    wait_for("the previous flood has drained", || Client::over(Route::to(target).timeout(TIMEOUT)));
     let routes = (0..CLIENTS).map(|number| Route::to(target).source(Ipv4Addr::from(0x7f01_0001 + number)));
     let clients = Announcer::start(routes, CLIENTS, |_| leecher(7000));
     let start = clients.now();
