@@ -142,15 +142,16 @@ fn survives_loss_of_gateway_or_holders() {
 #[ignore = "slow"]
 fn holder_catches_up_after_long_outage() {
     let mut cluster = Cluster::new(Network::loopback(), &["cluster.rebalance_delay=1s"]);
-    cluster.start_node("eu-2");
-    start_gateway(&mut cluster, &["eu-2"]);
+    cluster.start_nodes(&["eu-1", "eu-2"]);
+    start_gateway(&mut cluster, &["eu-1", "eu-2"]);
     let placements = |cluster: &Cluster| cluster.count_log_lines("eu-3", "placement_changed");
     wait_until("the gateway node has placed the partitions", || placements(&cluster) > 0);
     let before = placements(&cluster);
     cluster.signal("eu-2", Signal::KILL);
-    wait_until("the gateway node is alone", || cluster.members_up("eu-3") == 1);
-    // From then on, changes are no longer queued for the dead node.
+    // From then on, changes are no longer queued for the dead node. A region's last holder would keep its partitions.
     wait_until("the holder loses its partitions", || placements(&cluster) > before);
+    cluster.signal("eu-1", Signal::KILL);
+    wait_until("the gateway node is alone", || cluster.members_up("eu-3") == 1);
     for number in 0..40 {
         let reply = http::announce(cluster.announce("eu-3"), &swarm(number), 7000, "");
         assert!(reply.contains(b"8:interval"), "{}", reply.text());

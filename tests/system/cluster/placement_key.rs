@@ -16,7 +16,7 @@ fn peers_survive_placement_key_rotation() {
     cluster.launch_nodes(&NODES);
     let swarms: Vec<[u8; 20]> = (1..=20).map(|swarm| [swarm; 20]).collect();
     for swarm in &swarms {
-        assert!(http::announce(cluster.announce("eu-1"), swarm, 1, "").contains(b"5:peers"));
+        assert!(http::announce(cluster.announce("eu-1"), swarm, 6881, "").contains(b"5:peers"));
     }
     for node in NODES {
         assert_converges(&format!("peers on {node}"), swarms.len() as f64, || {

@@ -46,7 +46,7 @@ fn stalled_disk_is_named_and_bypassed() {
     let mut fault = Fault::planted("stalled disk");
     assert_eq!(observer::with_passkey(&mut fault, &cluster, "eu-1", &passkey(1), 21), [Seen::Served; 21]);
     fault.is_named(&cluster, "eu-1", "status", &["error: disk_stalled (eu-2)"]);
-    let trace = waterfall(&cluster, "eu-1", "trace --slow", &["accounting.replicate at eu-2: timeout"]);
+    let trace = waterfall(&cluster, "eu-1", "trace --failed", &["accounting.replicate at eu-2: timeout"]);
     assert_line(&trace, &["accounting.replicate", "failed: timeout", "server.address=eu-2"]);
     assert_line(&trace, &["accounting.write"]);
     let quick = cluster.metric("eu-1", "tidings_announce_duration_seconds_bucket", &["le=\"1.0\""]);

@@ -12,6 +12,7 @@ use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
 use tidings_testkit::wait::wait_until;
 
+use super::addresses::crowd;
 use super::observer::{self, Seen};
 use super::{Fault, assert_line, populate, public, run, wait_for_line, wait_until_healthy, waterfall};
 use crate::private::{info_hash, passkey};
@@ -128,10 +129,7 @@ fn full_store() {
 #[test]
 #[ignore = "needs root, ip"]
 fn forgotten_proxies() {
-    let namespaces = Namespaces::new(&["eu", "us"]);
-    // Like docker-proxy, the clients in `us` have the address of the gateway.
-    namespaces.region("eu").ip(&["route", "add", "default", "via", "10.77.2.1"]);
-    let cluster = public(Network::Namespaces(namespaces), &["eu-1", "eu-2"], &[]);
+    let cluster = public(Network::Namespaces(Namespaces::new(&["eu", "us"])), &["eu-1", "eu-2"], &[]);
     let mut fault = Fault::planted("forgotten proxy");
     let through_cdn = |number| {
         let reply =
@@ -143,10 +141,13 @@ fn forgotten_proxies() {
     waterfall(&cluster, "eu-2", "trace --refused", &["eu-1", "untrusted_proxy"]);
     fault.is_named(&cluster, "eu-2", &format!("lookup {}", hex::encode(HASH)), &["1 withheld: private_address"]);
 
+    // Like docker-proxy, one private address brings many clients.
     let client =
         cluster.network.enter("us", || Client::from_address(cluster.announce("eu-2"), cluster.network.ip("us-1")));
-    observer::observe(&mut fault, &cluster, "eu-2", 40, |_| observer::udp(&client, &leecher(1001)));
-    fault.is_named(&cluster, "eu-1", "status", &["clients_affected (eu-2)", "docker-proxy"]);
+    for announce in crowd() {
+        client.announce(&announce);
+    }
+    fault.is_named(&cluster, "eu-1", "status", &["shared_address (eu-2)", "private address 10.77.2.1"]);
     fault.blames_only(&cluster, "eu-1", &["eu-1", "eu-2"]);
 }
 
