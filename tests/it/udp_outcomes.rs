@@ -4,7 +4,9 @@ use tidings_protocol::Family;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
 use tidings_testkit::node::{Node, local_settings};
-use tidings_testkit::udp_client::{Announce, CONNECT, CONNECT_MAGIC, HASH, SCRAPE, STARTED, STOPPED, head, leecher};
+use tidings_testkit::udp_client::{
+    Announce, CONNECT, CONNECT_MAGIC, HASH, SCRAPE, STARTED, STOPPED, be32, head, leecher,
+};
 use tidings_testkit::wait::wait_until;
 
 #[test]
@@ -52,4 +54,26 @@ fn counts_each_datagram_once() {
     ];
     assert_eq!(counted(Family::V4), expected);
     assert_eq!(counted(Family::V6), []);
+}
+
+#[test]
+fn trap_42_copies_of_a_refused_request_get_one_error() {
+    let node = Node::start(local_settings(1));
+    let client = node.v4();
+    let expired_id = 1;
+    let first = leecher(6881);
+    let others = [Announce { event: STOPPED, ..first }, Announce { info_hash: [9; 20], ..first }];
+    // lftp 4.9.2 begins a new transaction for each copy.
+    for (transaction, announce) in (0..).zip([first; 20].iter().chain(&others)) {
+        client.socket.send(&announce.bytes(expired_id, transaction)).unwrap();
+    }
+    let mut reply = [0; 128];
+    let mut next_transaction = || {
+        client.socket.recv(&mut reply).unwrap();
+        be32(&reply[4..])
+    };
+    assert_eq!([next_transaction(), next_transaction(), next_transaction()], [0, 20, 21]);
+    std::thread::sleep(std::time::Duration::from_millis(1100));
+    client.socket.send(&first.bytes(expired_id, 22)).unwrap();
+    assert_eq!(next_transaction(), 22);
 }

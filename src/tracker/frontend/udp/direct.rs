@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::context::UdpContext;
 use super::handler::{BatchedAnnounce, Disposition, Handler, MAX_REQUEST_BYTES, Pending};
 use super::overload::Overload;
+use super::refusals::Refusals;
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::bind::resize_receive_buffer;
@@ -69,6 +70,7 @@ pub struct UdpFrontend {
     /// Samples requests for client statistics.
     sampler: Sampler,
     repeats: Repeats,
+    refusals: Refusals,
     overload: Overload,
 }
 
@@ -93,6 +95,7 @@ impl UdpFrontend {
             countdown: context.traces.countdown(),
             sampler: Sampler::default(),
             repeats: Repeats::new(),
+            refusals: Refusals::new(),
             overload: Overload::None,
             context,
             sockets,
@@ -303,7 +306,11 @@ impl UdpFrontend {
                 writer.reply(socket, &from, |out| udp::write_connect(out, transaction_id, id));
                 *connects += 1;
             }
-            Disposition::Error(_, reply) => writer.reply(socket, &from, |out| reply.write(out)),
+            Disposition::Error(_, reply) => {
+                if reply.is_due(&mut self.refusals, data, remote, self.context.clock.uptime()) {
+                    writer.reply(socket, &from, |out| reply.write(out));
+                }
+            }
             Disposition::Batch(BatchedAnnounce { transaction_id, announce, mut trace }) => {
                 let hash = self.context.router.owners().hash(&announce.info_hash);
                 if let Some(trace) = trace.get() {

@@ -15,6 +15,7 @@ use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 
 use super::connection_id::ConnectionIds;
 use super::context::UdpContext;
+use super::refusals::Refusals;
 use super::repeats::Repeats;
 use crate::access::{Cost, Payer, RawAnnounce, Refusal};
 use crate::gate::{Address, AnnounceUrl, Channel, Credential, Exchange, Gate, Operation, Sender};
@@ -350,6 +351,14 @@ impl Disposition {
 }
 
 impl ErrorReply {
+    /// Whether to send this reply to a `datagram`, which is not so if a copy of it has just had the same.
+    pub(super) fn is_due(&self, refusals: &mut Refusals, datagram: &[u8], source: SocketAddr, now: Uptime) -> bool {
+        match self.text {
+            ErrorText::Refusal(message) => refusals.admit(datagram, source, message, now),
+            ErrorText::Identity(_) => true,
+        }
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match &self.text {
             ErrorText::Refusal(message) => udp::write_error(out, self.transaction_id, *message, self.max_bytes),

@@ -6,6 +6,7 @@ mod direct;
 mod handler;
 mod overload;
 mod proxied;
+mod refusals;
 mod repeats;
 
 pub use connection_id::ConnectionIds;

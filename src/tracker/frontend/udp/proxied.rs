@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use super::context::UdpContext;
 use super::handler::{Disposition, Handler, MAX_REQUEST_BYTES, is_proxied};
+use super::refusals::Refusals;
 use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::outbox::send_failure;
@@ -48,6 +49,7 @@ impl ProxiedFrontend {
         let mut buffer = vec![0; HEADER_LEN + MAX_REQUEST_BYTES];
         let mut sampler = Sampler::default();
         let mut repeats = Repeats::new();
+        let mut refusals = Refusals::new();
         let mut backlog_began = None;
         loop {
             consume_budget().await;
@@ -93,8 +95,10 @@ impl ProxiedFrontend {
                     send(&self.context, &socket, &reply, proxy, client.ip()).await;
                 }
                 Disposition::Error(_, error) => {
-                    error.write(&mut reply);
-                    send(&self.context, &socket, &reply, proxy, client.ip()).await;
+                    if error.is_due(&mut refusals, datagram, client, now.uptime) {
+                        error.write(&mut reply);
+                        send(&self.context, &socket, &reply, proxy, client.ip()).await;
+                    }
                 }
                 Disposition::Task(mut pending) => {
                     let Ok(slot) = in_flight.charge(self.context.access.host(client.ip()), 1) else {
