@@ -1,6 +1,8 @@
 //! Folders of torrent files, which other programs may be writing to.
 
+use std::collections::HashSet;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -22,8 +24,14 @@ impl TorrentFolder {
         // Editors, rsync and macOS leave hidden files beside the real ones.
         let is_visible =
             |entry: &DirEntry| entry.depth() == 0 || !entry.file_name().as_encoded_bytes().starts_with(b".");
+        // Each link that leads to a folder again would multiply the work below it.
+        let mut visited = HashSet::new();
+        let mut is_new = |entry: &DirEntry| {
+            !entry.file_type().is_dir() || entry.metadata().map_or(true, |it| visited.insert((it.dev(), it.ino())))
+        };
+        let entries = WalkDir::new(folder).follow_links(true).sort_by_file_name().into_iter();
         let mut found = Self::default();
-        for entry in WalkDir::new(folder).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible) {
+        for entry in entries.filter_entry(|entry| is_visible(entry) && is_new(entry)) {
             match entry {
                 // Opening a named pipe would wait for its writer.
                 Ok(entry) if entry.file_type().is_file() && is_torrent_file(entry.path()) => {
@@ -57,4 +65,21 @@ pub(crate) fn is_torrent_file(path: &Path) -> bool {
 pub(crate) fn check_readable(unreadable: &[String], consequence: &str) -> Result<(), Failure> {
     let lines: String = unreadable.iter().map(|error| format!("\n  {}", printable(error))).collect();
     if lines.is_empty() { Ok(()) } else { Err(Failure::Unfinished(anyhow!("{consequence}:{lines}"))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_is_visited_once_however_many_links_lead_to_it() {
+        let root = tempfile::tempdir().unwrap();
+        let shared = root.path().join("shared");
+        std::fs::create_dir(&shared).unwrap();
+        std::fs::write(shared.join("empty.torrent"), "").unwrap();
+        for link in ["latest", "stable"] {
+            std::os::unix::fs::symlink(&shared, root.path().join(link)).unwrap();
+        }
+        assert_eq!(TorrentFolder::read(root.path()).unreadable.len(), 1);
+    }
 }
