@@ -4,6 +4,7 @@
 //! With the user in the key, an announce cannot touch the record of another user, on any node and in any order.
 
 use std::fmt::Debug;
+use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use tidings_protocol::private::UserClient;
@@ -67,7 +68,7 @@ impl Layout {
 /// A compile-time address family. Each store holds one family, which keeps its records minimal.
 pub trait AddressFamily: Copy + Debug + Default + Send + Sync + 'static {
     /// Identifies a peer in its swarm. It starts with the peer's compact form (BEP 23, BEP 7).
-    type Key: Copy + Default + Eq + Debug + Send + Sync + AsRef<[u8]> + 'static;
+    type Key: Copy + Default + Eq + Hash + Debug + Send + Sync + AsRef<[u8]> + 'static;
     /// The family of the addresses.
     const FAMILY: Family;
     /// The run-time equivalent of this type.

@@ -106,6 +106,11 @@ impl Stamp {
         self.with_hidden(false).role()
     }
 
+    /// Whether the peer has announced that it lacks a part of the torrent.
+    pub(crate) fn is_downloading(self) -> bool {
+        matches!(self.announced_role(), Role::Leecher | Role::PartialSeed)
+    }
+
     pub(crate) fn is_hidden(self) -> bool {
         self.0 & Self::HIDDEN != 0
     }

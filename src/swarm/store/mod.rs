@@ -1,6 +1,7 @@
 //! The swarm store: announces, peer selection, expiry and quota enforcement.
 
 mod allowances;
+mod claims;
 mod clients;
 mod expiry;
 mod explain;
@@ -26,6 +27,7 @@ use tidings_protocol::{Announce, Counts, Event, InfoHash};
 #[cfg(test)]
 pub(crate) use self::allowances::MAX_USER_RECORDS;
 use self::allowances::NewPeer;
+use self::claims::Claims;
 #[cfg(test)]
 pub(crate) use self::clients::MAX_MATCHED;
 use self::expiry::SweepCursor;
@@ -112,6 +114,7 @@ pub struct Store<F: AddressFamily> {
     sweep: SweepCursor,
     filtering: Filtering,
     kept: KeptCounts,
+    claims: Claims<F>,
     /// The completed counts that have changed since [`Store::take_download_changes`], with their values at that time.
     earlier_counts: HashMap<InfoHash, u32>,
     keeps_all_stops: bool,
@@ -138,6 +141,7 @@ impl<F: AddressFamily> Store<F> {
             sweep: SweepCursor::default(),
             filtering: Filtering::default(),
             kept: KeptCounts::default(),
+            claims: Claims::default(),
             earlier_counts: HashMap::default(),
             keeps_all_stops: false,
             keeps_in_region: false,

@@ -13,13 +13,13 @@
 //! A copy's count must not be newer than its records, or the deltas of the missing records would be counted again. One
 //! overcount is unavoidable: a node that lost a flagged record, to a limit or to earlier expiry, counts the peer again
 //! when it next receives it. The count of a listed torrent would keep such errors for good, so a delta increments it only
-//! if the receiver has seen the peer downloading. Other completions arrive with the next copy.
+//! if the receiver has seen the peer downloading, or has the same announce without the flag. Other completions arrive
+//! with the next copy.
 
 use tidings_protocol::InfoHash;
 
-use super::{AppliedAnnounce, Store};
+use super::Store;
 use crate::record::{AddressFamily, Record, Second};
-use crate::stamp::Role;
 
 /// How a record has arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,26 +69,6 @@ impl<F: AddressFamily> Store<F> {
         }
     }
 
-    /// Counts the `completed` of a peer of which this copy had no record. For a node of a cluster, where another
-    /// node may have that record and be slow or cut off.
-    ///
-    /// Call it right after [`Store::announce`]. It updates `outcome`.
-    pub fn trust_completion(&mut self, hash: u64, info_hash: InfoHash, outcome: &mut AppliedAnnounce<F>) {
-        let (Some(at), Some(old)) = (outcome.at, outcome.change) else { return };
-        if outcome.was_known || outcome.role != Role::Seeder || self.has_user_completed(Some(at), old.key) {
-            return;
-        }
-        let stamp = old.stamp.with_counted(true);
-        let record = Record { stamp, ..old };
-        // The stored record differs from the replicated one if it is hidden.
-        let stored = self.swarms[at].peers.get(old.key, &self.hash);
-        self.put(hash, info_hash, Some(at), stored, record);
-        self.update_completed(hash, at, |completed| completed.saturating_add(1));
-        outcome.counts = self.counts_at(at);
-        outcome.change = Some(record);
-        outcome.stamp = Some(stamp);
-    }
-
     fn merge_record(&mut self, info_hash: InfoHash, record: Record<F>, now: Second, origin: Origin) -> Merged {
         if record.expired(now, self.ttl) {
             return Merged { kept: true, changed: false };
@@ -105,6 +85,7 @@ impl<F: AddressFamily> Store<F> {
             Some(live) => live.merge(record, now),
             None => record,
         };
+        self.claims.confirm(info_hash, &record);
         let changed = live.is_none_or(|live| winner.stamp != live.stamp);
         let was_counted = live.is_some_and(|live| live.stamp.counted());
         let completes = origin == Origin::Delta && record.stamp.counted() && !was_counted;
@@ -113,8 +94,9 @@ impl<F: AddressFamily> Store<F> {
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {
             self.oldest[at] = winner.seen;
         }
-        let is_download = |live: Record<F>| matches!(live.stamp.announced_role(), Role::Leecher | Role::PartialSeed);
-        if completes && (live.is_some_and(is_download) || !self.is_listed(&info_hash)) {
+        // A claim is counted after its record was first replicated.
+        let precedes = |live: Record<F>| live.stamp.is_downloading() || live.stamp.time() == record.stamp.time();
+        if completes && (live.is_some_and(precedes) || !self.is_listed(&info_hash)) {
             self.update_completed(hash, at, |completed| completed.saturating_add(1));
         }
         Merged { kept: true, changed }

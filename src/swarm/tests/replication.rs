@@ -264,9 +264,10 @@ fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool
         takes_both_families: false,
     };
     let hash = keyed_hash().info_hash(&info_hash);
-    let mut outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
+    let outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
     if is_replica && event == Event::Completed {
-        node.store.trust_completion(hash, info_hash, &mut outcome);
+        node.store.claim_completion(info_hash, &outcome, node.now());
+        return node.store.settle_claims(true, node.now()).pop().map(|(_, record)| record);
     }
     outcome.change
 }

@@ -15,7 +15,8 @@ use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, health_check};
 use tidings_swarm::{
-    AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
+    AppliedAnnounce, HlcTime, KeyedHash, Layout, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
+    SwarmKey,
 };
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
@@ -219,6 +220,9 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
+        for layout in Layout::ALL {
+            with_layout!(layout, F => self.settle_claims::<F>(now));
+        }
         if let Some(replication) = &self.common.replication {
             replication.flush(&mut self.partitions.changes, &mut self.cross_region, now);
             replication.flush_cross_region(&mut self.cross_region, now);
@@ -235,6 +239,19 @@ impl OwnerState {
             event_loop.mark_busy();
         }
         *self.status.totals.lock() = self.partitions.totals();
+    }
+
+    /// Counts the downloads of unknown peers that have turned out to be credible.
+    fn settle_claims<F: StoredFamily>(&mut self, now: Now) {
+        let store = F::store_mut(&mut self.partitions);
+        let Some(replication) = self.common.replication.as_ref().filter(|_| store.has_claims()) else { return };
+        for (info_hash, record) in
+            store.settle_claims(replication.has_lost_contact(), Second::new(now.uptime.as_secs()))
+        {
+            let hash = self.common.hash.info_hash(&info_hash);
+            let completed = F::store(&self.partitions).counts(hash, &info_hash).completed;
+            self.publish(SwarmKey { hash, info_hash }, record, completed, now);
+        }
     }
 
     fn has_unpublished_totals(&self) -> bool {
@@ -367,9 +384,9 @@ impl OwnerState {
         let time = self.time_of(request, now);
         let second = Second::new(now.uptime.as_secs());
         let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
-        // In a cluster, the start of the download may have reached only a node that is slow or cut off.
+        // In a cluster, the start of the download may have reached only another node.
         if announce.event == Event::Completed && self.common.replication.is_some() {
-            F::store_mut(&mut self.partitions).trust_completion(*hash, announce.info_hash, &mut outcome);
+            F::store_mut(&mut self.partitions).claim_completion(announce.info_hash, &outcome, second);
         }
         if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {
             F::store_mut(&mut self.partitions).merge_completed(&announce.info_hash, outcome.counts.completed + 1);
@@ -400,7 +417,7 @@ impl OwnerState {
             }
         }
         if let Some(record) = outcome.change {
-            self.publish(request, record, outcome.counts.completed, now);
+            self.publish(request.key(), record, outcome.counts.completed, now);
         }
         // Several holders may apply a forwarded announce, but only one router answers it.
         if self.common.sink.is_some() && !matches!(request.reply_to, AnnounceReplyTo::Forwarded { .. }) {
@@ -426,13 +443,13 @@ impl OwnerState {
 
     /// Queues a changed record for the snapshot and the replicas. `completed` is the count of its own family.
     #[inline]
-    fn publish<F: StoredFamily>(&mut self, request: &AnnounceRequest, record: Record<F>, completed: u32, now: Now) {
-        let info_hash = request.announce.info_hash;
+    fn publish<F: StoredFamily>(&mut self, swarm: SwarmKey, record: Record<F>, completed: u32, now: Now) {
+        let SwarmKey { hash, info_hash } = swarm;
         self.partitions.log.push(&info_hash, completed, &[record], now);
         // Only a node of a cluster has replicas, and tracks what they have yet to confirm.
         if let Some(unconfirmed) = &self.partitions.unconfirmed {
-            unconfirmed.add(request.hash, record.stamp);
-            let change = RecordChange { hash: request.hash, info_hash, record, relayed: false };
+            unconfirmed.add(hash, record.stamp);
+            let change = RecordChange { hash, info_hash, record, relayed: false };
             F::changes(&mut self.partitions.changes).push(change);
         }
     }
@@ -449,7 +466,7 @@ impl OwnerState {
         let store = F::store_mut(&mut self.partitions);
         let tombstones = store.displace(request.hash, request.announce.info_hash, outcome, second, time);
         for &tombstone in &tombstones {
-            self.publish(request, tombstone, outcome.counts.completed, now);
+            self.publish(request.key(), tombstone, outcome.counts.completed, now);
             // Without a `stopped` event, a replay would restore the peer.
             if self.common.sink.is_some() {
                 let counts = self.partitions.counts(&request.key());

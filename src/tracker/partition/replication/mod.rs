@@ -108,6 +108,15 @@ impl Replication {
         table.indexes().any(|node| node != table.me() && table.is_in_own_region(node))
     }
 
+    /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.
+    pub(crate) fn has_lost_contact(&self) -> bool {
+        let routes = self.routes.load();
+        let running = routes.table.indexes().filter(|node| !routes.table.node(*node).is_stopping);
+        running
+            .filter_map(|node| routes.remote(node))
+            .any(|remote| remote.link.is_proven() && !remote.link.is_routable())
+    }
+
     /// Queues `changes` for the replicas in this region, and buffers them for the other regions. Call at every tick.
     pub fn flush(&self, changes: &mut Changes, cross_region: &mut CrossRegion, now: Now) {
         let routes = self.routes.load();
