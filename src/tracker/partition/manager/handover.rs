@@ -60,6 +60,15 @@ pub(super) fn successors(routes: &Routes, partition: Partition) -> Vec<Arc<Link>
     links
 }
 
+/// Whether a replica of the partition has yet to get old deltas from this node.
+///
+/// A handover carries only the latest record of each peer, from which the replica could not tell that the peer has
+/// finished a download. The deltas would then arrive too late to count it.
+pub(super) fn would_overtake_deltas(routes: &Routes, partition: Partition) -> bool {
+    let mut replicas = routes.table.replicas(partition).iter().filter_map(|node| routes.remote(*node));
+    replicas.any(|remote| remote.queue.has_old_deltas())
+}
+
 /// Returns the nodes that may confirm a partition to a stopping node, best first: its holders, the other nodes that it
 /// is assigned to even if they are down, and then any live node. Such a node keeps the records until a holder is back.
 fn successors_at_exit(routes: &Routes, partition: Partition) -> Vec<Arc<Link>> {

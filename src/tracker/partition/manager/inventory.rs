@@ -272,7 +272,7 @@ impl Inventory {
                 continue;
             }
             let successors = handover::successors(routes, partition);
-            if !successors.is_empty() {
+            if !successors.is_empty() && !handover::would_overtake_deltas(routes, partition) {
                 tracing::debug!(event = "handover_started", %partition, "handing over a partition");
                 self.release(partition);
                 self.handovers.insert(partition);
@@ -299,7 +299,8 @@ mod tests {
     use tidings_cluster::Member;
 
     use super::*;
-    use crate::partition::manager::testing::{PARTITIONS, View, member, newcomer, table};
+    use crate::partition::manager::testing::{PARTITIONS, View, member, newcomer, table, until};
+    use crate::partition::record_codec::RecordBatch;
 
     fn dead(id: &str) -> Member {
         Member { alive: false, ..member(id) }
@@ -358,6 +359,24 @@ mod tests {
         assert_eq!(run_handovers(1), []);
         unconfirmed.add_since(first, 7);
         assert_eq!(run_handovers(2), [first]);
+    }
+
+    #[tokio::test]
+    async fn handover_does_not_overtake_the_deltas_from_a_cut() {
+        let mut view = View::new(["eu-1", "eu-2", "eu-3"].map(member)).await;
+        view.refresh(Uptime::ZERO);
+        view.connect().await;
+        let routes = view.routes();
+        let late = routes.remote(routes.table.index_of(&"eu-3".into()).unwrap()).unwrap();
+        view.others[1].stop().await;
+        until(|| !late.link.is_routable()).await;
+        late.queue.push(RecordBatch::default(), false, Uptime::ZERO);
+        until(|| late.queue.status().lag > Duration::from_millis(2100)).await;
+
+        let unconfirmed = Unconfirmed::new(PARTITIONS);
+        assert!(everything().start_handovers(&routes, &unconfirmed, Uptime::ZERO).is_empty());
+        late.queue.clear();
+        assert!(!everything().start_handovers(&routes, &unconfirmed, Uptime::ZERO).is_empty());
     }
 
     #[test]

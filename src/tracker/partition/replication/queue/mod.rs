@@ -365,7 +365,12 @@ impl DeltaQueue {
     /// Whether deltas are being delivered more than 2 s late. Hints for an unreachable node do not count: if only this
     /// direction has failed, that node's repairs are the only way for it to get the changes.
     pub fn is_backlogged(&self) -> bool {
-        self.link.is_routable() && self.status().lag > BACKLOG_LAG
+        self.link.is_routable() && self.has_old_deltas()
+    }
+
+    /// Whether deltas have waited for more than 2 s, for whatever reason.
+    pub(crate) fn has_old_deltas(&self) -> bool {
+        self.status().lag > BACKLOG_LAG
     }
 
     /// Whether everything has been delivered.
