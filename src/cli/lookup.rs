@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use serde_json::json;
-use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, TraceReport, trace_tree};
+use tidings_api::{ClusterStatus, MAX_COUNTED_TORRENTS, RegionCounts, TraceReport, trace_tree};
 use tidings_common::text::printable;
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
@@ -76,7 +77,17 @@ impl Args {
             }
         }
         let node = self.node.node()?;
-        block_on(self.show(&node))?
+        block_on(self.show(&node))??;
+        self.check_loaded()
+    }
+
+    /// Fails with exit code 3 if the node that has answered still lacks its lists or its peers.
+    fn check_loaded(&self) -> Result<(), Failure> {
+        let status = self.node.call(async |client| client.get::<ClusterStatus>("/api/v1/cluster").await)?;
+        match status.conditions.iter().find(|condition| condition.name == "loading" && condition.unready) {
+            Some(condition) => Err(Failure::Unfinished(anyhow!("the answer may be incomplete: {}", condition.cause))),
+            None => Ok(()),
+        }
     }
 
     fn list_folder(&self) -> Result<(), Failure> {
@@ -111,6 +122,7 @@ impl Args {
         } else {
             print(&aligned_columns(&["NAME", "INFO HASH", "SEEDERS", "LEECHERS", "DOWNLOADS"], &rows, &[2, 3, 4]))?;
         }
+        self.check_loaded()?;
         check_readable(&unreadable, "the list is incomplete")
     }
 

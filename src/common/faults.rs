@@ -60,6 +60,8 @@ pub static WITHDRAW_BY_CLOCK: Fault = Fault::new();
 pub static SKIP_REPEATED_WITHDRAWALS: Fault = Fault::new();
 /// A node that finds no data takes that for a new cluster.
 pub static TRUST_EMPTY_DISK: Fault = Fault::new();
+/// An open tracker refuses its clients for as long as it lacks its access lists.
+pub static WAIT_FOR_LISTS: Fault = Fault::new();
 /// Only scans verify records, and single reads do not.
 pub static TRUST_DISK: Fault = Fault::new();
 /// Nodes and data of another cluster or mode are accepted.

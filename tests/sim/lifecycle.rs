@@ -12,6 +12,7 @@ use std::thread;
 use tidings_common::faults::{self, Fault};
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
+use tidings_testkit::sim::invariants::availability;
 use tidings_testkit::sim::lifecycle::{
     CLUSTERS_APART, CONVERGED, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, GREEN_IS_RIGHT, Operation, RESTORED_WHOLE, Report,
     SCRUBBED, STAYS_REVOKED, has_failing_disks, public, run,
@@ -69,7 +70,7 @@ fn operations_seed_sweep() {
 
 #[test]
 #[ignore = "slow"]
-fn operations_in_public_mode_lose_no_list_entry() {
+fn operations_in_public_mode_lose_no_list_entry_and_no_client() {
     let mut results = sweep(env_number("SIM_SEEDS", choose(20, 1000)), public::run);
     results.retain(|(_, result)| result.is_err());
     assert_eq!(results, []);
@@ -77,10 +78,12 @@ fn operations_in_public_mode_lose_no_list_entry() {
 
 #[test]
 #[ignore = "needs fault-injection"]
-fn lost_lists_and_nodes_that_are_ready_without_them_are_detected() {
-    for (bug, invariant) in
-        [(&faults::LEAVE_AT_ONCE, public::LISTS_SURVIVE), (&faults::TRUST_EMPTY_DISK, GREEN_IS_RIGHT)]
-    {
+fn lost_lists_and_wrong_decisions_without_them_are_detected() {
+    for (bug, invariant) in [
+        (&faults::LEAVE_AT_ONCE, public::LISTS_SURVIVE),
+        (&faults::TRUST_EMPTY_DISK, GREEN_IS_RIGHT),
+        (&faults::WAIT_FOR_LISTS, availability::NAME),
+    ] {
         bug.set(true);
         let is_detected = (0..100).any(|seed| public::run(seed).is_err_and(|it| it.invariant == invariant));
         bug.set(false);

@@ -14,6 +14,7 @@ use tidings_tracker::access::Access;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
+use crate::context::Context;
 use crate::state::SharedState;
 
 const DEFAULT_LIMIT: usize = 1000;
@@ -29,10 +30,15 @@ pub(super) struct PageQuery {
     get,
     path = "/api/v1/acl",
     params(Bearer),
-    responses((status = OK, body = AclReport), AuthResponses)
+    responses(
+        (status = OK, body = AclReport),
+        AuthResponses,
+        (status = SERVICE_UNAVAILABLE, description = "The node lacks the lists"),
+    )
 )]
 pub(super) async fn list_acls(_: Authorized, state: SharedState) -> Response {
     blocking(move || {
+        check_complete(&state.context)?;
         let tables = &state.context.tables;
         let lists = AclName::ALL.map(|name| tables.acls.get(name).summary()).into();
         let ignores_allow_list = state.context.http.access.lists().ignores_allow_list();
@@ -56,6 +62,7 @@ pub(super) async fn list_acls(_: Authorized, state: SharedState) -> Response {
         AuthResponses,
         (status = BAD_REQUEST, description = "Invalid query"),
         (status = NOT_FOUND, description = "Unknown list"),
+        (status = SERVICE_UNAVAILABLE, description = "The node lacks the lists"),
     )
 )]
 pub(super) async fn get_acl(
@@ -71,6 +78,7 @@ pub(super) async fn get_acl(
         if !(1..=MAX_ACL_PAGE).contains(&limit) {
             return Err(ApiError::Query);
         }
+        check_complete(&state.context)?;
         Ok(state.context.tables.acls.get(name).page(query.after.as_deref(), limit)?)
     })
     .await
@@ -91,7 +99,7 @@ pub(super) async fn get_acl(
         BodyResponses,
         (status = NOT_FOUND, description = "Unknown list"),
         (status = CONFLICT, description = "The list is full, or was replaced concurrently"),
-        (status = SERVICE_UNAVAILABLE, description = "Storage error"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error, or the node lacks the entries to remove"),
     )
 )]
 pub(super) async fn update_acl(
@@ -104,11 +112,23 @@ pub(super) async fn update_acl(
         let name = name.parse()?;
         let request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
+        // An operator must be able to block an attacker during any outage.
+        if request.action != AclAction::Add {
+            check_complete(&state.context)?;
+        }
         let blocks = name == AclName::BlockedNetworks && request.action != AclAction::Remove;
         let warning = if blocks { overruled_block(&request.entries, &state.context.http.access) } else { None };
         Ok(AclResponse { warning, ..state.context.tables.acls.get(name).update(request)? })
     })
     .await
+}
+
+/// Fails if the node lacks the lists of its cluster.
+pub(super) fn check_complete(context: &Context) -> Result<(), ApiError> {
+    match context.http.access.lists().missing() {
+        Some(missing) => Err(ApiError::MissingLists(missing.cause.clone())),
+        None => Ok(()),
+    }
 }
 
 /// Describes the first of the blocked networks that an exemption overrules.

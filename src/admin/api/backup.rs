@@ -108,7 +108,7 @@ pub(super) async fn get_backup(
 fn error_type(error: &ApiError) -> &'static str {
     match error {
         ApiError::Cursor | ApiError::Metadata(MetadataError::Malformed) => "malformed",
-        ApiError::Loading | ApiError::CatchingUp => "incomplete",
+        ApiError::Loading | ApiError::CatchingUp | ApiError::MissingLists(_) => "incomplete",
         _ => "storage",
     }
 }
@@ -134,7 +134,7 @@ fn check_source(context: &Context) -> Result<(), ApiError> {
     if context.users.as_ref().is_some_and(|users| !users.is_complete()) {
         return Err(ApiError::Loading);
     }
-    Ok(())
+    super::acl::check_complete(context)
 }
 
 async fn read(context: &Context, cursor: Cursor) -> Result<BackupPart, ApiError> {

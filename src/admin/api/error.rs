@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
 use tidings_protocol::InfoHashError;
+use tidings_tracker::access::MissingCause;
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::router::Unavailable;
@@ -40,6 +41,8 @@ pub enum ApiError {
     CatchingUp,
     #[error("this node does not have all users, torrents and totals; `tidings status` says why")]
     Loading,
+    #[error("this node lacks the access lists of its cluster, so its answer would be incomplete: {0}")]
+    MissingLists(MissingCause),
     #[error("invalid query: expected cursor=NEXT from the previous part")]
     Cursor,
     #[error("the cluster has no such node")]
@@ -83,7 +86,9 @@ impl ApiError {
                 StatusCode::NOT_FOUND
             }
             Self::Feature(status, _) => *status,
-            Self::CatchingUp | Self::Loading | Self::Owner(_) | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+            Self::CatchingUp | Self::Loading | Self::MissingLists(_) | Self::Owner(_) | Self::Stopping => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) | Self::MemberRejected(_) => {
                 StatusCode::CONFLICT
             }

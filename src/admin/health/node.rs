@@ -8,6 +8,7 @@ use bytesize::ByteSize;
 use tidings_api::{Severity, WorkerState, WorkerStatus};
 use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
+use tidings_tracker::access::MissingLists;
 use tidings_tracker::partition::HiddenSeeder;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
@@ -61,9 +62,14 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
     }
     let lists = context.http.access.lists();
-    if lists.is_loading() {
-        let cause = format!("{me} asks clients to retry until it has copied the access lists from another node");
-        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+    if let Some(MissingLists { cause, refuses_clients, is_overdue }) = lists.missing() {
+        let effect = if *refuses_clients { "asks its clients to retry" } else { "serves its clients without them" };
+        let cause = format!("{me} lacks the access lists of its cluster, and {effect}: {cause}");
+        if *is_overdue {
+            raised.own(Kind::Loading, cause).unready = true;
+        } else {
+            raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+        }
     } else if lists.ignores_allow_list() {
         raised.own(Kind::AllowList, format!("{me} ignores allowed-torrents, because acl.mode is not \"allow\""));
     } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {

@@ -27,6 +27,14 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         let cause = format!("the certificate of {me} is revoked, so it is no longer in the cluster: stop it");
         raised.own(Kind::Revoked, cause).unready = true;
     }
+    if let Some(seed) = view.membership.upgrade().and_then(|membership| membership.awaited_seed()) {
+        let cause = format!("{me} cannot tell whether other nodes are running, because it waits for its seed {seed}");
+        if seed.is_resolved() {
+            raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
+        } else {
+            raised.transient(Kind::NetworkFault, me, cause, RECONNECT_GRACE).unready = true;
+        }
+    }
     let Some(routes) = context.router.routes() else { return };
     let table = &routes.table;
     let alive = table.indexes().filter(|node| table.node(*node).alive);

@@ -12,4 +12,6 @@ pub mod view;
 pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
 pub use member::{Member, Members, NodeId, PartitionSet, PartitionSetError, Region};
-pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, Seed};
+pub use service::{
+    Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, SEED_PATIENCE, Seed,
+};

@@ -170,7 +170,7 @@ impl Restore<'_> {
                     Ok(files.restore(page)?)
                 }
             })?;
-            if self.summary.accounts.is_some() {
+            if self.summary.accounts.is_some() || private.is_none() {
                 tables.metadata.mark_complete()?;
             }
             self.data.finish_restore()?;
@@ -223,7 +223,7 @@ impl Restore<'_> {
     }
 }
 
-/// Declares the users and totals in the data directory complete as they are, although some or all are missing.
+/// Declares the lists, users and totals in the data directory complete as they are, although some or all are missing.
 ///
 /// # Errors
 /// If the node is running or could not start on the directory, or a file cannot be written.
@@ -234,11 +234,10 @@ pub fn accept_loss(settings: &Settings, features: Features) -> Result<Kept, Back
         let _lock = lock(dir)?;
         let volume = check_data(settings)?.ok_or(BackupError::NoDataDir)?.open()?;
         let (tables, private) = open_tables(settings, features, volume)?;
-        let Some(mut files) = private else {
-            tables.metadata.accept_loss()?;
-            return Ok(Kept::default());
+        let kept = match private {
+            Some(mut files) => files.accept_loss()?,
+            None => Kept::default(),
         };
-        let kept = files.accept_loss()?;
         tables.metadata.mark_complete()?;
         Ok(kept)
     })

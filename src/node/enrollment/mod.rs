@@ -10,7 +10,6 @@ mod frozen;
 mod message;
 mod renewal;
 mod revocation;
-mod seeds;
 mod server;
 
 use std::sync::Arc;
@@ -18,7 +17,6 @@ use std::sync::Arc;
 pub use client::{ClientError, join};
 pub use message::JoinToken;
 pub(crate) use revocation::{LISTS_FILE, RevocationMark, SavedLists};
-pub(crate) use seeds::add_remembered_seeds;
 use tidings_admin::Context;
 use tidings_tracker::workers::Workers;
 use tokio::net::TcpListener;
@@ -36,10 +34,6 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
             verifier: cluster.verifier.clone(),
         };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
-    }
-    if let (Some(file), Some(cluster)) = (seeds::file(&settings), &context.cluster) {
-        let state = (file, settings.clone(), cluster.status.clone());
-        workers.spawn("seeds", state, |(file, settings, status)| seeds::remember(file, settings, status));
     }
     if settings.cluster.authority_dir.is_some() || settings.cluster.issuer.is_some() {
         workers.spawn("certificate-renewal", settings, renewal::run);

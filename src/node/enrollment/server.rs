@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tidings_admin::setup::Inheritance;
+use tidings_api::MemberState;
 use tidings_cluster::NodeVerifier;
 use tidings_common::identity::Label;
 use tidings_config::Settings;
@@ -24,11 +25,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request, VERSION};
-use super::seeds;
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
 /// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of members that a joining node gets as its seeds.
+const MAX_SEEDS: usize = 16;
 /// Age at which the TLS configuration is rebuilt, so that it follows a CA rotation.
 const TLS_MAX_AGE: Duration = Duration::from_secs(1);
 
@@ -121,7 +123,7 @@ impl Issuer {
     }
 
     fn seeds(&self) -> Vec<String> {
-        seeds::live_members(&self.settings, &self.status).iter().map(SocketAddr::to_string).collect()
+        live_members(&self.settings, &self.status).iter().map(SocketAddr::to_string).collect()
     }
 }
 
@@ -139,4 +141,16 @@ pub(super) fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![message::protocol_name(VERSION)];
     Ok(config)
+}
+
+/// Returns the gossip addresses of live members, starting with this node. All are assumed to use its port.
+fn live_members(settings: &Settings, status: &SharedStatus) -> Vec<SocketAddr> {
+    let cluster = &settings.cluster;
+    let listen_port = cluster.gossip_listen.map_or(0, |addr| addr.port());
+    let port = if cluster.advertise_gossip_port == 0 { listen_port } else { cluster.advertise_gossip_port };
+    let status = status.now.load();
+    let (own, mut others): (Vec<_>, Vec<_>) = status.members.iter().partition(|member| member.id == settings.node.id);
+    others.retain(|member| member.state == MemberState::Up);
+    let addrs = own.into_iter().chain(others).filter_map(|member| member.address.parse::<SocketAddr>().ok());
+    addrs.map(|addr| SocketAddr::new(addr.ip(), port)).take(MAX_SEEDS).collect()
 }

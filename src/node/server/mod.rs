@@ -138,7 +138,7 @@ impl Node {
         let features = features.select(&settings)?;
         let configured = settings.clone();
         settings.limits.fit_into(limits::available_memory());
-        crate::enrollment::add_remembered_seeds(&mut settings);
+        cluster::seeds::add_remembered(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock, adopted)).await?;
@@ -549,9 +549,9 @@ async fn join(
             Err(ClusterError::Refused(conflict)) if claim.may_yield(&conflict, tables) => {}
             result => result?,
         }
-        cluster.load_tables(table_copy).await;
+        Cluster::wait_for_lists(table_copy).await;
         // Not earlier, so that a node that is refused stores nothing.
-        cluster.attach_roster(tables, settings);
+        cluster.record_members(tables, settings);
         tracing::debug!(event = "cluster_built", "cluster components started");
     }
     if let Some(private) = private.clone() {

@@ -181,7 +181,9 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         let status = cluster.view().status;
         state.running = Some(Running { commands, routes: routes.clone(), owners: owners.clone(), status });
     }
+    let started = world.now();
     cluster.wait_until_joined(&settings).await?;
+    super::invariants::availability::check_startup(&world, node, started);
     world.trace(format!("{} serves", plan::name(node)));
     world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
     let websockets = webtorrent::serve(&world, node, &core, &settings, tracker.clone().zip(access));

@@ -75,7 +75,7 @@ impl<'a> Admission<'a> {
     /// Asks the client to retry if the lists that decide about these torrents have not arrived yet.
     #[inline(always)]
     pub(crate) fn check_loaded(&self, info_hashes: &[InfoHash]) -> Result<(), Refusal> {
-        let is_undecided = self.lists.is_loading() && !info_hashes.iter().all(health_check::is_reserved);
+        let is_undecided = self.lists.refuses_clients() && !info_hashes.iter().all(health_check::is_reserved);
         if is_undecided { Err(Refusal::Loading) } else { Ok(()) }
     }
 

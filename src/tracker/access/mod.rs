@@ -9,6 +9,7 @@ mod emergency;
 mod info_hashes;
 mod interval;
 mod list_file;
+mod missing;
 mod networks;
 mod pool;
 mod rate_limits;
@@ -31,6 +32,7 @@ pub use emergency::Emergency;
 pub use interval::{AnnounceIntervals, IntervalReason, ReplyKind};
 use ipnet::IpNet;
 pub use list_file::{ListError, read_list, without_comment};
+pub use missing::{MissingCause, MissingLists};
 pub(crate) use networks::Networks;
 pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 pub use pool::{Charge, Pool};
@@ -117,10 +119,16 @@ impl AccessLists {
         !self.replicated.denied.contains(info_hash) && is_allowed()
     }
 
-    /// Whether the cluster's lists have yet to arrive, so that nothing can be decided from these.
+    /// Returns why the node lacks the lists of its cluster, or `None` if it has them.
     #[inline]
-    pub fn is_loading(&self) -> bool {
-        self.replicated.is_loading
+    pub fn missing(&self) -> Option<&MissingLists> {
+        self.replicated.missing.as_ref()
+    }
+
+    /// Whether all clients are asked to retry, because the lists of the cluster have yet to arrive.
+    #[inline]
+    pub fn refuses_clients(&self) -> bool {
+        self.missing().is_some_and(|missing| missing.refuses_clients)
     }
 
     /// Whether `allowed-torrents` has entries that `acl.mode` gives no effect.
@@ -184,7 +192,7 @@ impl Listing for AccessLists {
     fn keeps_count(&self, info_hash: &InfoHash) -> bool {
         // A list without entries is more likely to be late or lost than to be meant.
         let is_listed = self.files.torrents.permits(info_hash) || self.replicated.allowed.contains(info_hash);
-        (is_listed || self.allows_nothing() || self.is_loading()) && !health_check::is_probe(info_hash)
+        (is_listed || self.allows_nothing() || self.missing().is_some()) && !health_check::is_probe(info_hash)
     }
 }
 
@@ -256,9 +264,9 @@ impl Access {
         self.publish_change();
     }
 
-    pub(crate) fn set_loading(&self, is_loading: bool) {
-        if self.lists().is_loading() != is_loading {
-            self.update_replicated(|lists| lists.is_loading = is_loading);
+    pub(crate) fn set_missing(&self, missing: Option<&MissingLists>) {
+        if self.lists().missing() != missing {
+            self.update_replicated(|lists| lists.missing = missing.cloned());
         }
     }
 

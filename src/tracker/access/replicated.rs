@@ -8,6 +8,7 @@ use itertools::Itertools;
 use serde_bytes::ByteArray;
 use tidings_protocol::InfoHash;
 
+use super::MissingLists;
 use super::info_hashes::InfoHashes;
 use crate::metadata::{Index, RowMap};
 
@@ -21,8 +22,8 @@ pub(crate) struct ReplicatedLists {
     pub allowed: LayeredHashes,
     pub blocked: NetworkIndex,
     pub clients: RowMap<String, ()>,
-    /// The node is still waiting for the lists of its cluster, so these may lack any entry.
-    pub is_loading: bool,
+    /// Set while the node lacks the lists of its cluster, so that these may lack any entry.
+    pub missing: Option<MissingLists>,
 }
 
 impl ReplicatedLists {

@@ -131,9 +131,24 @@ struct SyncQueue {
     has_synced: AtomicBool,
     /// Like `has_synced`, but not counting nodes that had nothing either.
     has_loaded: AtomicBool,
-    is_pulling: AtomicBool,
+    /// The link of the running pull, and the bytes of bulk traffic that it had received before.
+    pull: Mutex<Option<(Arc<Link>, u64)>>,
     /// Like `has_synced`, but counting only complete nodes.
     is_complete: AtomicBool,
+}
+
+impl SyncQueue {
+    fn is_pulling(&self) -> bool {
+        self.pull.lock().is_some()
+    }
+
+    fn push(&self, node: &NodeId) {
+        let mut nodes = self.nodes.lock();
+        if nodes.len() < MAX_PENDING_SYNCS && !nodes.contains(node) {
+            nodes.push_back(node.clone());
+            self.ready.notify_one();
+        }
+    }
 }
 
 impl MetadataService {
@@ -158,14 +173,39 @@ impl MetadataService {
     /// Whether a table whose name `matters` is being pulled for the first time since startup.
     pub fn is_loading(&self, matters: impl Fn(&str) -> bool) -> bool {
         let mut queues = self.queues.iter().filter(|(table, _)| matters(table));
-        queues.any(|(_, queue)| queue.is_pulling.load(Relaxed) && !queue.has_loaded.load(Relaxed))
+        queues.any(|(_, queue)| queue.is_pulling() && !queue.has_loaded.load(Relaxed))
     }
 
     /// Whether the first pull of a table since startup has found more than a page of changes, and is still going on.
     pub(crate) fn is_catching_up(&self) -> bool {
-        let mut first_pulls =
-            self.queues.iter().filter(|(_, it)| it.is_pulling.load(Relaxed) && !it.has_synced.load(Relaxed));
+        let mut first_pulls = self.queues.iter().filter(|(_, it)| it.is_pulling() && !it.has_synced.load(Relaxed));
         first_pulls.any(|(table, _)| self.metadata.tables[table].is_partial())
+    }
+
+    /// Returns the bytes that have arrived since the start of the longest running pull. They include the other bulk
+    /// traffic on its link, behind which its pages have to wait.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        let pulls = self.queues.values().filter_map(|queue| queue.pull.lock().clone());
+        pulls.map(|(link, before)| link.status().bulk.bytes_in - before).max().unwrap_or(0)
+    }
+
+    /// Pulls the tables that are not complete yet from the connected nodes that send no digests. A firewall may keep
+    /// those from connecting to this node, while it can connect to them.
+    pub(crate) fn pull_from_silent_nodes(&self, links: &Links) {
+        let mut silent = links.all();
+        silent.retain(|link| link.is_connected(Class::Bulk) && !self.remotes.lock().contains_key(&link.target().id));
+        // The order must be the same in every run of a simulation.
+        silent.sort_by(|a, b| a.target().id.cmp(&b.target().id));
+        for queue in self.queues.values().filter(|queue| !queue.is_complete.load(Relaxed) && !queue.is_pulling()) {
+            for link in &silent {
+                queue.push(&link.target().id);
+            }
+        }
+    }
+
+    /// Whether this node has fetched every table of `node`, and still gets its digests.
+    pub(crate) fn has_copied(&self, node: &NodeId) -> bool {
+        self.agreements().iter().any(|agreement| agreement.node == *node && agreement.has_synced)
     }
 
     /// Whether the latest digests of `node` equal this one's, for all tables whose name `matters`.
@@ -270,9 +310,9 @@ impl MetadataService {
             if futile.get(&node) == Some(&attempt) {
                 continue;
             }
-            queue.is_pulling.store(true, Relaxed);
+            *queue.pull.lock() = Some((link.clone(), link.status().bulk.bytes_in));
             let result = sync_table(table, &self.metadata.tables[table], &*link).await;
-            queue.is_pulling.store(false, Relaxed);
+            *queue.pull.lock() = None;
             let error = match result {
                 Ok(is_source_complete) => {
                     futile.remove(&node);
@@ -320,14 +360,10 @@ impl MetadataService {
             }
         }
         for (name, queue) in self.queues.iter() {
-            let differs = differing.contains(name);
-            if !differs {
+            if differing.contains(name) {
+                queue.push(from);
+            } else {
                 self.mark_synced(name, from, digests.contains_key(COMPLETE));
-            }
-            let mut nodes = queue.nodes.lock();
-            if differs && nodes.len() < MAX_PENDING_SYNCS && !nodes.contains(from) {
-                nodes.push_back(from.clone());
-                queue.ready.notify_one();
             }
         }
     }

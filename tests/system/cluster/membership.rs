@@ -17,6 +17,8 @@ use tidings_testkit::namespace::Namespace;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
 use tidings_testkit::wait::{wait_for, wait_for_ok, wait_until};
 
+use super::acl::run_acl;
+
 const NODES: [&str; 3] = ["eu-1", "us-1", "ap-1"];
 const WILDCARD: &str = "cluster.gossip_listen='0.0.0.0:7071' cluster.rpc_listen='0.0.0.0:7072'";
 const SEED: &str = "cluster.seeds=['10.77.1.1:7071']";
@@ -259,16 +261,16 @@ fn node_without_working_seed_serves_and_names_each_cause() {
 
 #[test]
 #[ignore = "needs root, ip, iptables"]
-fn new_node_with_closed_rpc_port_asks_clients_to_retry() {
+fn new_node_with_closed_rpc_port_fetches_the_lists_itself() {
     let mut cluster = cluster();
-    start(&mut cluster, "eu-1", SEED);
+    cluster.launch("eu-1", &words(SEED));
     cluster.wait_ready();
+    run_acl(&cluster, "eu-1", &["add", "denied-torrents", &"dd".repeat(20)]);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -j DROP");
     start(&mut cluster, "us-1", SEED);
     assert_diagnosed(&cluster, "us-1", "no other node connects to this node at TCP 10.77.2.1:7072");
-    // It learns of the access lists only from the nodes that connect to it.
-    let reply = cluster.at("us-1", |addr| http::announce(addr, &[1; 20], 1001, ""));
-    assert!(reply.contains(b"retry in"), "{}", reply.text());
+    let reply = |torrent| cluster.at("us-1", |addr| http::announce(addr, &[torrent; 20], 1001, ""));
+    assert!(reply(0xdd).contains(b"does not serve this torrent") && reply(0xee).is_served());
 
     iptables(&cluster, "us-1", "-F");
     wait_until_healthy(&cluster, &NODES[..2]);

@@ -10,6 +10,7 @@ mod certificate_renewal;
 mod chaos;
 mod data_residency;
 mod distant_regions;
+mod downloads;
 mod emergency;
 mod failover;
 mod gateway;

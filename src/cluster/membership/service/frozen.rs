@@ -39,8 +39,13 @@ fn keys_and_values() {
     }
     for (file, advertised) in states {
         let revoked = revocations::to_text(&[vec![1, 2], vec![3]]);
-        let state =
-            LocalState { advertised, gossip: ([192, 0, 2, 1], 7071).into(), revoked, facts_digest: Some(0xabc) };
+        let state = LocalState {
+            advertised,
+            gossip: ([192, 0, 2, 1], 7071).into(),
+            revoked,
+            facts_digest: Some(0xabc),
+            has_lists: None,
+        };
         let lines: Vec<String> = state.to_keys().iter().map(|(key, value)| format!("{key}={value}\n")).collect();
         // 0.3.0 published the nodes that it suspected, and requires the key.
         format.assert_unchanged(&file, lines.concat().replace("suspicions=\n", "suspicions=eu-2:4:80,us-1:4:55\n"));
@@ -50,6 +55,19 @@ fn keys_and_values() {
             assert_eq!(Advertised::read("eu-1", |key| keys.get(key).copied()).unwrap(), state.advertised);
         }
     }
+}
+
+/// Older nodes ignore this key, so it has needed no new version.
+#[test]
+fn key_for_lists() {
+    let state = LocalState {
+        advertised: advertised(Replicate::Full, Mode::Public, PartitionSet::default()),
+        gossip: ([192, 0, 2, 1], 7071).into(),
+        revoked: None,
+        facts_digest: None,
+        has_lists: Some(false),
+    };
+    assert_eq!(state.to_keys().last(), Some(&("lists".to_owned(), "false".to_owned())));
 }
 
 /// Revocation lists travel in gossip.

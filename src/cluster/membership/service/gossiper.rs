@@ -1,7 +1,7 @@
 //! Adapter for chitchat: startup, publishing the local state and reading remote states. It remembers dead nodes for
 //! longer than chitchat does.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,8 @@ const DEAD_NODE_GRACE: Duration = Duration::from_secs(20);
 const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
 
 pub(super) const FACTS_DIGEST: &str = "facts";
+/// Whether the node has access lists, as `true` or `false`. Nodes before 0.5.0 neither publish nor read this key.
+pub(super) const HAS_LISTS: &str = "lists";
 
 /// Time for which a dead node is listed and contacted, at least.
 const RETENTION: Duration = Duration::from_mins(15);
@@ -97,6 +99,14 @@ pub(super) fn facts_digests(chitchat: &Chitchat) -> BTreeMap<NodeId, u64> {
     live.sort_by_key(|id| id.generation_id);
     let digest = |id| u64::from_str_radix(chitchat.node_state(id)?.get(FACTS_DIGEST)?, 16).ok();
     live.into_iter().filter_map(|id| Some((NodeId::from(&*id.node_id), digest(id)?))).collect()
+}
+
+/// Returns the nodes, dead or alive, whose latest generation says that it has no access lists.
+pub(super) fn without_lists(chitchat: &Chitchat) -> BTreeSet<NodeId> {
+    let mut states: Vec<_> = chitchat.node_states().iter().collect();
+    states.sort_by_key(|(id, _)| id.generation_id);
+    let latest: BTreeMap<_, _> = states.into_iter().map(|(id, state)| (&id.node_id, state.get(HAS_LISTS))).collect();
+    latest.into_iter().filter(|(_, has_lists)| *has_lists == Some("false")).map(|(id, _)| NodeId::from(&**id)).collect()
 }
 
 /// Returns all node states except the local node's current generation.

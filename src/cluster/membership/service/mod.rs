@@ -25,7 +25,7 @@ mod seeds;
 mod worker;
 
 pub use gossiper::PHI_THRESHOLD;
-pub use seeds::Seed;
+pub use seeds::{SEED_PATIENCE, Seed};
 use worker::Worker;
 
 /// Maximum wait for the worker to exit.
@@ -54,7 +54,8 @@ impl Membership {
         Box::pin(async move {
             let advertised = Advertised::new(config.me.clone());
             let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
-            let own = LocalState { advertised, gossip: config.advertise, revoked: None, facts_digest: None };
+            let own =
+                LocalState { advertised, gossip: config.advertise, revoked: None, facts_digest: None, has_lists: None };
             let conflict = watch::Sender::new(None);
             let stop = CancellationToken::new();
             let gossip = gossiper::start(&config, config.me.incarnation, &[], own.to_keys(), &*transport).await?;
@@ -65,6 +66,7 @@ impl Membership {
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
                 facts_digests: Mutex::default(),
+                without_lists: Mutex::default(),
                 status: Mutex::new(MembershipStatus { live: 1, ..Default::default() }),
             });
             let member_receiver = members.subscribe();
@@ -134,6 +136,16 @@ impl Membership {
         self.shared.facts_digests.lock().clone()
     }
 
+    /// Advertises whether this node has access lists, which a node without them then waits for.
+    pub fn set_has_lists(&self, has_lists: bool) {
+        self.advertise(|own| own.has_lists = Some(has_lists));
+    }
+
+    /// Whether `node` advertises that it has no access lists.
+    pub fn is_without_lists(&self, node: &NodeId) -> bool {
+        self.shared.without_lists.lock().contains(node)
+    }
+
     /// Updates the local state. The worker publishes it immediately, or once gossip has restarted.
     fn advertise(&self, change: impl FnOnce(&mut LocalState)) {
         change(&mut self.shared.own.lock());
@@ -159,6 +171,21 @@ impl Membership {
     pub fn is_seed_missing(&self) -> bool {
         let members = self.shared.member_addrs.lock();
         !self.shared.seeds.lock().iter().all(|seed| seed.is_among(&members))
+    }
+
+    /// Returns a seed that keeps this node from knowing whether it is alone, because its name has never been resolved or
+    /// its addresses have not had time to answer. Returns `None` for good once the node has found another.
+    pub fn awaited_seed(&self) -> Option<Seed> {
+        if self.status().has_found_others {
+            return None;
+        }
+        let seeds = self.shared.seeds.lock();
+        seeds.iter().filter(|seed| seed.is_awaited()).min_by_key(|seed| seed.is_resolved()).cloned()
+    }
+
+    /// Returns the gossip addresses of the other live members.
+    pub fn member_addrs(&self) -> Vec<SocketAddr> {
+        self.shared.member_addrs.lock().clone()
     }
 
     pub fn status(&self) -> MembershipStatus {
@@ -212,6 +239,8 @@ pub struct MembershipStatus {
     pub dead: usize,
     /// Generations of other nodes known to gossip, including non-members.
     pub observed: usize,
+    /// Whether there has ever been another member.
+    pub has_found_others: bool,
     /// Number of gossip restarts.
     pub gossip_restarts: u64,
     /// Number of local pauses longer than a second.
@@ -232,6 +261,8 @@ struct SharedMembership {
     /// Unverified CRLs advertised by other nodes.
     revoked: watch::Sender<BTreeSet<Vec<u8>>>,
     facts_digests: Mutex<BTreeMap<NodeId, u64>>,
+    /// Never behind the published member list.
+    without_lists: Mutex<BTreeSet<NodeId>>,
     status: Mutex<MembershipStatus>,
 }
 
@@ -243,13 +274,16 @@ struct LocalState {
     /// Encoded CRLs.
     revoked: Option<String>,
     facts_digest: Option<u64>,
+    /// `None` until the node has opened its tables.
+    has_lists: Option<bool>,
 }
 
 impl LocalState {
     fn to_keys(&self) -> Vec<(String, String)> {
         let revoked = self.revoked.iter().map(|lists| (revocations::KEY.to_owned(), lists.clone()));
         let digest = self.facts_digest.map(|digest| (gossiper::FACTS_DIGEST.to_owned(), format!("{digest:016x}")));
-        self.advertised.to_keys().into_iter().chain(revoked).chain(digest).collect()
+        let has_lists = self.has_lists.map(|has_lists| (gossiper::HAS_LISTS.to_owned(), has_lists.to_string()));
+        self.advertised.to_keys().into_iter().chain(revoked).chain(digest).chain(has_lists).collect()
     }
 }
 

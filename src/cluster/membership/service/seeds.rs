@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{MembershipConfig, SharedMembership};
 
@@ -18,6 +18,9 @@ use super::{MembershipConfig, SharedMembership};
 const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// In a cluster, the interval doubles up to this limit.
 const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Time for which the addresses of its seeds must be silent before a node believes that it is alone.
+pub const SEED_PATIENCE: Duration = Duration::from_secs(10);
 
 /// An entry of `cluster.seeds` and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct Seed {
     /// One of `addrs` for each host: those of this node's own family, if the name has any.
     hosts: Vec<SocketAddr>,
     error: Option<SeedError>,
+    /// When the name was first resolved.
+    resolved_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,8 +47,13 @@ enum SeedError {
 
 impl Seed {
     pub(super) fn new(name: &str, config: &MembershipConfig) -> Self {
-        let mut seed =
-            Self { name: name.into(), addrs: Vec::new(), hosts: Vec::new(), error: Some(SeedError::Pending) };
+        let mut seed = Self {
+            name: name.into(),
+            addrs: Vec::new(),
+            hosts: Vec::new(),
+            error: Some(SeedError::Pending),
+            resolved_at: None,
+        };
         if let Ok(addr) = name.parse() {
             seed.set_addrs(vec![addr], config);
         }
@@ -55,6 +65,16 @@ impl Seed {
         self.addrs.is_empty() && self.error.is_none()
     }
 
+    /// Whether a lookup of the name has ever succeeded. An address needs none.
+    pub fn is_resolved(&self) -> bool {
+        self.resolved_at.is_some()
+    }
+
+    /// Whether the seed may yet lead to other nodes, although none has answered.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.resolved_at.is_none_or(|at| at.elapsed() < SEED_PATIENCE)
+    }
+
     /// Whether the seed has been resolved, and all of its hosts are among `members`.
     pub(super) fn is_among(&self, members: &[SocketAddr]) -> bool {
         let is_resolved = !self.addrs.is_empty() || self.is_own();
@@ -63,6 +83,7 @@ impl Seed {
 
     fn set_addrs(&mut self, mut addrs: Vec<SocketAddr>, config: &MembershipConfig) {
         let MembershipConfig { listen, advertise, .. } = config;
+        self.resolved_at.get_or_insert_with(Instant::now);
         // A wildcard IPv6 socket also reaches IPv4.
         let dual_stack = listen.is_ipv6() && listen.ip().is_unspecified();
         addrs.retain(|addr| dual_stack || addr.is_ipv4() == listen.is_ipv4());

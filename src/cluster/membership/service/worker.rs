@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, observations, start};
+use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, observations, start, without_lists};
 use super::{MembershipConfig, MembershipError, Seed, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;
@@ -194,6 +194,7 @@ impl Worker {
                 return false;
             }
             *self.shared.facts_digests.lock() = facts_digests(&chitchat);
+            *self.shared.without_lists.lock() = without_lists(&chitchat);
             (observations(&chitchat), revocations::collect(&chitchat))
         };
         self.shared.revoked.send_if_modified(|before| {
@@ -217,6 +218,7 @@ impl Worker {
             status.live = live;
             status.observed = observed.len();
             status.dead = members.0.len() - live;
+            status.has_found_others |= members.0.len() > 1;
             status.pauses = self.guard.pauses();
             status.ignored = self.view.ignored();
         }

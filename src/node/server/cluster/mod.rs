@@ -7,6 +7,7 @@ mod identity;
 mod keys;
 mod membership;
 mod roster;
+pub(super) mod seeds;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub use error::ClusterError;
 pub use identity::{AdvertisedAddrs, Identity};
 pub(crate) use keys::Keys;
 pub use membership::MemberSource;
-use membership::MembershipHandle;
+use membership::{GossipDiscovery, MembershipHandle, advertise_lists};
 use ractor::ActorRef;
 use tidings_admin::{ClusterView, Connectivity};
 use tidings_api::{ManagerStatus, MemberState};
@@ -38,10 +39,10 @@ use tidings_tracker::partition::{
 use tidings_tracker::router;
 use tidings_tracker::router::SharedRoutes;
 use tidings_tracker::tables::Tables;
-use tidings_tracker::tables::lifecycle::{Origin, TableCopy};
+use tidings_tracker::tables::lifecycle::{Origin, PATIENCE, TableCopy};
 use tidings_tracker::workers::Workers;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -50,8 +51,6 @@ use crate::server::features::WebTorrentTracker;
 
 /// Maximum wait at startup for other members, and again for links to the holders of all partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum wait at startup for a link to any holder. Without one, clients would get empty swarms.
-const LINK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
 /// stop for a crash. No record depends on this delay.
@@ -137,6 +136,7 @@ pub struct Cluster {
     status: Arc<SharedStatus>,
     routes: SharedRoutes,
     leave_timeout: Duration,
+    started: Instant,
     clock: Arc<dyn Clock>,
 }
 
@@ -224,6 +224,7 @@ impl Cluster {
             status,
             routes,
             leave_timeout,
+            started: Instant::now(),
             clock,
         };
         let state = (identity.me, Arc::new(cluster.view()), cluster.manager.clone());
@@ -232,7 +233,8 @@ impl Cluster {
     }
 
     /// Waits until another member is discovered and every partition has a reachable holder, so that clients do not get
-    /// empty swarms. Each step times out within three seconds, or later if holders exist but none is reachable.
+    /// empty swarms. Each step times out within three seconds. If holders exist but none is reachable, the wait lasts
+    /// until 15 s after the start.
     ///
     /// # Errors
     /// If this node conflicts with the cluster and must not serve.
@@ -253,7 +255,7 @@ impl Cluster {
             async || timeout(JOIN_TIMEOUT, poll_until(|| self.routes.load().all_partitions_reachable())).await.is_ok();
         let reached = members() > 1 && reach_all().await;
         if !reached {
-            let _ = timeout(LINK_TIMEOUT, poll_until(|| !is_isolated(&self.status.now.load()))).await;
+            let _ = timeout_at(self.started + PATIENCE, poll_until(|| !is_isolated(&self.status.now.load()))).await;
         }
         tracing::debug!(event = "join_waited", members = members(), reached, "waited to join the cluster");
         match self.blocking_conflict() {
@@ -291,19 +293,32 @@ impl Cluster {
         };
         let service = MetadataService::start(tables.metadata.clone(), &self.links, &self.workers);
         let me = settings.node.id.as_str().into();
-        let copy = TableCopy { me, origin, tables: tables.clone(), access, service, links: self.links.clone() };
+        let copy = TableCopy {
+            me,
+            origin,
+            tables: tables.clone(),
+            access,
+            service,
+            links: self.links.clone(),
+            discovery: Arc::new(GossipDiscovery {
+                membership: self.view().membership,
+                contacted_by: self.started + JOIN_TIMEOUT,
+            }),
+            started: self.started,
+        };
         copy.open();
         self.services.register(copy.service.clone());
+        self.workers.spawn("table-loading", copy.clone(), TableCopy::run);
+        if let Some(membership) = &self.membership {
+            let state = (copy.clone(), membership.clone());
+            self.workers.spawn("list-advertising", state, |(copy, membership)| advertise_lists(copy, membership));
+        }
         copy
     }
 
-    /// Waits up to three seconds for tables that the node lacks, which spares its first clients a retry, and then keeps
-    /// following them.
-    pub(crate) async fn load_tables(&self, copy: &TableCopy) {
-        if copy.origin != Origin::Private {
-            let _ = timeout(JOIN_TIMEOUT, poll_until(|| !copy.update())).await;
-        }
-        self.workers.spawn("table-loading", copy.clone(), TableCopy::run);
+    /// Waits up to three seconds for lists that the node expects, which spares its first clients a retry.
+    pub(crate) async fn wait_for_lists(copy: &TableCopy) {
+        let _ = timeout(JOIN_TIMEOUT, poll_until(|| !copy.expects_lists())).await;
     }
 
     /// Waits until a node that stays has the tables, or until `cluster.leave_timeout` has passed since `began`.
@@ -312,13 +327,21 @@ impl Cluster {
         copy.hand_over(is_staying, began + self.leave_timeout).await
     }
 
-    /// Starts keeping the roster current, which writes to the tables.
-    pub(crate) fn attach_roster(&self, tables: &Arc<Tables>, settings: &Settings) {
+    /// Starts keeping track of the members, in the roster and in the data directory.
+    pub(crate) fn record_members(&self, tables: &Arc<Tables>, settings: &Settings) {
         let role = roster::Role {
             me: settings.node.id.clone(),
             is_gateway: settings.cluster.weight == 0,
             is_private: settings.private.enabled,
         };
+        if let Some((file, membership)) = seeds::file(settings).zip(self.membership.clone()) {
+            let state = (file, Arc::new(settings.clone()), membership);
+            self.workers
+                .spawn("seeds", state, |(file, settings, membership)| seeds::remember(file, settings, membership));
+        }
+        let state = (tables.roster.clone(), self.manager.clone(), self.clock.clone());
+        self.workers
+            .spawn("removals", state, |(roster, manager, clock)| roster::forward_removals(roster, manager, clock));
         let state = (self.status.clone(), role, tables.clone(), self.clock.clone());
         self.workers
             .spawn("roster", state, |(status, role, tables, clock)| roster::maintain(status, role, tables, clock));

@@ -1,14 +1,15 @@
 //! Keeps the roster current: a node adds itself, and is struck off once it has left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ractor::ActorRef;
 use tidings_api::{MemberState, MemberStatus};
 use tidings_common::clock::Clock;
-use tidings_tracker::partition::SharedStatus;
+use tidings_tracker::partition::{ManagerMessage, SharedStatus};
 use tidings_tracker::tables::Tables;
-use tidings_tracker::tables::roster::Expectation;
+use tidings_tracker::tables::roster::{Expectation, Roster};
 use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
 
@@ -55,6 +56,21 @@ pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, tables: Arc<
                 tracing::debug!(worker = "roster", %error, "cannot update the roster");
                 sleep(RETRY_DELAY).await;
             }
+        }
+        sleep(clock.until_tick(CHECK_INTERVAL)).await;
+    }
+}
+
+/// Tells the partition manager which nodes an operator has removed. Never returns.
+pub(super) async fn forward_removals(roster: Roster, manager: ActorRef<ManagerMessage>, clock: Arc<dyn Clock>) {
+    let mut forwarded = BTreeSet::new();
+    loop {
+        let rows = roster.list().into_iter().filter(|(_, expectation)| *expectation == Expectation::Removed);
+        let removed: BTreeSet<_> = rows.map(|(node, _)| node.as_str().into()).collect();
+        if removed != forwarded {
+            // The manager stops only at node shutdown.
+            let _ = manager.cast(ManagerMessage::Removed(removed.clone()));
+            forwarded = removed;
         }
         sleep(clock.until_tick(CHECK_INTERVAL)).await;
     }

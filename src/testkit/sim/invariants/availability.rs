@@ -3,6 +3,10 @@
 //!
 //! Only while the node forwards to another region, or over slowed links, may each of its two attempts take longer, by
 //! the allowance of the link. It may reject the requests that meet the restart of one of its own owner actors.
+//!
+//! A node of an open tracker is running in this sense from 20 s after its start, whatever its history. Only a first
+//! transfer of lists that still makes progress extends that time. The [lifecycle](crate::sim::lifecycle::public)
+//! simulation, which has the lists, checks that part.
 
 use std::time::Duration;
 
@@ -13,6 +17,8 @@ use crate::sim::clients::CLIENT_TIMEOUT;
 use crate::sim::plan::{Profile, name};
 
 pub const NAME: &str = "availability";
+/// The longest time from the start of a node to its first answer.
+pub const MAX_STARTUP: Duration = Duration::from_secs(20);
 /// Twice `cluster.request_timeout`, plus local processing and two simulation steps.
 const MAX_LATENCY: Duration = Duration::from_millis(600 + 40);
 /// Time for an owner actor to restart, plus rounding to simulation steps.
@@ -83,6 +89,14 @@ pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Uptime)]
         if serving && !stalled && max_latency(world, node, sent, sent + CLIENT_TIMEOUT) < CLIENT_TIMEOUT {
             world.violated(NAME, format!("no node of region {region} responded, although {} is up", name(node)));
         }
+    }
+}
+
+/// Checks a node that begins to serve now, after a start at `started`.
+pub fn check_startup(world: &World, node: usize, started: Uptime) {
+    let took = world.now().duration_since(started);
+    if took > MAX_STARTUP && !world.faults.lock().stalled(node, started, world.now()) {
+        world.violated(NAME, format!("{} took {took:?} to start", name(node)));
     }
 }
 

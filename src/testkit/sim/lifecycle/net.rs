@@ -26,7 +26,7 @@ pub(super) struct Network(Arc<Mutex<State>>);
 struct State {
     buffer_bytes: usize,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Accepted>>,
-    /// Pairs of nodes, in both orders.
+    /// The pairs of nodes of which the first can connect to the second.
     connected: BTreeSet<(usize, usize)>,
 }
 

@@ -21,7 +21,7 @@ mod status;
 mod testing;
 mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -31,7 +31,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
-use tidings_cluster::membership::events;
+use tidings_cluster::membership::{SEED_PATIENCE, events};
 use tidings_cluster::{Members, NodeId, PartitionSet};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
@@ -101,8 +101,6 @@ pub struct ManagerArguments {
 pub const MANAGER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time the membership must be stable before a partition without a holder counts as new.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
-/// Settle delay for a node that has seeds but has found no other member, and so may be partitioned.
-const ISOLATED_SETTLE_DELAY: Duration = Duration::from_secs(10);
 /// Settle delay for a node without seeds that no other has contacted. After a restart, those that know it soon do.
 const FIRST_NODE_SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// Time without work after which the manager is steady.
@@ -113,6 +111,8 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum ManagerMessage {
     /// The membership has changed.
     Members(Arc<Members>),
+    /// These are now the nodes that an operator has removed from the cluster.
+    Removed(BTreeSet<NodeId>),
     /// It is time for the periodic work.
     Tick,
     /// A pull or a comparison has ended.
@@ -219,6 +219,7 @@ impl Actor for PartitionManager {
                 state.members = members;
                 state.refresh_routes();
             }
+            ManagerMessage::Removed(nodes) => state.topology.set_removed(nodes),
             ManagerMessage::Tick => state.tick(&myself).await,
             ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
             ManagerMessage::HandoverFinished(partition) => state.inventory.handover_ended(partition, state.now()),
@@ -405,7 +406,7 @@ impl ManagerState {
     fn is_settled(&self, now: Uptime) -> bool {
         let settle = match self.members.0.len() {
             2.. => SETTLE_DELAY,
-            _ if self.arguments.has_seeds => ISOLATED_SETTLE_DELAY,
+            _ if self.arguments.has_seeds => SEED_PATIENCE,
             _ => FIRST_NODE_SETTLE_DELAY,
         };
         now.duration_since(self.members_changed.max(self.started)) >= settle

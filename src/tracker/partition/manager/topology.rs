@@ -10,7 +10,7 @@
 //!   failure alone must not stop announces. Placement includes a node only after it has authenticated over its link.
 //! * Routes are replaced only when members, placement or links change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -43,6 +43,8 @@ pub(crate) struct Topology {
     proven: BTreeMap<NodeId, Member>,
     /// Uptime at which each unreachable node was lost; zero if it was never reachable.
     unreachable_since: BTreeMap<NodeId, Uptime>,
+    /// The nodes that an operator has removed. They count as having left, unless they are running.
+    removed: BTreeSet<NodeId>,
     summary: PartitionSummary,
 }
 
@@ -108,9 +110,15 @@ impl Topology {
             remotes: BTreeMap::new(),
             proven: BTreeMap::new(),
             unreachable_since: BTreeMap::new(),
+            removed: BTreeSet::new(),
             summary: PartitionSummary::default(),
             arguments,
         }
+    }
+
+    /// Replaces the removed nodes, which takes effect at the next refresh.
+    pub(crate) fn set_removed(&mut self, nodes: BTreeSet<NodeId>) {
+        self.removed = nodes;
     }
 
     pub(crate) fn remotes(&self) -> impl Iterator<Item = &RemoteHandle> {
@@ -264,9 +272,11 @@ impl Topology {
                 let link = self.remotes.get(&member.id).map(|remote| &remote.link);
                 // Gossip takes seconds to notice that a stopping node has exited.
                 member.alive = member.alive && !member.stopping || link.is_some_and(|link| link.is_routable());
-                if link.is_some_and(|link| link.is_revoked()) {
+                let is_removed = !member.alive && self.removed.contains(&member.id);
+                if is_removed || link.is_some_and(|link| link.is_revoked()) {
                     member.alive = false;
                     member.leaving = true;
+                    member.stopping = true;
                 }
             }
         }

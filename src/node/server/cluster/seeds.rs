@@ -1,7 +1,7 @@
 //! Members that a node remembers as additional seeds.
 //!
-//! `cluster.seeds` lists only the nodes that were up when this one joined, and is empty on the first node. Without
-//! these, a restart could depend on the issuer.
+//! `cluster.seeds` may be empty, list only nodes that are gone, or have names that cannot be resolved. A node that
+//! restarts with its disk finds its cluster regardless.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,20 +9,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_api::MemberState;
+use tidings_cluster::Membership;
 use tidings_common::files;
 use tidings_config::Settings;
-use tidings_tracker::partition::SharedStatus;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 const MAX_SEEDS: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the file with one address per line, or `None` unless the node's cluster uses join tokens.
+/// Returns the file with one address per line, or `None` without a data directory.
 pub(super) fn file(settings: &Settings) -> Option<PathBuf> {
-    let uses_tokens = settings.cluster.issuer.is_some() || settings.cluster.join_listen.is_some();
-    Some(settings.node.data_dir.as_ref().filter(|_| uses_tokens)?.join("seeds"))
+    Some(settings.node.data_dir.as_ref()?.join("seeds"))
 }
 
 /// The file is only a hint, so a missing or damaged one counts as empty.
@@ -32,7 +30,7 @@ fn read(settings: &Settings) -> Vec<SocketAddr> {
 }
 
 /// Adds the remembered members to `cluster.seeds`.
-pub(crate) fn add_remembered_seeds(settings: &mut Settings) {
+pub(crate) fn add_remembered(settings: &mut Settings) {
     for seed in read(settings).iter().map(SocketAddr::to_string) {
         if !settings.cluster.seeds.contains(&seed) {
             settings.cluster.seeds.push(seed);
@@ -40,23 +38,12 @@ pub(crate) fn add_remembered_seeds(settings: &mut Settings) {
     }
 }
 
-/// Returns the gossip addresses of live members, starting with this node. All are assumed to use its port.
-pub(super) fn live_members(settings: &Settings, status: &SharedStatus) -> Vec<SocketAddr> {
-    let cluster = &settings.cluster;
-    let listen_port = cluster.gossip_listen.map_or(0, |addr| addr.port());
-    let port = if cluster.advertise_gossip_port == 0 { listen_port } else { cluster.advertise_gossip_port };
-    let status = status.now.load();
-    let (own, mut others): (Vec<_>, Vec<_>) = status.members.iter().partition(|member| member.id == settings.node.id);
-    others.retain(|member| member.state == MemberState::Up);
-    let addrs = own.into_iter().chain(others).filter_map(|member| member.address.parse::<SocketAddr>().ok());
-    addrs.map(|addr| SocketAddr::new(addr.ip(), port)).take(MAX_SEEDS).collect()
-}
-
 /// Rewrites `file` whenever a new member appears. Members that are down stay until new ones displace them.
-pub(super) async fn remember(file: PathBuf, settings: Arc<Settings>, status: Arc<SharedStatus>) {
+pub(super) async fn remember(file: PathBuf, settings: Arc<Settings>, membership: Arc<Membership>) {
     let mut known = read(&settings);
     loop {
-        let live: Vec<_> = live_members(&settings, &status).into_iter().skip(1).collect();
+        let mut live = membership.member_addrs();
+        live.truncate(MAX_SEEDS);
         if live.iter().any(|addr| !known.contains(addr)) {
             known.retain(|addr| !live.contains(addr));
             known = live.into_iter().chain(known).take(MAX_SEEDS).collect();

@@ -1,0 +1,113 @@
+//! A download counts once, and a client that arrives as a seeder adds none.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use tidings_testkit::cluster::Cluster;
+use tidings_testkit::figures::choose;
+use tidings_testkit::http;
+use tidings_testkit::network::{Namespaces, Network, REGIONS};
+use tidings_testkit::udp_client::{Announce, COMPLETED, STARTED, leecher};
+use tidings_testkit::wait::{assert_converges, wait_until};
+
+use super::acl::run_acl;
+
+const SETTINGS: [&str; 2] = ["acl.mode=allow", "announce.trusted_proxies=[\"10.77.0.0/16\"]"];
+const TORRENTS: u8 = 6;
+
+pub(super) fn download(info_hash: [u8; 20], port: u16) -> [Announce; 2] {
+    let start = Announce { info_hash, ..leecher(port) };
+    [start, Announce { left: 0, event: COMPLETED, ..start }]
+}
+
+pub(super) fn downloads(cluster: &Cluster, node: &str) -> f64 {
+    cluster.metric(node, "tidings_downloads", &[])
+}
+
+fn start(nodes: &[&str], settings: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&REGIONS)), &[&SETTINGS, settings].concat());
+    cluster.launch_nodes(nodes);
+    for number in 0..TORRENTS {
+        run_acl(&cluster, "eu-1", &["add", "allowed-torrents", &hex::encode([number; 20])]);
+    }
+    for node in nodes {
+        wait_until("it has the list", || cluster.json(node, "acl show")["lists"][1]["entries"] == TORRENTS);
+    }
+    cluster
+}
+
+fn announce(cluster: &Cluster, node: &str, announce: &Announce) {
+    assert!(cluster.at(node, |addr| http::announce_for("198.51.100.1", addr, announce)).is_served());
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn seeder_that_says_completed_adds_no_download() {
+    let nodes = ["eu-1", "us-1"];
+    let cluster = start(&nodes, &[]);
+    for number in 0..TORRENTS {
+        let seeder = Announce { info_hash: [number; 20], downloaded: 1000, left: 0, event: COMPLETED, ..leecher(7000) };
+        // rqbit 9.1.0 says so with every UDP announce.
+        announce(&cluster, "eu-1", &seeder);
+        announce(&cluster, "eu-1", &seeder);
+        // The `completed` of WebTorrent can overtake its `started`.
+        announce(&cluster, "us-1", &Announce { port: 7001, ..seeder });
+        announce(&cluster, "us-1", &Announce { port: 7001, event: STARTED, ..seeder });
+        // This download ends before its start has reached the other region.
+        for (node, step) in nodes.into_iter().zip(download([number; 20], 7002)) {
+            announce(&cluster, node, &step);
+        }
+    }
+    let expected = [f64::from(TORRENTS); 2];
+    assert_converges("downloads", expected, || nodes.map(|node| downloads(&cluster, node)));
+    sleep(Duration::from_secs(3));
+    assert_eq!(nodes.map(|node| downloads(&cluster, node)), expected);
+}
+
+/// Starts each download on one side of a cut, and completes it on either side.
+fn announce_through_a_cut(cluster: &Cluster, sides: [&str; 2], duration: Duration) {
+    for number in 0..60 {
+        let steps = download([(number / 10) as u8; 20], 7000 + number as u16);
+        for (node, step) in [sides[number % 2], sides[number / 2 % 2]].into_iter().zip(steps) {
+            announce(cluster, node, &step);
+        }
+        sleep(duration / 60);
+    }
+}
+
+fn check_cut_between_regions(duration: Duration) {
+    let nodes = ["eu-1", "us-1"];
+    let cluster = start(&nodes, &[]);
+    cluster.network.namespaces().isolate("us");
+    announce_through_a_cut(&cluster, nodes, duration);
+    cluster.network.namespaces().heal();
+    assert_converges("downloads", [60.0; 2], || nodes.map(|node| downloads(&cluster, node)));
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn downloads_count_through_a_short_cut() {
+    check_cut_between_regions(Duration::from_secs(choose(6, 30)));
+}
+
+#[test]
+#[ignore = "acceptance"]
+fn downloads_count_through_a_cut_of_17_minutes() {
+    check_cut_between_regions(Duration::from_mins(17));
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
+fn downloads_count_through_a_split_of_a_region() {
+    let nodes = ["eu-1", "us-1", "ap-1"];
+    let cluster = start(&nodes, &["node.region=eu"]);
+    let namespaces = cluster.network.namespaces();
+    namespaces.isolate("ap");
+    announce_through_a_cut(&cluster, ["eu-1", "ap-1"], Duration::from_secs(choose(12, 30)));
+    // The connections of a link return in any order. A third of the attempts of ap-1 fail, which spreads them out.
+    let rule = "-A OUTPUT -p tcp --syn --dport 7072 -m statistic --mode nth --every 3 --packet 0 -j DROP";
+    namespaces.iptables("ap", &rule.split(' ').collect::<Vec<_>>());
+    namespaces.heal();
+    cluster.wait_ready();
+    assert_converges("downloads", 60.0, || nodes.iter().map(|node| downloads(&cluster, node)).sum::<f64>());
+}
