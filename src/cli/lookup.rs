@@ -81,7 +81,7 @@ impl Args {
         self.check_loaded()
     }
 
-    /// Fails with exit code 3 if the node that has answered still lacks its lists or its peers.
+    /// Fails with exit code 3 if the node that has answered has yet to get its lists or its peers from the others.
     fn check_loaded(&self) -> Result<(), Failure> {
         let status = self.node.call(async |client| client.get::<ClusterStatus>("/api/v1/cluster").await)?;
         match status.conditions.iter().find(|condition| condition.name == "loading" && condition.unready) {
@@ -122,8 +122,8 @@ impl Args {
         } else {
             print(&aligned_columns(&["NAME", "INFO HASH", "SEEDERS", "LEECHERS", "DOWNLOADS"], &rows, &[2, 3, 4]))?;
         }
-        self.check_loaded()?;
-        check_readable(&unreadable, "the list is incomplete")
+        check_readable(&unreadable, "the list is incomplete")?;
+        self.check_loaded()
     }
 
     async fn show(&self, node: &AdminTarget) -> Result<(), Failure> {

@@ -71,6 +71,9 @@ fn operations_seed_sweep() {
 #[test]
 #[ignore = "slow"]
 fn operations_in_public_mode_lose_no_list_entry_and_no_client() {
+    if let Ok(seed) = std::env::var("SIM_SEED") {
+        return assert_eq!(public::run(seed.parse().unwrap()), Ok(()));
+    }
     let mut results = sweep(env_number("SIM_SEEDS", choose(20, 1000)), public::run);
     results.retain(|(_, result)| result.is_err());
     assert_eq!(results, []);

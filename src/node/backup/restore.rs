@@ -153,7 +153,7 @@ impl Backup {
 
 impl Restore<'_> {
     /// Merges the tables and accounts into the data directory. If the backup is of the same node, also restores its
-    /// missing keys.
+    /// missing keys. The node then counts as having the tables, so that it waits for no node that is gone.
     ///
     /// # Errors
     /// If a file cannot be written. The restore must then be repeated.

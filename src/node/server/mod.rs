@@ -138,7 +138,6 @@ impl Node {
         let features = features.select(&settings)?;
         let configured = settings.clone();
         settings.limits.fit_into(limits::available_memory());
-        cluster::seeds::add_remembered(&mut settings);
         // Files and sockets come first, so that configuration errors surface before anything runs.
         let retry = StartupRetry::new(settings.node.startup_timeout);
         let files = retry.attempt(async || Files::load(&settings, &*clock, adopted)).await?;

@@ -12,7 +12,7 @@ use tidings_protocol::InfoHash;
 
 use super::{AppliedAnnounce, Store};
 use crate::record::{AddressFamily, Record, Second};
-use crate::stamp::Role;
+use crate::stamp::{HlcTime, Role};
 
 /// Seconds for which a claim waits. A node notices well within that time that another has become unreachable.
 const LIFETIME: u16 = 15;
@@ -22,20 +22,27 @@ const MAX_CLAIMS: usize = 16_384;
 /// The waiting claims of a store.
 #[derive(Debug, Default)]
 pub(super) struct Claims<F: AddressFamily> {
-    /// When each claim was made.
-    waiting: HashMap<(InfoHash, F::Key), Second>,
+    waiting: HashMap<(InfoHash, F::Key), Claim>,
     /// The claims whose peers have been seen downloading since.
     confirmed: Vec<(InfoHash, F::Key)>,
     /// When claims were last checked for their age.
     expired_at: Second,
 }
 
+#[derive(Debug)]
+struct Claim {
+    made: Second,
+    /// The time of its announce.
+    time: HlcTime,
+}
+
 impl<F: AddressFamily> Claims<F> {
-    /// Confirms the claim of a peer, if it has one and `record` shows it downloading.
+    /// Confirms the claim of a peer, if it has one and `record` shows it downloading before.
     #[inline]
     pub(super) fn confirm(&mut self, info_hash: InfoHash, record: &Record<F>) {
         let peer = (info_hash, record.key);
-        if !self.waiting.is_empty() && record.stamp.is_downloading() && self.waiting.remove(&peer).is_some() {
+        if record.stamp.is_downloading() && self.waiting.get(&peer).is_some_and(|it| record.stamp.time() < it.time) {
+            self.waiting.remove(&peer);
             self.confirmed.push(peer);
         }
     }
@@ -45,9 +52,9 @@ impl<F: AddressFamily> Store<F> {
     /// Notes that an announce with the event `completed` had this `outcome`. If its peer was unknown, the download may
     /// count at a later call of [`Store::settle_claims`].
     pub fn claim_completion(&mut self, info_hash: InfoHash, outcome: &AppliedAnnounce<F>, now: Second) {
-        let is_new_seeder = outcome.change.is_some() && !outcome.was_known && outcome.role == Role::Seeder;
-        if is_new_seeder && self.claims.waiting.len() < MAX_CLAIMS {
-            self.claims.waiting.insert((info_hash, outcome.key), now);
+        let Some(record) = outcome.change else { return };
+        if !outcome.was_known && outcome.role == Role::Seeder && self.claims.waiting.len() < MAX_CLAIMS {
+            self.claims.waiting.insert((info_hash, record.key), Claim { made: now, time: record.stamp.time() });
         }
     }
 
@@ -62,7 +69,7 @@ impl<F: AddressFamily> Store<F> {
     pub fn settle_claims(&mut self, may_lack_starts: bool, now: Second) -> Vec<(InfoHash, Record<F>)> {
         let Claims { waiting, confirmed, expired_at } = &mut self.claims;
         if std::mem::replace(expired_at, now) != now {
-            waiting.retain(|_, made| made.age(now) <= LIFETIME);
+            waiting.retain(|_, claim| claim.made.age(now) <= LIFETIME);
         }
         let mut believed = std::mem::take(confirmed);
         if may_lack_starts {

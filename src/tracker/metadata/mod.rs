@@ -62,6 +62,8 @@ pub use self::table::{Mutation, Table, TableSnapshot};
 
 /// Name of the directory with all tables.
 pub const TABLES_DIR: &str = "tables";
+/// An empty file among the tables of a public node that has yet to copy those of its cluster.
+const INCOMPLETE_FILE: &str = "incomplete";
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const SCRUB_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -170,39 +172,45 @@ impl Metadata {
         self.shared.store.damage_count()
     }
 
-    /// Ends any [damage](Self::is_damaged), and goes on with the rows that are left. Blocks on disk I/O.
-    ///
-    /// # Errors
-    /// If that cannot be stored.
-    pub fn accept_loss(&self) -> Result<(), MetadataError> {
-        for table in self.tables.values() {
-            table.accept_loss()?;
-        }
-        Ok(())
-    }
-
-    /// Declares the tables complete as they are, which [accepts any loss](Self::accept_loss). Blocks on disk I/O.
+    /// Declares the tables complete as they are, which also ends any [damage](Self::is_damaged). Blocks on disk I/O.
     ///
     /// # Errors
     /// If that cannot be stored.
     pub fn mark_complete(&self) -> Result<(), MetadataError> {
-        self.accept_loss()?;
+        for table in self.tables.values() {
+            table.accept_loss()?;
+        }
         self.shared.store.lock()?.mark_complete()?;
         self.assume_complete();
         Ok(())
     }
 
-    /// Declares the tables complete until the node stops.
-    pub(crate) fn assume_complete(&self) {
-        if !self.is_complete.swap(true, Relaxed) {
-            self.shared.changed.notify_one();
+    /// Declares the tables complete if they were so when the node last ran, and otherwise notes on disk that they are not.
+    /// Blocks on disk I/O.
+    pub(crate) fn resume(&self) {
+        let volume = &self.shared.volume;
+        let was_incomplete =
+            volume.list(TABLES_DIR).is_ok_and(|files| files.iter().any(|file| file == INCOMPLETE_FILE));
+        if self.is_complete.load(Relaxed) || (self.written_tables().next().is_some() && !was_incomplete) {
+            self.assume_complete();
+        } else {
+            self.note_incomplete();
         }
     }
 
-    /// Whether any table has been written, and none is in the middle of its first pull.
-    pub(crate) fn has_history(&self) -> bool {
-        let is_unfinished = |table: &Arc<dyn Replica>| table.is_partial() && table.state().0.max_stamp() == 0;
-        self.written_tables().next().is_some() && !self.tables.values().any(is_unfinished)
+    /// Notes on disk that the tables lack rows, so that a restart does not take them for complete. Blocks on disk I/O.
+    pub(crate) fn note_incomplete(&self) {
+        // A disk on which this fails takes no rows either.
+        let _ = self.shared.volume.file(&format!("{TABLES_DIR}/{INCOMPLETE_FILE}"));
+    }
+
+    /// Declares the tables complete, for as long as they stay on disk. Blocks on disk I/O.
+    pub(crate) fn assume_complete(&self) {
+        // If the note stays, the next start only has to copy the tables again.
+        let _ = self.shared.volume.remove(&format!("{TABLES_DIR}/{INCOMPLETE_FILE}"));
+        if !self.is_complete.swap(true, Relaxed) {
+            self.shared.changed.notify_one();
+        }
     }
 
     /// Makes all later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.

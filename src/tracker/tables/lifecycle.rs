@@ -86,37 +86,36 @@ impl Patience {
 }
 
 impl TableCopy {
-    /// Trusts the tables if they come from the node's disk. Call it before the node has met any other.
+    /// Trusts the tables if they come from the node's disk. Call it before the node has met any other. Blocks on disk I/O.
     pub fn open(&self) {
         let metadata = &self.tables.metadata;
-        // A node that was stopped while it joined may have copied the roster, but has not added itself.
-        let roster = self.tables.roster.list();
-        // A standalone node has no roster. Its tables are all that there are, unless it has joined a cluster since.
-        let was_alone = roster.is_empty() && self.origin == Origin::MayBeFirst;
-        let was_member = was_alone || roster.iter().any(|(id, _)| NodeId::from(id.as_str()) == self.me);
-        if self.origin != Origin::Private && was_member && metadata.has_history() {
-            metadata.assume_complete();
+        match self.origin {
+            Origin::Private => {}
+            // A standalone node has no roster. Its tables were all that there are, but it has joined a cluster since.
+            Origin::Joined if self.tables.roster.list().is_empty() => metadata.note_incomplete(),
+            Origin::Joined | Origin::MayBeFirst => metadata.resume(),
         }
         self.access.set_missing(self.missing(true).as_ref());
     }
 
     /// Notes whether the tables have arrived. `is_patient` tells whether an open tracker may still refuse its clients.
-    fn update(&self, is_patient: bool) {
+    async fn update(&self, is_patient: bool) {
         if self.origin != Origin::Private && !self.tables.metadata.is_complete() {
             self.service.pull_from_silent_nodes(&self.links);
             if self.has_all() {
-                self.tables.metadata.assume_complete();
+                let metadata = self.tables.metadata.clone();
+                self.tables.metadata.volume().run(move || metadata.assume_complete()).await;
             }
         }
         self.access.set_missing(self.missing(is_patient).as_ref());
     }
 
-    /// Repeats [`Self::update`] for as long as it can change anything. Never returns.
+    /// Follows the arrival of the tables until they are complete and in sync. Never returns.
     pub async fn run(self) {
         let mut patience = Patience { ends: self.started + PATIENCE, received: 0 };
         loop {
             let is_settled = self.tables.metadata.is_complete() && self.service.has_synced();
-            self.update(patience.update(self.service.received_bytes(), Instant::now()));
+            self.update(patience.update(self.service.received_bytes(), Instant::now())).await;
             if is_settled {
                 return std::future::pending().await;
             }
@@ -138,8 +137,8 @@ impl TableCopy {
     fn missing(&self, is_patient: bool) -> Option<MissingLists> {
         let metadata = &self.tables.metadata;
         // Damage is a condition of its own, and the rest of a damaged list is better than no service.
-        let has_lists = (metadata.is_complete() || metadata.is_damaged()) && !self.service.is_catching_up();
-        if has_lists || faults::TRUST_EMPTY_DISK.is_on() {
+        let is_usable = (metadata.is_complete() || metadata.is_damaged()) && !self.service.is_catching_up();
+        if is_usable || faults::TRUST_EMPTY_DISK.is_on() {
             return None;
         }
         if self.origin == Origin::Private {

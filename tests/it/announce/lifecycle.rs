@@ -67,7 +67,9 @@ fn sighup_reloads_acl_without_dropping_requests() {
             let reject = round % 2 == 0;
             deny(&list, if reject { &[HASH] } else { &[] });
             tracker.signal(Signal::HUP);
-            wait_until("the list is reloaded", || client.is_served(&denied) != reject);
+            // A copy of a refused request would get no error.
+            let next = || Announce { peer_id: rand::random(), ..denied };
+            wait_until("the list is reloaded", || client.is_served(&next()) != reject);
             let reply = http::announce(tracker.http[0], &HASH, 1001, "");
             assert_eq!(reply.contains(b"failure reason"), reject, "over HTTP");
         }

@@ -214,6 +214,10 @@ fn node_whose_seed_lookup_fails_is_ready_only_once_it_has_found_its_cluster() {
     assert!(announce(&cluster, "us-1", &leecher(6881)).is_served());
     assert!(!is_ready(&cluster, "us-1"));
     assert!(cluster.get("us-1", "/readyz").unwrap().contains("seeds.example.org"));
+    // An entry of its own does not make its lists complete.
+    run_acl(&cluster, "us-1", &["add", "blocked-networks", "203.0.113.0/24"]);
+    cluster.relaunch("us-1", &seeds);
+    wait_for_loading(&cluster, "us-1", "lacks the access lists");
     cluster.network.namespaces().set_hosts(&records);
     cluster.wait_for_readyz("us-1");
     assert_eq!(cluster.json("us-1", "acl show")["lists"][0]["entries"], 1);

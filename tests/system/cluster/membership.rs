@@ -250,7 +250,8 @@ fn node_without_working_seed_serves_and_names_each_cause() {
     {
         assert_diagnosed(&cluster, "us-1", cause);
     }
-    wait_for_readiness(&cluster, "us-1", true);
+    // The name might lead to a cluster.
+    wait_for_readiness(&cluster, "us-1", false);
     assert_eq!([1001, 1002].map(|port| announce(&cluster, "us-1", port)), [0, 20]);
     wait_until("eu-1 names the cause", || cluster.log("eu-1").contains("it probably receives no gossip"));
     assert_eq!(cluster.count_log_lines("eu-1", "found no other node"), 0, "eu-1 is its only seed");

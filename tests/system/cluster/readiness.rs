@@ -131,6 +131,7 @@ fn gossip_without_rpc_fails_readiness() {
     let transport = SealedTransport::new(&config.cluster, "b".into(), None, clock.clone());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let other = runtime.block_on(Membership::start(config, Arc::new(transport), clock.clone())).unwrap();
+    other.set_has_lists(false);
     let node = Node::with_clock(settings, clock);
     other.set_held(PartitionSet::all(PartitionCount::new(8)));
     wait_until("a is not ready", || {

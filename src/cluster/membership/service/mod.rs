@@ -63,6 +63,7 @@ impl Membership {
                 own: Mutex::new(own),
                 changed: Notify::new(),
                 seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
+                remembered: Mutex::default(),
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
                 facts_digests: Mutex::default(),
@@ -162,6 +163,11 @@ impl Membership {
         &self.clocks
     }
 
+    /// Also contacts these gossip addresses, at which there have been members. Unlike a seed, none is missed if it is silent.
+    pub fn set_remembered(&self, addrs: Vec<SocketAddr>) {
+        *self.shared.remembered.lock() = addrs;
+    }
+
     /// Returns the seeds that may refer to other nodes.
     pub fn seeds(&self) -> Vec<Seed> {
         self.shared.seeds.lock().iter().filter(|seed| !seed.is_own()).cloned().collect()
@@ -256,6 +262,7 @@ struct SharedMembership {
     changed: Notify,
     /// In the order of [`MembershipConfig::seeds`].
     seeds: Mutex<Vec<Seed>>,
+    remembered: Mutex<Vec<SocketAddr>>,
     /// The gossip addresses of the other live members. Never ahead of the published member list.
     member_addrs: Mutex<Vec<SocketAddr>>,
     /// Unverified CRLs advertised by other nodes.

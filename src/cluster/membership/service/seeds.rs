@@ -77,8 +77,7 @@ impl Seed {
 
     /// Whether the seed has been resolved, and all of its hosts are among `members`.
     pub(super) fn is_among(&self, members: &[SocketAddr]) -> bool {
-        let is_resolved = !self.addrs.is_empty() || self.is_own();
-        is_resolved && self.hosts.iter().all(|host| members.contains(host))
+        (!self.addrs.is_empty() || self.is_own()) && self.hosts.iter().all(|host| members.contains(host))
     }
 
     fn set_addrs(&mut self, mut addrs: Vec<SocketAddr>, config: &MembershipConfig) {

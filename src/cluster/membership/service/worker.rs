@@ -160,6 +160,11 @@ impl Worker {
             let _ = handle.gossip(dead);
         }
         let mut seeds: Vec<_> = self.shared.seeds.lock().iter().flat_map(|seed| &seed.addrs).copied().collect();
+        for addr in self.shared.remembered.lock().iter() {
+            if !seeds.contains(addr) {
+                seeds.push(*addr);
+            }
+        }
         seeds.retain(|seed| !self.live_addrs.contains(seed));
         for (turn, seed) in seeds.iter().enumerate() {
             if live == 1 || turn == self.ticks / live % seeds.len() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 
-use super::JOIN_TIMEOUT;
+use super::{JOIN_TIMEOUT, seeds};
 
 /// Time for a distant seed to answer one of the first three attempts.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) fn timeout(settings: &Settings, clock: &dyn Clock) -> Duration {
     if take_stopped_alone(settings).is_some_and(|at| clock.now().wall_millis.abs_diff(at) < MAX_RESTART_MILLIS) {
         // The restart may have cured a cut, during which the others revoked credentials.
         if settings.private.enabled { SEED_TIMEOUT } else { Duration::ZERO }
-    } else if settings.cluster.seeds.is_empty() || settings.private.enabled {
+    } else if (settings.cluster.seeds.is_empty() && seeds::read(settings).is_empty()) || settings.private.enabled {
         // The former has to be found by the others, and the latter would miss their revocations.
         JOIN_TIMEOUT
     } else {

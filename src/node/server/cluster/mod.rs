@@ -7,7 +7,7 @@ mod identity;
 mod keys;
 mod membership;
 mod roster;
-pub(super) mod seeds;
+mod seeds;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -176,6 +176,7 @@ impl Cluster {
         tracing::debug!(event = "membership_started", gossip = %identity.gossip, "membership started");
 
         if let Some(membership) = &membership {
+            membership.set_remembered(seeds::read(settings));
             // The gossip task owns the sender of this channel.
             let mut updates = membership.conflict();
             workers.monitor("gossip", async move { while updates.changed().await.is_ok() {} });
@@ -476,7 +477,7 @@ fn manager_arguments(
     let cluster = &settings.cluster;
     ManagerArguments {
         me: identity.me.id.clone(),
-        has_seeds: !cluster.seeds.is_empty(),
+        has_seeds: !cluster.seeds.is_empty() || !seeds::read(settings).is_empty(),
         partitions: PartitionCount::new(cluster.partitions),
         replicas: cluster.replicas_per_region,
         emergency: core.common.emergency.clone(),

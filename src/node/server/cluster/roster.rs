@@ -33,7 +33,7 @@ pub(super) struct Role {
 pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, tables: Arc<Tables>, clock: Arc<dyn Clock>) {
     let Role { me, is_gateway, is_private } = role;
     let Tables { roster, metadata, .. } = &*tables;
-    // At its next start, a public node takes its own row as a sign that it has had the tables.
+    // A node that joins takes any row as a sign that it has met a complete node.
     while !is_private && !metadata.is_complete() && !metadata.is_damaged() {
         sleep(CHECK_INTERVAL).await;
     }

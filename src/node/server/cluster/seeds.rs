@@ -24,18 +24,9 @@ pub(super) fn file(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// The file is only a hint, so a missing or damaged one counts as empty.
-fn read(settings: &Settings) -> Vec<SocketAddr> {
+pub(super) fn read(settings: &Settings) -> Vec<SocketAddr> {
     let text = file(settings).and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).take(MAX_SEEDS).collect()
-}
-
-/// Adds the remembered members to `cluster.seeds`.
-pub(crate) fn add_remembered(settings: &mut Settings) {
-    for seed in read(settings).iter().map(SocketAddr::to_string) {
-        if !settings.cluster.seeds.contains(&seed) {
-            settings.cluster.seeds.push(seed);
-        }
-    }
 }
 
 /// Rewrites `file` whenever a new member appears. Members that are down stay until new ones displace them.

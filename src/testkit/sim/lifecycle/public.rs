@@ -244,7 +244,8 @@ impl Simulation {
         self.wait_until_ready()
     }
 
-    /// Gives a node that has joined with a token an empty disk, and crashes the others around its start.
+    /// Gives a node that has joined with a token an empty disk, and crashes the others around its start. It may
+    /// then crash and restart too.
     fn reinstall_during_outage(&mut self) -> Result<(), Violation> {
         self.disks[1] = Disk::default();
         self.processes[1] = None;
@@ -254,6 +255,10 @@ impl Simulation {
         }
         for node in (0..self.processes.len()).filter(|node| *node != 1) {
             self.processes[node] = None;
+        }
+        if self.random.random_bool(0.5) {
+            self.processes[1] = None;
+            self.start(1, Origin::Joined);
         }
         self.run_for(OUTAGE)?;
         if self.process(1).is_ready() && self.process(1).entries() != self.imported {
@@ -307,7 +312,13 @@ impl Simulation {
             if !keeps_disk && cut != Cut::InboundTcp && process.is_ready() {
                 return Err(Violation { invariant: GREEN_IS_RIGHT, message: format!("n{node} is ready on its own") });
             }
-            if cut == Cut::InboundTcp && outage == OUTAGE && has_lists_everywhere && process.entries() == 0 {
+            if !keeps_disk
+                && cut == Cut::InboundTcp
+                && outage == OUTAGE
+                && has_lists_everywhere
+                && process.entries() == 0
+                && !process.refuses_clients()
+            {
                 return Err(Violation { invariant: JOINER_DENIES, message: format!("n{node} has fetched no list") });
             }
             self.cut = None;
@@ -390,7 +401,7 @@ impl Simulation {
         let now = self.now();
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process else { continue };
-            let is_receiving = self.cut.is_none() && process.copy.links.all().iter().any(|link| link.is_routable());
+            let is_receiving = process.copy.links.all().iter().any(|link| link.is_routable());
             let has_large_transfer = is_receiving && self.imported >= LARGE_IMPORT;
             let is_starting = now < process.started + MAX_STARTUP;
             if process.refuses_clients() && !is_starting && !has_large_transfer {

@@ -6,6 +6,7 @@
 
 use std::hash::BuildHasher;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
@@ -16,8 +17,8 @@ use tidings_protocol::udp::{self, Request};
 /// A request that loses its slot to another only gets one more error.
 const SLOTS: usize = 1024;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// The connection ID, the action and the transaction ID.
-const HEADER_BYTES: usize = 16;
+/// The bytes that differ between copies. They follow the connection ID and the action.
+const TRANSACTION_ID: Range<usize> = 12..16;
 
 /// The errors that one socket has sent recently, in a direct-mapped table.
 pub(super) struct Refusals {
@@ -33,14 +34,14 @@ impl Refusals {
 
     /// Notes that a `datagram` is refused with `message`, and returns whether the error should be sent.
     pub(super) fn admit(&mut self, datagram: &[u8], source: SocketAddr, message: TrackerMessage, now: Uptime) -> bool {
-        let error = (source, std::mem::discriminant(&message));
+        let error = (source, datagram.get(..TRANSACTION_ID.start), std::mem::discriminant(&message));
         let hash = match udp::parse_request(datagram) {
             // The counters of a busy client differ between copies.
             Ok(Request::Announce(it)) => {
                 let peer = (udp::announced_peer_id(datagram), it.port, it.is_seeder());
                 self.hasher.hash_one((error, it.info_hash.0, it.event as u8, peer, it.options.as_bytes()))
             }
-            _ => self.hasher.hash_one((error, datagram.get(HEADER_BYTES..))),
+            _ => self.hasher.hash_one((error, datagram.get(TRANSACTION_ID.end..))),
         };
         let slot = &mut self.slots[hash as usize % SLOTS];
         let (known, sent) = *slot;

@@ -63,7 +63,8 @@ pub(super) fn successors(routes: &Routes, partition: Partition) -> Vec<Arc<Link>
 /// Whether a replica of the partition has yet to get old deltas from this node.
 ///
 /// A handover carries only the latest record of each peer, from which the replica could not tell that the peer has
-/// finished a download. The deltas would then arrive too late to count it.
+/// finished a download. The deltas would then arrive too late to count it. That also holds for a replica that is still
+/// unreachable, because the others pass a handover on to it. It delays the handover for `cluster.rebalance_delay` at most.
 pub(super) fn would_overtake_deltas(routes: &Routes, partition: Partition) -> bool {
     let mut replicas = routes.table.replicas(partition).iter().filter_map(|node| routes.remote(*node));
     replicas.any(|remote| remote.queue.has_old_deltas())

@@ -276,6 +276,7 @@ impl Topology {
                 if is_removed || link.is_some_and(|link| link.is_revoked()) {
                     member.alive = false;
                     member.leaving = true;
+                    // Nothing more will come from it, so no record is awaited.
                     member.stopping = true;
                 }
             }

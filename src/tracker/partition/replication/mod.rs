@@ -111,7 +111,10 @@ impl Replication {
     /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.
     pub(crate) fn has_lost_contact(&self) -> bool {
         let routes = self.routes.load();
-        let running = routes.table.indexes().filter(|node| !routes.table.node(*node).is_stopping);
+        let running = routes
+            .table
+            .indexes()
+            .filter(|node| !routes.table.node(*node).is_stopping && !routes.table.node(*node).is_gateway);
         running
             .filter_map(|node| routes.remote(node))
             .any(|remote| remote.link.is_proven() && !remote.link.is_routable())
