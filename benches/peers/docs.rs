@@ -70,6 +70,10 @@ pub fn table(report: &Report, workload: Workload) -> String {
     let mut text = match workload {
         Workload::Paced => format!("At {} clients per second:\n\n", thousands(paced::HIGH_RATE)),
         Workload::PacedSlow => format!("At {} clients per second:\n\n", thousands(paced::LOW_RATE)),
+        Workload::HttpSlow => {
+            format!("At {} clients per second that ask to close their connection:\n\n", crate::kept::RATE)
+        }
+        Workload::HttpKept => format!("At {} clients per second that leave it open:\n\n", crate::kept::RATE),
         Workload::Saturated | Workload::Http | Workload::Memory | Workload::Traffic | Workload::Vanished => {
             String::new()
         }

@@ -11,6 +11,7 @@ mod chart;
 mod docs;
 mod environment;
 mod http;
+mod kept;
 mod memory;
 mod paced;
 mod paced_client;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
-use crate::{http, memory, paced, saturated, traffic, vanished};
+use crate::{http, kept, memory, paced, saturated, traffic, vanished};
 
 /// The peers that every announce asks for. It is also the default of aquatic's load tester.
 pub const PEERS_WANTED: usize = 30;
@@ -27,6 +27,10 @@ pub enum Workload {
     Saturated,
     /// HTTP announces from wrk, with a connection each.
     Http,
+    /// HTTP clients at a low rate that ask to close their connection.
+    HttpSlow,
+    /// HTTP clients at a low rate that leave their connection open.
+    HttpKept,
     /// Resident memory with two million peers.
     Memory,
     /// Bytes sent per announce.
@@ -43,6 +47,8 @@ impl Workload {
             Self::PacedSlow => "paced-slow",
             Self::Saturated => "saturated",
             Self::Http => "http",
+            Self::HttpSlow => "http-slow",
+            Self::HttpKept => "http-kept",
             Self::Memory => "memory",
             Self::Traffic => "traffic",
             Self::Vanished => "vanished",
@@ -56,7 +62,9 @@ impl Workload {
             Self::Saturated => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Aquatic, Subject::Bare],
             Self::Http => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Opentracker],
             Self::Memory => &[Subject::Tidings, Subject::Aquatic, Subject::Opentracker],
-            Self::Traffic | Self::Vanished => &[Subject::Tidings, Subject::Opentracker],
+            Self::HttpSlow | Self::HttpKept | Self::Traffic | Self::Vanished => {
+                &[Subject::Tidings, Subject::Opentracker]
+            }
         }
     }
 
@@ -67,6 +75,7 @@ impl Workload {
             Self::Paced | Self::PacedSlow => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
             Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
             Self::Http => &[CpuPerAnnounce, P99, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
+            Self::HttpSlow | Self::HttpKept => &[CpuPerAnnounce, Growth],
             Self::Memory => &[EmptyMemory, PairsMemory, Memory],
             Self::Traffic => &[UdpBytes, HttpBytes],
             Self::Vanished => &[LivePeers],
@@ -80,7 +89,7 @@ impl Workload {
             Self::Http => Some(Program::Wrk),
             Self::Traffic => Some(Program::Nft),
             Self::Vanished => Some(Program::Faketime),
-            Self::Paced | Self::PacedSlow | Self::Memory => None,
+            Self::Paced | Self::PacedSlow | Self::HttpSlow | Self::HttpKept | Self::Memory => None,
         };
         let server = match subject {
             Subject::Aquatic => Some(Program::Aquatic),
@@ -97,6 +106,8 @@ impl Workload {
             Self::PacedSlow => paced::measure(tools, subject, bare_peers, paced::LOW_RATE),
             Self::Saturated => saturated::measure(tools, subject, bare_peers),
             Self::Http => http::measure(tools, subject),
+            Self::HttpSlow => kept::measure(tools, subject, kept::CLOSED_SECONDS, "Connection: close\r\n"),
+            Self::HttpKept => kept::measure(tools, subject, kept::KEPT_SECONDS, ""),
             Self::Memory => memory::measure(tools, subject),
             Self::Traffic => traffic::measure(tools, subject),
             Self::Vanished => vanished::measure(tools, subject),
@@ -119,6 +130,7 @@ pub enum Metric {
     Unanswered,
     Errors,
     Resets,
+    Growth,
     EmptyMemory,
     PairsMemory,
     Memory,
@@ -140,6 +152,7 @@ impl Metric {
             Self::Unanswered => "Unanswered, %",
             Self::Errors => "Errors",
             Self::Resets => "Resets",
+            Self::Growth => "Growth, MB",
             Self::EmptyMemory => "Empty, MB",
             Self::PairsMemory => "Growth with swarms of two, MB",
             Self::Memory => "Growth with swarms of all sizes, MB",

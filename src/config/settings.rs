@@ -387,7 +387,8 @@ pub struct Limits {
     /// about 1,100 plain connections, or 600 browsers with WebTorrent over TLS.
     #[serde(with = "size")]
     pub max_connection_memory_per_prefix: usize,
-    /// Timeout for idle HTTP connections.
+    /// Timeout for the idle HTTP connections of proxies, and of clients that send several requests. A connection that has
+    /// brought one announce or scrape is closed after two seconds, unless its host has just connected before.
     #[serde(with = "humantime_serde")]
     pub http_idle_timeout: Duration,
 }

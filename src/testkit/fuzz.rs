@@ -87,10 +87,11 @@ fn short_path_head(input: &[u8]) {
             host: header(HOST),
             user_agent: header(USER_AGENT),
             is_http_11: request.version() == Version::HTTP_11,
+            is_last: head.is_last,
         };
         assert_eq!(read, head);
     });
-    assert_eq!(requests, 1);
+    assert_eq!(requests, if head.is_last { 1 } else { 2 });
 }
 
 /// Gives hyper a request without a body twice, and returns how many it has served.

@@ -277,8 +277,10 @@ impl Session {
         let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
         let admitted = self.gate(now).admit(&self.sender(), Operation::Announce(&summary, raw));
         // A peer that has been banned since its last announce must not go on receiving offers.
-        let is_banned =
-            matches!(admitted, Err(Refusal::BlockedNetwork | Refusal::BlockedClient | Refusal::DeniedTorrent));
+        let is_banned = matches!(
+            admitted,
+            Err(Refusal::BlockedNetwork | Refusal::BlockedClient | Refusal::DeniedTorrent | Refusal::UnlistedTorrent)
+        );
         if event == Event::Stopped || is_banned {
             self.remove(vec![key]);
         }

@@ -88,7 +88,8 @@ impl<'a> Admission<'a> {
             return Err(Refusal::BlockedClient);
         }
         if !self.lists.permits(info_hash) {
-            return Err(Refusal::DeniedTorrent);
+            let is_denied = !self.lists.is_closed() || self.lists.replicated.denied.contains(info_hash);
+            return Err(if is_denied { Refusal::DeniedTorrent } else { Refusal::UnlistedTorrent });
         }
         Ok(())
     }

@@ -18,8 +18,10 @@ pub enum Refusal {
     TorrentRateLimit,
     /// The peer id or user agent has a blocked prefix.
     BlockedClient,
-    /// The info hash is on the deny list, or missing from the allow list.
+    /// The info hash is on a deny list.
     DeniedTorrent,
+    /// The info hash is missing from the allow list, to which it may be added at any moment.
+    UnlistedTorrent,
     /// Nothing shows that the sender is a tracker client.
     Malformed(TrackerMessage),
     BadParameter(TrackerMessage),
@@ -92,7 +94,7 @@ impl Refusal {
             Self::UserRateLimit => TrackerMessage::UserRateLimit,
             Self::TorrentRateLimit => TrackerMessage::TorrentRateLimit,
             Self::BlockedClient => TrackerMessage::BlockedClient,
-            Self::DeniedTorrent => TrackerMessage::DeniedTorrent,
+            Self::DeniedTorrent | Self::UnlistedTorrent => TrackerMessage::DeniedTorrent,
             Self::UntrustedProxyHeader => TrackerMessage::UntrustedProxyHeader,
             Self::UpgradesOff => TrackerMessage::WebTorrentOff,
             Self::DeniedOrigin => TrackerMessage::DeniedOrigin,
@@ -152,6 +154,7 @@ impl Refusal {
                 | Self::SeedOnly
                 | Self::UnknownTorrent
                 | Self::DeniedTorrent
+                | Self::UnlistedTorrent
         )
     }
 
@@ -163,7 +166,7 @@ impl Refusal {
             Self::EmergencyRateLimit => Reason::EmergencyRateLimit,
             Self::TorrentRateLimit => Reason::TorrentRateLimit,
             Self::BlockedClient | Self::BannedClient => Reason::BlockedClient,
-            Self::DeniedTorrent => Reason::DeniedTorrent,
+            Self::DeniedTorrent | Self::UnlistedTorrent => Reason::DeniedTorrent,
             Self::Malformed(_) => Reason::Malformed,
             Self::BadParameter(_) => Reason::BadParameter,
             Self::WrongPath => Reason::WrongPath,

@@ -19,7 +19,10 @@ fn two_peers_find_each_other() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     let first = announce(&mut client, "port=6881&event=started");
-    assert_eq!(first.head, format!("http/1.1 200 ok\r\ncontent-length: {}\r\n\r\n", first.body.len()));
+    assert_eq!(
+        first.head,
+        format!("http/1.1 200 ok\r\nkeep-alive: timeout=2\r\ncontent-length: {}\r\n\r\n", first.body.len())
+    );
     assert_eq!(first.bytes("peers"), b"");
     let second = announce(&mut client, "port=6882");
     assert_eq!(second.bytes("peers"), b"\x7f\x00\x00\x01\x1a\xe1");

@@ -3,6 +3,7 @@
 mod announce;
 mod full_scrape;
 mod harness;
+mod kept_connections;
 mod pipelining;
 mod post;
 mod protocol;

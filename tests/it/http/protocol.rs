@@ -386,6 +386,8 @@ fn first_request_has_shorter_timeout() {
     options.first_request_timeout = Duration::from_secs(2);
     let tracker = Tracker::with(context(options));
     let mut used = tracker.connect();
+    // The second request earns the full idle timeout.
+    used.get(&target(1));
     used.get(&target(1));
     let mut silent = [tracker.connect(), tracker.connect()];
     silent[1].send("GET /announce?info_hash=");

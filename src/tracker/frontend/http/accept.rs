@@ -20,7 +20,7 @@ use super::connection::Protocols;
 use super::connections::{Client, PROXIES, caller};
 use super::listener::Listener;
 use super::metrics::HttpMetrics;
-use super::short_path::{Head, MAX_REQUEST_BYTES, ShortConnection};
+use super::short_path::{FirstAnnounce, Head, MAX_REQUEST_BYTES, ShortConnection};
 use super::stream::Accepted;
 use crate::net::bind::TCP_BACKLOG;
 use crate::net::{Sampling, yield_once};
@@ -110,6 +110,7 @@ impl<S: Accepted> Server<S> {
         let client = remote.filter(|remote| !context.options.proxies.is_proxy(*remote));
         self.accepted += 1;
         let mut loss = None;
+        let mut first = None;
         if !is_mutual && let Some(ip) = client {
             let bytes = stream.read_first(&mut self.buffer);
             // Only the SYN-ACK has been sent so far. The listener also repeats that for a client that stays silent.
@@ -123,19 +124,20 @@ impl<S: Accepted> Server<S> {
                     context.outcomes.warn_of_retransmission(&request, weight);
                 }
             }
-            if let Some(head) = Head::parse(bytes)
-                && let Some(slot) = context.connections.open_briefly()
-            {
-                self.batch.push(ShortConnection::admit(context, stream, ip.to_canonical(), &head, slot));
-                return;
+            let admit = |head| FirstAnnounce::admit(context, ip.to_canonical(), &head);
+            match Head::parse(bytes) {
+                Some(head) if !head.is_last => first = Some(admit(head)),
+                Some(head) if let Some(slot) = context.connections.open_briefly() => {
+                    return self.batch.push(ShortConnection { stream, announce: admit(head), _slot: slot });
+                }
+                _ => stream.unread(bytes),
             }
-            stream.unread(bytes);
         }
         let (slot, eviction) = context.connections.open(client.map(|ip| Client::new(ip, &context.access)));
         let protocols = self.protocols.clone();
         let stop = self.shutdown.clone();
         self.tasks.spawn(async move {
-            let serving = pin!(protocols.run(stream, remote, loss, slot.0.clone(), stop));
+            let serving = pin!(protocols.run(stream, first, remote, loss, slot.0.clone(), stop));
             // Declared after `serving` and so dropped before it, which spares the pool the release of each charge.
             let slot = slot;
             // The pool has recorded an eviction.

@@ -15,7 +15,11 @@ pub struct Activity {
     messages: AtomicU32,
     /// Requests and handshakes in progress.
     pending: AtomicU32,
+    /// The timeout that the latest response has named, in milliseconds; [`NO_TIMEOUT`] if none has since the last request.
+    named_timeout: AtomicU64,
 }
+
+const NO_TIMEOUT: u64 = u64::MAX;
 
 /// Counts a request or a handshake as in progress until it is dropped.
 pub(super) struct Pending<'a>(&'a Activity);
@@ -33,6 +37,7 @@ impl Activity {
             last: AtomicU64::new(0),
             messages: AtomicU32::new(0),
             pending: AtomicU32::new(0),
+            named_timeout: AtomicU64::new(NO_TIMEOUT),
         }
     }
 
@@ -49,7 +54,19 @@ impl Activity {
     /// Records a complete request or WebSocket message.
     pub fn count_message(&self) {
         self.messages.fetch_add(1, Relaxed);
+        self.named_timeout.store(NO_TIMEOUT, Relaxed);
         self.touch();
+    }
+
+    /// Records a response that tells the client for how long the connection stays open from now on.
+    pub(super) fn name_timeout(&self, timeout: Duration) {
+        self.named_timeout.store(timeout.as_millis() as u64, Relaxed);
+        self.touch();
+    }
+
+    /// Whether the client has all its responses, and would lose nothing if the connection closed.
+    pub(super) fn is_idle(&self) -> bool {
+        self.messages() > 0 && !self.is_pending()
     }
 
     /// Returns the number of complete messages, which wraps.
@@ -66,9 +83,14 @@ impl Activity {
         self.opened + Duration::from_millis(self.last.load(Relaxed))
     }
 
-    /// Deadline for the next request. The timeout is `first` before the first request and `idle` after it.
+    /// Deadline for the next request. The timeout is `first` before the first request, and later the one that a response
+    /// has named, or else `idle`.
     pub(super) fn deadline(&self, first: Duration, idle: Duration) -> Instant {
-        let timeout = if self.last.load(Relaxed) == 0 { first } else { idle };
+        let timeout = match self.named_timeout.load(Relaxed) {
+            _ if self.last.load(Relaxed) == 0 => first,
+            NO_TIMEOUT => idle,
+            millis => Duration::from_millis(millis),
+        };
         self.last() + timeout
     }
 }

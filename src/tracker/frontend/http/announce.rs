@@ -14,6 +14,8 @@ use crate::gate::{Exchange, Operation, Sender};
 /// Retry delay for rate-limited requests and unavailable owners (BEP 31), in seconds. libtorrent ignores shorter ones.
 /// It is spread, or the refused torrents of a client would all return at once and be refused again.
 const RETRY_SECONDS: Range<u32> = 300..600;
+/// The same for a torrent that is denied by name, which will hardly be served again. Clients go on seeding it.
+const DENIED_RETRY_SECONDS: Range<u32> = 6 * 3600..9 * 3600;
 const TYPICAL_FAILURE_BYTES: usize = 128;
 
 /// An admitted announce.
@@ -65,8 +67,8 @@ impl HttpAnnounce {
         Ok(Self { exchange, announce, client, is_compact: parsed.compact })
     }
 
-    /// Serves the announce and records its outcome.
-    pub(super) async fn serve(self, context: &HttpContext) -> Result<Reply, Refusal> {
+    /// Serves the announce. Returns its reply, and the exchange to finish once that is written.
+    pub(super) async fn serve(self, context: &HttpContext) -> Result<(Reply, Exchange), Refusal> {
         let Self { mut exchange, announce, client, is_compact } = self;
         let HttpContext { options, router, access, random, .. } = context;
         let served = exchange.serve(router, announce).await?;
@@ -92,22 +94,25 @@ impl HttpAnnounce {
         };
         let mut body = Vec::new();
         bencode::write_announce(&mut body, &fields);
-        exchange.finish();
-        Ok(Reply { body, is_stale })
+        Ok((Reply { body, is_stale }, exchange))
     }
 }
 
 /// Returns the bencoded reply to a refused announce or scrape. It must be sent with status 200, because many clients
 /// hide the failure reason for any other status (trap 28).
 pub(super) fn failure(context: &HttpContext, refusal: Refusal) -> Vec<u8> {
-    let retry = if refusal.is_transient() { Some(retry_in((context.random)())) } else { None };
+    let retry = match refusal {
+        Refusal::DeniedTorrent => Some(pick(DENIED_RETRY_SECONDS, (context.random)())),
+        _ if refusal.is_transient() => Some(pick(RETRY_SECONDS, (context.random)())),
+        _ => None,
+    };
     let mut body = Vec::with_capacity(TYPICAL_FAILURE_BYTES);
     bencode::write_failure(&mut body, refusal.message(), retry);
     body
 }
 
-/// Maps a uniform random number to [`RETRY_SECONDS`].
-fn retry_in(random: u32) -> u32 {
-    let jitter = (u64::from(random) * RETRY_SECONDS.len() as u64) >> u32::BITS;
-    RETRY_SECONDS.start + jitter as u32
+/// Maps a uniform random number to a number in `range`.
+fn pick(range: Range<u32>, random: u32) -> u32 {
+    let jitter = (u64::from(random) * range.len() as u64) >> u32::BITS;
+    range.start + jitter as u32
 }

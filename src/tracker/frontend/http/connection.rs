@@ -31,6 +31,7 @@ use super::metered::Metered;
 use super::pipeline::{self, Pipeline};
 use super::request_line::RepairedStream;
 use super::service::Session;
+use super::short_path::FirstAnnounce;
 use super::stream::Accepted;
 use super::tls::Tls;
 use super::turns::Turns;
@@ -60,6 +61,9 @@ pub(super) const MAX_HEADER_BYTES: usize = 16 << 10;
 /// client's ten seconds.
 const MAX_HANDSHAKE_WAIT: Duration = Duration::from_secs(2);
 
+/// Idle connections are closed together at this interval, so that they share a wake-up.
+const CLOSING_PERIOD: Duration = Duration::from_millis(500);
+
 /// Memory of each layer, besides the buffers that grow with the traffic.
 const TLS_BYTES: usize = 12 << 10;
 /// hyper's two buffers count in full, because the allocator fills them with the pages of closed connections.
@@ -86,6 +90,7 @@ pub(super) struct Protocols {
     pub(super) turns: Arc<Turns>,
     /// Plain connections are closed, and TLS requires a client certificate.
     pub(super) is_mutual: bool,
+    created: Instant,
 }
 
 /// Runs the streams of an HTTP/2 connection at that connection's expense.
@@ -168,15 +173,70 @@ impl Protocols {
         };
         let tls = context.tls.clone().zip(config);
         let turns = Arc::new(Turns::new(context.outcomes.shared_clock()));
-        Self { context, http1, tls, turns, is_mutual }
+        Self { context, http1, tls, turns, is_mutual, created: Instant::now() }
     }
 
     /// Serves `stream` until it closes, times out or the node stops. `remote` is `None` on a Unix socket. `loss` is
-    /// the weight of a sampled connection whose first packet had to be sent again.
+    /// the weight of a sampled connection whose first packet had to be sent again. `first` has been read from the stream.
     ///
     /// TLS and HTTP/2 are boxed. Spawning copies this future several times, which took a tenth of the CPU time per
     /// connection while it had room for their state.
     pub(super) async fn run(
+        &self,
+        mut stream: impl Accepted,
+        first: Option<FirstAnnounce>,
+        remote: Option<IpAddr>,
+        loss: Option<u64>,
+        connection: Arc<Connection>,
+        shutdown: CancellationToken,
+    ) {
+        if let Some(first) = first
+            && !self.serve_first(first, &mut stream, &connection, &shutdown).await
+        {
+            return;
+        }
+        boxed(|| self.serve(stream, remote, loss, connection, shutdown)).await;
+    }
+
+    /// Replies to the first announce of a connection, and returns whether more input has followed in time.
+    async fn serve_first(
+        &self,
+        first: FirstAnnounce,
+        stream: &mut impl Accepted,
+        connection: &Connection,
+        shutdown: &CancellationToken,
+    ) -> bool {
+        let HttpContext { connections, outcomes, .. } = &*self.context;
+        let activity = &connection.activity;
+        activity.count_message();
+        let pending = activity.begin();
+        if first.is_shut_out() || shutdown.is_cancelled() {
+            first.serve(&self.context, stream, None).await;
+            return false;
+        }
+        let idle = connections.keep_alive.after_first_request(connection.payer(), outcomes.now());
+        stream.keep_open();
+        first.serve(&self.context, stream, Some(idle)).await;
+        activity.name_timeout(idle.duration);
+        drop(pending);
+        tokio::select! {
+            biased;
+            has_input = std::future::poll_fn(|cx| stream.poll_has_input(cx)) => has_input,
+            () = sleep_until(self.round_up(activity.last() + idle.duration)) => {
+                self.context.metrics.connections_timed_out.fetch_add(1, Relaxed);
+                false
+            }
+            () = shutdown.cancelled() => false,
+        }
+    }
+
+    /// Returns the first closing time that leaves a request which is sent at `deadline` the time to arrive.
+    fn round_up(&self, deadline: Instant) -> Instant {
+        let periods = (deadline + CLOSING_PERIOD / 2 - self.created).div_duration_f64(CLOSING_PERIOD).ceil();
+        self.created + CLOSING_PERIOD.mul_f64(periods)
+    }
+
+    async fn serve(
         &self,
         stream: impl Accepted,
         remote: Option<IpAddr>,
@@ -423,7 +483,13 @@ impl Protocols {
         session: &Session,
         shutdown: &CancellationToken,
     ) -> Option<C::Output> {
-        let mut deadline = pin!(sleep_until(self.deadline(session)));
+        // A response may shorten the deadline of a new connection to this timeout.
+        let brief = self.context.connections.keep_alive.brief.duration;
+        let next_check = || match session.connection.activity.messages() {
+            0 | 1 => self.round_up(self.deadline(session).min(Instant::now() + brief)),
+            _ => self.round_up(self.deadline(session)),
+        };
+        let mut check = pin!(sleep_until(next_check()));
         let mut stop = pin!(shutdown.cancelled());
         let mut stopping = false;
         loop {
@@ -434,15 +500,20 @@ impl Protocols {
                     stopping = true;
                     graceful_shutdown(connection.as_mut());
                 }
-                () = deadline.as_mut() => {
-                    // Reset lazily, once per idle timeout instead of once per request.
-                    let next = self.deadline(session);
-                    if next <= Instant::now() {
-                        return None;
+                // Reset lazily, once per idle timeout instead of once per request.
+                () = check.as_mut() => {
+                    if self.round_up(self.deadline(session)) <= Instant::now() {
+                        break;
                     }
-                    deadline.as_mut().reset(next);
+                    check.as_mut().reset(next_check());
                 }
             }
         }
+        // An HTTP/2 client learns from this which of its requests to repeat, and a TLS client that nothing was cut off.
+        if session.connection.activity.is_idle() {
+            graceful_shutdown(connection.as_mut());
+            let _ = timeout(CLOSING_PERIOD, connection).await;
+        }
+        None
     }
 }

@@ -1,9 +1,10 @@
 //! The pool of open connections. Each is charged to a host and its prefix, with its descriptor and its memory. At a limit,
-//! the largest consumer loses a connection.
+//! a prefix that holds more than its share loses a connection. Otherwise idle connections go first, and a request that is
+//! being served goes last.
 //!
 //! The lock is taken when a connection opens, closes, or grows or shrinks noticeably, but not per request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
 use super::context::HttpOptions;
+use super::keep_alive::KeepAlive;
 use super::metrics::HttpMetrics;
 use super::usage::{Resource, UsageTree};
 use crate::access::{Access, Charge, Pool};
@@ -39,12 +41,17 @@ const FAIR_CONNECTIONS: usize = 1024;
 const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum connections on the short path. They are among the descriptors that a node reserves.
 const MAX_BRIEF: usize = 1024;
+/// Maximum connections that one search for an idle one looks at.
+const MAX_SEARCHED: usize = 256;
+/// A connection that has sent no request within this time may be closed for a newer one.
+const NEWCOMER_TIME: Duration = Duration::from_secs(1);
 /// Maximum requests in progress behind the first of their connection. By default, they cannot fill an owner's mailbox
 /// so far that bursts shrink.
 const MAX_PIPELINED: usize = 3072;
 
 /// The open connections of all listeners.
 pub struct Connections {
+    pub(super) keep_alive: KeepAlive,
     max_connections: usize,
     max_bytes: usize,
     max_prefix_bytes: usize,
@@ -62,6 +69,9 @@ struct Registry {
     last_id: u64,
     entries: BTreeMap<u64, Entry>,
     usage: UsageTree,
+    /// The last use and the ID of each entry, separately for HTTP and for WebSockets.
+    http_by_use: BTreeSet<(Uptime, u64)>,
+    websockets_by_use: BTreeSet<(Uptime, u64)>,
 }
 
 /// A connection as [`UsageTree`] knows it.
@@ -130,6 +140,7 @@ impl Connections {
     /// Creates an empty pool with the limits in `options`.
     pub fn new(options: &HttpOptions, outcomes: Arc<Outcomes>, metrics: Arc<HttpMetrics>) -> Self {
         Self {
+            keep_alive: KeepAlive::new(options.idle_timeout),
             max_connections: options.max_connections,
             max_bytes: options.max_connection_memory,
             max_prefix_bytes: options.max_connection_memory_per_prefix,
@@ -222,7 +233,7 @@ impl Connections {
     /// Evicts connections until the limits hold again, after a connection of `host` has changed.
     fn enforce_limits(&self, mut registry: MutexGuard<'_, Registry>, host: Host) {
         let mut evicted = Vec::new();
-        while let Some((id, reason)) = self.next_victim(&registry.usage, host)
+        while let Some((id, reason)) = self.next_victim(&registry, host)
             && let Some(mut entry) = registry.remove(id)
         {
             let used = self.last_use(&entry.connection);
@@ -250,7 +261,8 @@ impl Connections {
     }
 
     /// Returns the connection to close next, and why.
-    fn next_victim(&self, usage: &UsageTree, host: Host) -> Option<(u64, Reason)> {
+    fn next_victim(&self, registry: &Registry, host: Host) -> Option<(u64, Reason)> {
+        let usage = &registry.usage;
         let limits_memory = !faults::FREE_MEMORY.is_on();
         if limits_memory && host != PROXIES && usage.of_prefix(host.prefix, Resource::Memory) > self.max_prefix_bytes {
             return Some((usage.largest_connection(host.prefix, Resource::Memory)?, Reason::Evicted));
@@ -269,7 +281,9 @@ impl Connections {
             Resource::Memory if held <= self.max_prefix_bytes / 2 => Reason::ConnectionMemory,
             Resource::Descriptors | Resource::Memory => Reason::Evicted,
         };
-        Some((usage.largest_connection(prefix, resource)?, reason))
+        let largest = usage.largest_connection(prefix, resource)?;
+        let victim = if reason == Reason::Evicted { largest } else { registry.least_harmful_instead_of(largest) };
+        Some((victim, reason))
     }
 
     fn last_use(&self, connection: &Connection) -> Uptime {
@@ -301,13 +315,56 @@ impl Registry {
     fn insert(&mut self, entry: Entry) {
         let id = entry.connection.id;
         self.usage.add(host_of(entry.client), id, entry.bytes, entry.used);
+        self.by_use(entry.transport).insert((entry.used, id));
         self.entries.insert(id, entry);
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
         self.usage.remove(host_of(entry.client), id, entry.bytes);
+        self.by_use(entry.transport).remove(&(entry.used, id));
         Some(entry)
+    }
+
+    fn by_use(&mut self, transport: Transport) -> &mut BTreeSet<(Uptime, u64)> {
+        if transport == Transport::WebSocket { &mut self.websockets_by_use } else { &mut self.http_by_use }
+    }
+
+    /// Returns the connection whose client loses least if it is closed, preferring `largest` among equals.
+    fn least_harmful_instead_of(&self, largest: u64) -> u64 {
+        let oldest = self.http_by_use.iter().take(MAX_SEARCHED).chain(self.websockets_by_use.first());
+        let candidates = std::iter::once(largest).chain(oldest.map(|(_, id)| *id));
+        let mut best = (Harm::LosesRequest, largest);
+        for id in candidates {
+            match self.entries.get(&id).map(Entry::harm) {
+                Some(Harm::None) => return id,
+                Some(harm) if harm < best.0 => best = (harm, id),
+                _ => {}
+            }
+        }
+        best.1
+    }
+}
+
+/// What a client loses if its connection is closed, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Harm {
+    None,
+    LosesWebSocket,
+    LosesRequest,
+}
+
+impl Entry {
+    fn harm(&self) -> Harm {
+        let activity = &self.connection.activity;
+        let is_silent = activity.messages() == 0 && !activity.is_pending() && activity.last().elapsed() > NEWCOMER_TIME;
+        if self.transport == Transport::WebSocket {
+            Harm::LosesWebSocket
+        } else if activity.is_idle() || is_silent {
+            Harm::None
+        } else {
+            Harm::LosesRequest
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod context;
 mod form;
 mod forwarded;
 mod handshake;
+mod keep_alive;
 mod late_end;
 mod listener;
 mod metered;

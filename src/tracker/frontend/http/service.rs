@@ -24,6 +24,7 @@ use super::connections::Connection;
 use super::context::HttpContext;
 use super::form::UnreadableForm;
 use super::forwarded::ProxyHeaderError;
+use super::keep_alive::{IdleTimeout, KEEP_ALIVE};
 use super::upgrade::{self, Upgrade};
 use super::{form, scrape};
 use crate::access::{RawAnnounce, Refusal};
@@ -135,6 +136,12 @@ impl Session {
         self.connection.activity.count_message();
         let _pending = self.connection.activity.begin();
         let is_http_1 = request.version() < Version::HTTP_2;
+        let is_tracker_request = action_of(request.uri().path()) != Action::Other;
+        let is_http_10 = request.version() < Version::HTTP_11;
+        let wants_to_stay = match request.headers().get(CONNECTION) {
+            Some(value) => !value.as_bytes().eq_ignore_ascii_case(b"close"),
+            None => !is_http_10,
+        };
         let is_probe = request.headers().get(&PROBE).is_some_and(|value| value == "1");
         let mut response = match self.site_api(request.uri()) {
             Some(api) => Box::pin(self.site_request(api, request)).await,
@@ -156,8 +163,27 @@ impl Session {
         }
         if is_http_1 && (has_body || shut_out.is_some()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        } else if wants_to_stay && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            // The end of a streamed body is not known here.
+            let is_simple = is_tracker_request && matches!(response.body(), ReplyBody::Full(_));
+            let timeout = self.idle_timeout(is_simple);
+            self.connection.activity.name_timeout(timeout.duration);
+            // HTTP/2 forbids the header, and announces the close with a GOAWAY frame instead.
+            if is_http_1 {
+                response.headers_mut().insert(&KEEP_ALIVE, timeout.header.clone());
+            }
         }
         response
+    }
+
+    /// Returns for how long the connection stays open after a response, which `is_simple` for most announces and scrapes.
+    fn idle_timeout(&self, is_simple: bool) -> &IdleTimeout {
+        let HttpContext { connections, access, outcomes, .. } = &*self.context;
+        if is_simple && !self.behind_proxy && self.connection.activity.messages() == 1 {
+            connections.keep_alive.after_first_request(access.host(self.remote), outcomes.now())
+        } else {
+            &connections.keep_alive.full
+        }
     }
 
     fn site_api(&self, uri: &Uri) -> Option<&dyn SiteApi> {
@@ -225,7 +251,9 @@ impl Session {
     ) -> Result<Response<ReplyBody>, Refusal> {
         let user_agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
         let announce = HttpAnnounce::admit(&self.context, sender, query.as_bytes(), user_agent)?;
-        let reply = announce.serve(&self.context).await?;
+        let (reply, exchange) = announce.serve(&self.context).await?;
+        // The response is written before this task next yields, and so before it could be evicted.
+        exchange.finish();
         // It has no content type: clients do not look at it, and announce replies make up nearly all traffic.
         let mut response = Response::new(ReplyBody::Full(reply.body.into()));
         if reply.is_stale {

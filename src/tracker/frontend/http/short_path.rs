@@ -1,8 +1,11 @@
-//! The short path of the commonest connection, which brings one complete announce and asks to be closed.
+//! The short path of the commonest connection, which brings one complete announce and no second.
 //!
-//! Such connections are read and admitted as they are accepted, and a whole batch of them shares one task. They need no
-//! buffers of their own, no timer and no place in the pool. Anything unusual goes to hyper, so this must accept only
-//! requests that hyper would treat in the same way. The fuzz target `http_head` checks that.
+//! Such connections are read and admitted as they are accepted. Those that ask to be closed share one task with their
+//! whole batch, and need no buffers of their own, no timer and no place in the pool. The others get those only after their
+//! reply, and the buffers only if a second request arrives.
+//!
+//! Anything unusual goes to hyper, so this must accept only requests that hyper would treat in the same way. The fuzz
+//! target `http_head` checks that.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use tokio::time::timeout;
 use super::announce::{self, HttpAnnounce, Reply};
 use super::connections::{BriefSlot, caller};
 use super::context::HttpContext;
+use super::keep_alive::IdleTimeout;
 use super::plain_head::PlainHead;
 use super::request_line::is_clean_target;
 use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
@@ -32,7 +36,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Headers that change how a request is served, besides those of proxies.
 const UNUSUAL_HEADERS: [&str; 3] = ["sec-websocket-key", PROBE_HEADER, TRACEPARENT];
 
-/// The head of a plain announce, after whose reply the connection closes.
+/// The head of a plain announce.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Head<'a> {
     pub path: &'a str,
@@ -42,15 +46,22 @@ pub struct Head<'a> {
     pub user_agent: Option<&'a [u8]>,
     /// Otherwise it is HTTP/1.0.
     pub is_http_11: bool,
+    /// Whether the connection closes after the reply.
+    pub is_last: bool,
 }
 
-/// A connection whose announce has been admitted or refused.
-pub(super) struct ShortConnection<S> {
-    stream: S,
+/// The first announce of a connection, which has been admitted or refused.
+pub(super) struct FirstAnnounce {
     ip: IpAddr,
     announce: Result<HttpAnnounce, Refusal>,
     is_http_11: bool,
-    _slot: BriefSlot,
+}
+
+/// A connection that closes after the reply to its announce.
+pub(super) struct ShortConnection<S> {
+    pub stream: S,
+    pub announce: FirstAnnounce,
+    pub _slot: BriefSlot,
 }
 
 impl<'a> Head<'a> {
@@ -61,11 +72,16 @@ impl<'a> Head<'a> {
         }
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
         let httparse::Status::Complete(plain) = PlainHead::parse(bytes, &mut headers)? else { return None };
-        if plain.length != bytes.len() || !plain.is_last || !is_clean_target(plain.target.as_bytes()) {
+        if plain.length != bytes.len() || !is_clean_target(plain.target.as_bytes()) {
             return None;
         }
         let (path, query) = plain.target.split_once('?')?;
-        let mut head = Self { path, query, host: None, user_agent: None, is_http_11: plain.is_http_11 };
+        // More stops may be on their way from a client that will not wait for any reply, so the pipeline must see this one.
+        if !plain.is_last && query.contains("event=stopped") {
+            return None;
+        }
+        let PlainHead { is_http_11, is_last, .. } = plain;
+        let mut head = Self { path, query, host: None, user_agent: None, is_http_11, is_last };
         for header in plain.headers {
             let is_named = |name: &str| header.name.eq_ignore_ascii_case(name);
             if is_named("host") {
@@ -80,9 +96,9 @@ impl<'a> Head<'a> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> ShortConnection<S> {
+impl FirstAnnounce {
     /// Admits the announce of a client at the canonical address `ip`.
-    pub(super) fn admit(context: &HttpContext, stream: S, ip: IpAddr, head: &Head<'_>, slot: BriefSlot) -> Self {
+    pub(super) fn admit(context: &HttpContext, ip: IpAddr, head: &Head<'_>) -> Self {
         let path = head.path.as_bytes();
         let query = head.query.as_bytes();
         let mut sender = Sender::new(caller(ip));
@@ -91,39 +107,68 @@ impl<S: AsyncWrite + Unpin> ShortConnection<S> {
             sender.credential = Credential::in_url(path, query, Channel::Cleartext);
         }
         let announce = HttpAnnounce::admit(context, &sender, query, head.user_agent);
-        Self { stream, ip, announce, is_http_11: head.is_http_11, _slot: slot }
+        Self { ip, announce, is_http_11: head.is_http_11 }
     }
 
+    /// Whether the client is refused whatever it sends, and so has no use for its connection.
+    pub(super) fn is_shut_out(&self) -> bool {
+        self.announce.as_ref().is_err_and(|refusal| refusal.is_about_sender())
+    }
+
+    /// Writes the reply. It says that the connection stays open for `idle`, or else that it closes.
+    pub(super) async fn serve(
+        self,
+        context: &HttpContext,
+        stream: &mut (impl AsyncWrite + Unpin),
+        idle: Option<&IdleTimeout>,
+    ) {
+        let result = match self.announce {
+            Ok(announce) => announce.serve(context).await,
+            Err(refusal) => Err(refusal),
+        };
+        let (header, body, exchange) = match result {
+            Ok((Reply { body, is_stale }, exchange)) => {
+                (is_stale.then_some([STALE_HEADER, "true"]), body, Some(exchange))
+            }
+            Err(refusal) => (Some(["content-type", "text/plain"]), announce::failure(context, refusal), None),
+        };
+        let response = response(self.is_http_11, idle, header, &body);
+        // The client has sent nothing more, so closing needs no shutdown to protect the reply.
+        match (timeout(WRITE_TIMEOUT, stream.write_all(&response)).await, exchange) {
+            (Ok(Ok(())), Some(exchange)) => exchange.finish(),
+            // The client has gone away, which the exchange records as it is dropped, or its refusal is recorded already.
+            (Ok(_), _) => {}
+            (Err(_), Some(mut exchange)) => exchange.refuse(Reason::ReplyUndelivered),
+            (Err(_), None) => {
+                context.outcomes.refuse_client(caller(self.ip), Action::Other, Reason::ReplyUndelivered, 1)
+            }
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> ShortConnection<S> {
     /// Serves connections that were accepted together, so that their announces reach each owner together.
     pub(super) async fn serve_all(batch: Vec<Self>, context: Arc<HttpContext>) {
         join_all(batch.into_iter().map(|connection| connection.serve(&context))).await;
     }
 
     async fn serve(mut self, context: &HttpContext) {
-        let result = match self.announce {
-            Ok(announce) => announce.serve(context).await,
-            Err(refusal) => Err(refusal),
-        };
-        let response = match result {
-            Ok(Reply { body, is_stale: false }) => response(self.is_http_11, None, &body),
-            Ok(Reply { body, is_stale: true }) => response(self.is_http_11, Some([STALE_HEADER, "true"]), &body),
-            Err(refusal) => {
-                response(self.is_http_11, Some(["content-type", "text/plain"]), &announce::failure(context, refusal))
-            }
-        };
-        // The client may have gone away. It has sent nothing more, so closing needs no shutdown to protect the reply.
-        if timeout(WRITE_TIMEOUT, self.stream.write_all(&response)).await.is_err() {
-            context.outcomes.refuse_client(caller(self.ip), Action::Other, Reason::ReplyUndelivered, 1);
-        }
+        self.announce.serve(context, &mut self.stream, None).await;
     }
 }
 
 /// Returns a response as hyper would write it.
-fn response(is_http_11: bool, header: Option<[&str; 2]>, body: &[u8]) -> Vec<u8> {
-    const MAX_HEAD_BYTES: usize = 96;
+fn response(is_http_11: bool, idle: Option<&IdleTimeout>, header: Option<[&str; 2]>, body: &[u8]) -> Vec<u8> {
+    const MAX_HEAD_BYTES: usize = 112;
     let mut out = Vec::with_capacity(MAX_HEAD_BYTES + body.len());
-    let start = if is_http_11 { "HTTP/1.1 200 OK\r\nconnection: close\r\n" } else { "HTTP/1.0 200 OK\r\n" };
-    out.extend_from_slice(start.as_bytes());
+    let start: &[&[u8]] = match idle {
+        Some(idle) => &[b"HTTP/1.1 200 OK\r\nkeep-alive: ", idle.header.as_bytes(), b"\r\n"],
+        None if is_http_11 => &[b"HTTP/1.1 200 OK\r\nconnection: close\r\n"],
+        None => &[b"HTTP/1.0 200 OK\r\n"],
+    };
+    for part in start {
+        out.extend_from_slice(part);
+    }
     if let Some([name, value]) = header {
         for part in [name, ": ", value, "\r\n"] {
             out.extend_from_slice(part.as_bytes());
@@ -141,17 +186,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_only_one_plain_announce_that_asks_to_be_closed() {
+    fn takes_only_one_plain_announce() {
         let is_short = |request: &str| Head::parse(request.replace('|', "\r\n").as_bytes()).is_some();
         for request in [
             "GET /announce?a=%00 HTTP/1.1|Host: a|User-Agent: libtorrent/2.0|Accept-Encoding: gzip|Connection: close||",
             "GET /announce/key?a HTTP/1.0||",
+            "GET /announce?a HTTP/1.1||",
             "POST /announce?a HTTP/1.0|Content-Length: 0||",
         ] {
             assert!(is_short(request), "{request}");
         }
         for request in [
-            "GET /announce?a HTTP/1.1||",
+            "GET /announce?event=stopped HTTP/1.1||",
             "GET /announce?a HTTP/1.0|Connection: keep-alive||",
             "GET /announce?a HTTP/1.0|",
             "GET /announce?a HTTP/1.0|||",

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use socket2::Socket;
+use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -26,6 +26,14 @@ pub(super) trait Accepted: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 
     /// Puts back what [`Self::read_first`] has returned.
     fn unread(&mut self, _bytes: &[u8]) {}
+
+    /// Says that the connection will outlive its first reply, which must then be sent at once.
+    fn keep_open(&mut self) {}
+
+    /// Waits for input without reading it. Yields false at the end of the stream, if that can be told.
+    fn poll_has_input(&mut self, _cx: &mut Context<'_>) -> Poll<bool> {
+        Poll::Ready(true)
+    }
 
     /// Costs a system call.
     fn retransmissions(&self) -> Retransmissions {
@@ -46,22 +54,44 @@ pub(super) struct LazyStream {
     /// Only one read and one write bypass the driver, whose budget keeps a client from monopolising the thread.
     has_read: bool,
     has_written: bool,
+    /// Whether the first write waits for the close, to share a segment with it.
+    is_corked: bool,
+    /// Whether the socket has the options of a connection that exchanges several messages.
+    is_interactive: bool,
 }
 
 impl LazyStream {
     pub(super) fn new(socket: Socket) -> Self {
-        Self { socket: Some(socket), registered: None, unread: Bytes::new(), has_read: false, has_written: false }
+        Self {
+            socket: Some(socket),
+            registered: None,
+            unread: Bytes::new(),
+            has_read: false,
+            has_written: false,
+            is_corked: true,
+            is_interactive: false,
+        }
     }
 
-    fn register(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+    fn register(&mut self) -> io::Result<&mut TcpStream> {
         if let Some(socket) = self.socket.take() {
+            self.registered = Some(TcpStream::from_std(socket.into())?);
+        }
+        self.registered.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// Returns the stream for any operation after the first read and the first write.
+    fn interactive(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        let has_options = std::mem::replace(&mut self.is_interactive, true);
+        let stream = self.register()?;
+        if !has_options {
+            let socket = SockRef::from(&*stream);
             // Sends what the first write has held back. Later responses are small, so Nagle would only delay them.
             socket.set_tcp_nodelay(true)?;
             // The client may wait for an ACK before it sends the rest of its request.
             let _ = socket.set_tcp_quickack(true);
-            self.registered = Some(TcpStream::from_std(socket.into())?);
         }
-        self.registered.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+        Ok(Pin::new(stream))
     }
 }
 
@@ -78,6 +108,15 @@ impl Accepted for LazyStream {
 
     fn unread(&mut self, bytes: &[u8]) {
         self.unread = Bytes::copy_from_slice(bytes);
+    }
+
+    fn keep_open(&mut self) {
+        self.is_corked = false;
+    }
+
+    fn poll_has_input(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let Ok(stream) = self.register() else { return Poll::Ready(false) };
+        stream.poll_peek(cx, &mut ReadBuf::new(&mut [0])).map(|peeked| peeked.is_ok_and(|bytes| bytes > 0))
     }
 
     fn retransmissions(&self) -> Retransmissions {
@@ -111,20 +150,21 @@ impl AsyncRead for LazyStream {
             buf.advance(read?);
             return Poll::Ready(Ok(()));
         }
-        self.register()?.poll_read(cx, buf)
+        self.interactive()?.poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for LazyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         // The kernel holds the bytes back until the close or the next read, which follow immediately.
+        let more = if self.is_corked { libc::MSG_MORE } else { 0 };
         if !std::mem::replace(&mut self.has_written, true)
             && let Some(socket) = &self.socket
-            && let Some(sent) = unless_blocked(socket.send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL))
+            && let Some(sent) = unless_blocked(socket.send_with_flags(bytes, more | libc::MSG_NOSIGNAL))
         {
             return Poll::Ready(sent);
         }
-        self.register()?.poll_write(cx, bytes)
+        self.interactive()?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -139,7 +179,7 @@ impl AsyncWrite for LazyStream {
         {
             return Poll::Ready(sent);
         }
-        self.register()?.poll_write_vectored(cx, slices)
+        self.interactive()?.poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -154,7 +194,7 @@ impl AsyncWrite for LazyStream {
         match &self.socket {
             // Closing alone would discard the reply if the client has sent more than was read.
             Some(socket) => Poll::Ready(socket.shutdown(Shutdown::Write)),
-            None => self.register()?.poll_shutdown(cx),
+            None => self.interactive()?.poll_shutdown(cx),
         }
     }
 }
