@@ -166,6 +166,7 @@ reasons! {
     Malformed, "malformed", Invalid, Noise, "it is not a tracker request";
     Discarded, "discarded", Invalid, Noise, "the datagram is oversized, has source port 0, or came straight to a port in announce.udp_proxy_listen";
     UnexpectedAnswer, "unexpected_answer", Invalid, Noise, "the WebTorrent answer matches no offer that its socket was sent in the last two minutes";
+    FloodDropped, "flood_dropped", Invalid, Noise, "a datagram was dropped because the receive queue was full, and by estimate belonged to the burst or flood that had filled it";
     Cancelled, "cancelled", Invalid, Noise, "the client went away before the reply";
     Overloaded, "overloaded", Failed, Fault, "a queue on the node was full, or an owner was too busy to answer a scrape";
     TooManyHandshakes, "too_many_handshakes", Failed, Fault, "its TLS handshake could not begin within 2 s, because the thread was busy with others";

@@ -80,22 +80,22 @@ impl KernelLosses {
         let mut drops = [Counter::default(); 2];
         let mut receive_overflows = Counter::default();
         let mut listen_overflows = Counter::default();
+        let mut had_overflows = false;
         loop {
+            let sample = self.outcomes.backlog.take();
             // A socket also counts datagrams with a wrong checksum, which anyone can send.
             let overflows = receive_overflows.advance(kernel_queue::receive_overflows()).unwrap_or(u64::MAX);
             // Listing the sockets takes the kernel far longer than reading a counter.
             if overflows > 0 {
                 for (family, drops) in [Family::V4, Family::V6].into_iter().zip(&mut drops) {
                     let count = drops.advance(self.dropped(family)).unwrap_or_default().min(overflows);
-                    self.outcomes.refuse_unknown(
-                        Transport::Udp,
-                        Some(family),
-                        Action::Other,
-                        Reason::ReceiveQueueFull,
-                        count,
-                    );
+                    let lost = sample.lost_by_clients(count, had_overflows);
+                    for (reason, count) in [(Reason::ReceiveQueueFull, lost), (Reason::FloodDropped, count - lost)] {
+                        self.outcomes.refuse_unknown(Transport::Udp, Some(family), Action::Other, reason, count);
+                    }
                 }
             }
+            had_overflows = overflows > 0;
             // The count includes the listeners of other programs.
             if let Some(count @ 1..) = listen_overflows.advance(kernel_queue::listen_overflows())
                 && let Some(addr) = self.listeners.iter().find(|addr| kernel_queue::is_listener_congested(**addr))

@@ -28,9 +28,12 @@ use crate::access::Pool;
 use crate::net::bind::resize_receive_buffer;
 use crate::net::outbox::{Outbox, OutboxWriter};
 use crate::net::{BatchReceiver, Endpoint, yield_once};
+use crate::outcomes::BacklogSample;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
 use crate::router::{RoutedBatch, RoutingSnapshot};
 
+/// No burst keeps a datagram waiting for this long.
+const MAX_BURST_WAIT: Duration = Duration::from_secs(1);
 /// Maximum datagrams per `recvmmsg`.
 const MAX_BATCH: usize = 64;
 /// Consecutive non-empty batches after which a socket is busy-polled.
@@ -255,14 +258,26 @@ impl UdpFrontend {
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();
+        // A node that has not run has lost its clients, whatever has filled its queue meanwhile.
+        let is_backlog = datagrams.len() == MAX_BATCH && self.receiver.waited(datagrams.start) < MAX_BURST_WAIT;
+        let mut backlog = BacklogSample { datagrams: datagrams.len() as u64, ..BacklogSample::default() };
+        let mut last_sender = None;
         for (position, at) in datagrams.enumerate() {
             let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
+            if is_backlog && action == Action::Announce {
+                let sender = self.receiver.datagram(at).1.remote().map(|remote| remote.ip());
+                backlog.announces += 1;
+                backlog.senders += u64::from(std::mem::replace(&mut last_sender, sender) != sender);
+            }
             if sample.next_if_eq(&position).is_some() {
                 let (data, from) = self.receiver.datagram(at);
                 if let Some(remote) = from.remote() {
                     handler.count_client(data, remote.ip(), action);
                 }
             }
+        }
+        if is_backlog {
+            context.outcomes.backlog.add(backlog);
         }
         // Counted at once, because all threads share the counters.
         if connects > 0 {
