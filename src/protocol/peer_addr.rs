@@ -72,8 +72,9 @@ impl PeerAddr {
     }
 
     /// Whether others can connect to the peer. Behind a proxy, BiglyBT announces port 0 and libtorrent port 1 (trap 13).
+    /// A CDN can make up addresses in the reserved 240.0.0.0/4 (RFC 1112) for its IPv6 clients.
     pub fn accepts_connections(&self) -> bool {
-        self.port > 1
+        self.port > 1 && !matches!(self.ip, IpAddr::V4(ip) if ip.octets()[0] >= 240)
     }
 
     /// The family of the canonical address.
@@ -97,5 +98,19 @@ impl From<PeerAddr> for SocketAddr {
 impl fmt::Debug for PeerAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         SocketAddr::from(*self).fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_addresses_accept_no_connections() {
+        let accepts = |ip: &str| PeerAddr::new(ip.parse().unwrap(), 6881).accepts_connections();
+        assert_eq!(
+            ["223.255.255.1", "240.0.0.1", "::ffff:250.1.2.3", "f000::1"].map(accepts),
+            [true, false, false, true]
+        );
     }
 }
