@@ -158,6 +158,17 @@ pub struct ClientsReport {
     pub programs: Vec<ClientProgram>,
 }
 
+/// An element of the response of `GET /api/v1/clients/addresses`: a client with a high request rate, by its address.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct BusyAddress {
+    /// Its IPv4 address or IPv6 /64, as an entry for the list `blocked-networks`.
+    pub network: String,
+    /// Its pseudonym in traces and in `GET /api/v1/clients`.
+    pub client: String,
+    /// Rate over the last five to ten minutes, including rejected requests.
+    pub requests_per_second: f64,
+}
+
 /// A client with a high request rate.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, ToSchema)]
 pub struct BusyClient {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, NodeRow, NodesReport, Transfer};
+use tidings_api::{
+    BusyAddress, ClockStatus, ClusterStatus, ManagerStatus, MemberStatus, NodeRow, NodesReport, Transfer,
+};
 use tidings_config::Replicate;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
@@ -28,6 +30,7 @@ or token.
 
 Examples:
   tidings status
+  tidings status --clients
   tidings status --config cluster-configs/eu-1.toml
   tidings status --admin 10.0.0.1:7070 --json")]
 pub(crate) struct Args {
@@ -39,12 +42,20 @@ pub(crate) struct Args {
     /// Show the load of each node and the conditions every second, until interrupted
     #[arg(long, conflicts_with = "json")]
     watch: bool,
+    /// List the addresses that send this node the most requests, which needs the admin token
+    #[arg(long, conflicts_with = "watch")]
+    clients: bool,
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         if self.watch {
             return block_on(watch(&self.node.node()?))?;
+        }
+        if self.clients {
+            let busiest: Vec<BusyAddress> =
+                self.node.call(async |client| client.get("/api/v1/clients/addresses").await)?;
+            return if self.json { print_json(&busiest) } else { print(&clients_table(&busiest)) };
         }
         let (mut status, nodes) = self.node.call(async |client| tokio::try_join!(client.cluster(), client.nodes()))?;
         status.conditions.clone_from(&nodes.conditions);
@@ -71,6 +82,12 @@ async fn watch(node: &AdminTarget) -> Result<(), Failure> {
         };
     }
     Ok(())
+}
+
+fn clients_table(busiest: &[BusyAddress]) -> String {
+    let row = |it: &BusyAddress| [it.network.clone(), it.client.clone(), format!("{:.1}", it.requests_per_second)];
+    let table = columns(&["NETWORK", "PSEUDONYM", "REQUESTS/S"], &busiest.iter().map(row).collect::<Vec<_>>());
+    format!("{table}\nTo block one on all nodes, run `tidings acl add blocked-networks NETWORK`.\n")
 }
 
 fn load_view(report: &NodesReport) -> String {

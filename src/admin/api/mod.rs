@@ -53,6 +53,7 @@ crate::routes!(
     certificate::get_certificate,
     certificate::set_certificate,
     clients::get_clients,
+    clients::get_client_addresses,
     cluster::get_cluster,
     cluster::leave,
     cluster::remove_member,

@@ -44,7 +44,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     let stats = context.http.access.stats();
     let programs = stats.programs().into_iter();
     out.by_label(&metric::CLIENT_ANNOUNCES, programs.map(|(program, count)| ([program], count as f64)));
-    let busiest = stats.busiest(context.clock.now(), 1).first().map_or(0.0, |(_, rate)| *rate);
+    let busiest = stats.busiest(context.clock.now(), 1).first().map_or(0.0, |client| client.requests_per_second);
     out.single(&metric::TOP_CLIENT, busiest);
     let emergency = context.http.access.emergency().is_on(context.clock.uptime());
     out.single(&metric::EMERGENCY, f64::from(u8::from(emergency)));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Now};
 use tidings_swarm::{Busiest, SAMPLED};
@@ -36,11 +37,22 @@ const PROGRAMS: [([u8; 3], &str); 21] = [
 ];
 const OTHER: &str = "other";
 
+/// A client that sends many requests.
+#[derive(Debug)]
+pub struct BusySender {
+    /// Its IPv4 address or IPv6 /64, which only the holder of the admin token may see.
+    pub network: IpNet,
+    pub pseudonym: Pseudonym,
+    /// A lower bound.
+    pub requests_per_second: f64,
+}
+
 /// Counts of sampled requests. Shared by all threads.
 pub struct ClientStats {
     names: Pseudonyms,
     random: fn() -> u64,
-    busiest: Mutex<Busiest<Pseudonym>>,
+    /// By IPv4 address or IPv6 /64.
+    busiest: Mutex<Busiest<IpNet>>,
     programs: [AtomicU64; PROGRAMS.len() + 1],
 }
 
@@ -64,16 +76,23 @@ impl ClientStats {
 
     /// Counts a sampled request, which represents [`SAMPLED`] requests. Only announces have a peer id.
     pub fn count(&self, client: IpAddr, peer_id: Option<&[u8; 20]>, now: Now) {
-        self.busiest.lock().count(self.names.name(client, now), now.uptime.since_start());
+        let client = client.to_canonical();
+        let network = IpNet::new_assert(client, if client.is_ipv4() { 32 } else { 64 }).trunc();
+        self.busiest.lock().count(network, now.uptime.since_start());
         if let Some(peer_id) = peer_id {
             self.programs[program(peer_id)].fetch_add(SAMPLED as u64, Relaxed);
         }
     }
 
-    /// Returns the top `limit` clients of the last five to ten minutes, each as its daily pseudonym and a lower bound
-    /// on its requests per second.
-    pub fn busiest(&self, now: Now, limit: usize) -> Vec<(Pseudonym, f64)> {
-        self.busiest.lock().list(now.uptime.since_start(), limit)
+    /// Returns the top `limit` clients of the last five to ten minutes.
+    pub fn busiest(&self, now: Now, limit: usize) -> Vec<BusySender> {
+        let busiest = self.busiest.lock().list(now.uptime.since_start(), limit);
+        let describe = |(network, requests_per_second): (IpNet, f64)| BusySender {
+            network,
+            pseudonym: self.names.name(network.addr(), now),
+            requests_per_second,
+        };
+        busiest.into_iter().map(describe).collect()
     }
 
     /// Estimated announces since startup, by client software.
@@ -119,6 +138,9 @@ mod tests {
         assert_eq!(["qbittorrent", "aria2", OTHER, "utorrent"].map(|name| programs[name]), [32, 16, 16, 0]);
         let busiest = stats.busiest(now, 5);
         assert_eq!(busiest.len(), 2);
-        assert!(busiest[0].0 == stats.names.name(one, now) && busiest[0].1 > busiest[1].1, "{busiest:?}");
+        assert!(
+            busiest[0].pseudonym == stats.names.name(one, now) && busiest[0].network == IpNet::from(one),
+            "{busiest:?}"
+        );
     }
 }

@@ -44,6 +44,7 @@ fn responses_match_openapi_document() {
         if path.starts_with("/api/v1/acl")
             || path == "/api/v1/backup"
             || path == "/api/v1/plans"
+            || path == "/api/v1/clients/addresses"
             || path.starts_with("/api/v1/private")
         {
             // This node has no token. `acl.rs` covers authorized requests.
