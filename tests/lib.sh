@@ -27,6 +27,7 @@ has() {
         docker) docker info && has keepalived && has wget && { docker-compose version || has compose-v2; } ;;
         compose-v2) docker compose version || docker --config "$TARGET/tools/docker" compose version ;;
         fault-injection | kafka) [[ ,$FEATURES, == *,$1,* ]] ;;
+        kvm) [[ -w /dev/kvm ]] ;;
         libtorrent) /usr/bin/python3 -c 'import libtorrent' ;;
         jsonschema) /usr/bin/python3 -c 'import jsonschema' ;;
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' ;;

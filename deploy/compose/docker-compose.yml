@@ -1,5 +1,6 @@
 # One node per host, for a cluster over several hosts. See docs/guide/install.md.
 #
+#   sudo host/tidings-host install                                            # on each host
 #   docker compose run --rm tidings cluster init --region eu                  # on the first host
 #   docker compose run --rm tidings cluster join --region us --token TOKEN    # on the others
 #   docker compose up -d --force-recreate
@@ -8,7 +9,7 @@
 services:
   tidings:
     image: ${TIDINGS_IMAGE:-tidings}
-    # Preserves client addresses and avoids connection tracking. The node ID defaults to the host's name.
+    # Preserves client addresses. The node ID defaults to the host's name.
     network_mode: host
     volumes:
       - settings:/etc/tidings

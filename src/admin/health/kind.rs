@@ -104,6 +104,7 @@ kinds! {
     AccountingBacklog, "accounting_backlog", Error, Data;
     WorkerFailed, "worker_failed", Error, Component;
     StoreFull, "store_full", Error, Component;
+    ConntrackFull, "conntrack_full", Warning, Host;
     RequestsFailing, "requests_failing", Error, Requests;
     StaleReplies, "stale_replies", Error, Copies;
     ClientsAffected, "clients_affected", Warning, Unrelated;

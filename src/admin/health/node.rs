@@ -9,6 +9,7 @@ use tidings_api::{Severity, WorkerState, WorkerStatus};
 use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
 use tidings_tracker::access::MissingLists;
+use tidings_tracker::net::conntrack::Conntrack;
 use tidings_tracker::partition::HiddenSeeder;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
@@ -22,6 +23,9 @@ const STARVED_WARNING: f64 = 0.5;
 const STARVED_ERROR: f64 = 0.8;
 /// Time after which a write counts as stalled if no announce waits for it.
 pub const BACKGROUND_STALL: Duration = Duration::from_secs(5);
+/// Fill levels of the connection tracking table, in percent. From the second, the kernel evicts entries to make room.
+const CONNTRACK_WARNING: u64 = 70;
+const CONNTRACK_ERROR: u64 = 90;
 /// Free space that is required regardless of the size of the snapshots.
 const MIN_FREE_BYTES: u64 = 16 << 20;
 
@@ -51,6 +55,9 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
         && let Some(path) = context.tables.metadata.damage()
     {
         raise_damaged(&path, context.cluster.is_some(), raised);
+    }
+    if let Some(conntrack) = Conntrack::read() {
+        check_conntrack(conntrack, raised);
     }
     check_workers(&context.workers.status(), raised);
     let limits = metrics::limits_reached(&metrics::totals(&context.router.owners().load()), &context.settings.limits);
@@ -116,6 +123,21 @@ pub fn raise_damaged(path: &Path, is_clustered: bool, raised: &mut Raised<'_>) {
     raised.own(Kind::Damaged, cause).unready = true;
 }
 
+fn check_conntrack(conntrack: Conntrack, raised: &mut Raised<'_>) {
+    let (severity, effect) = match conntrack.percent() {
+        ..CONNTRACK_WARNING => return,
+        CONNTRACK_WARNING..CONNTRACK_ERROR => (Severity::Warning, "will soon drop"),
+        CONNTRACK_ERROR.. => (Severity::Error, "drops"),
+    };
+    let Conntrack { entries, capacity } = conntrack;
+    let cause = format!(
+        "the kernel of {} tracks {entries} connections and has room for {capacity}, so it {effect} new clients: enlarge \
+         its table with tidings-host",
+        raised.me
+    );
+    raised.own(Kind::ConntrackFull, cause).severity = severity;
+}
+
 fn check_free_space(snapshots: &SnapshotStatus, raised: &mut Raised<'_>) {
     let available = snapshots.disk_available_bytes.load(Relaxed);
     // The old snapshot remains until the new one is complete.
@@ -164,5 +186,24 @@ fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
              {setting} to its public address; if it is a proxy or tunnel, have that pass on its clients' addresses"
         );
         raised.about(Kind::HiddenSeeder, "cluster", cause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conntrack_table_is_full_at_its_limit_or_with_long_chains() {
+        let severity = |entries, max, buckets| {
+            let mut raised = Raised::new("eu-1");
+            check_conntrack(Conntrack::new(entries, max, buckets), &mut raised);
+            raised.finish().first().map(|condition| condition.severity)
+        };
+        assert_eq!(severity(5000, 8192, 8192), None);
+        assert_eq!(severity(6000, 8192, 8192), Some(Severity::Warning));
+        assert_eq!(severity(8000, 8192, 8192), Some(Severity::Error));
+        assert_eq!(severity(200_000, 1 << 20, 8192), Some(Severity::Error));
+        assert_eq!(severity(200_000, 1 << 20, 1 << 20), None);
     }
 }

@@ -7,10 +7,16 @@ use rustix::process::{Resource, getrlimit};
 use tidings_config::Settings;
 use tidings_node::server::limits::fit_connections;
 use tidings_tracker::net::bind::UDP_RECEIVE_BUFFER;
+use tidings_tracker::net::conntrack::Conntrack;
 use tidings_tracker::net::is_clock_synchronised;
 
-use super::conntrack::Conntrack;
 use super::report::Report;
+
+/// The least that `tidings-host` sets. It is enough for two million peers.
+const MIN_CONNTRACK_CAPACITY: u64 = 1 << 17;
+const PREPARE_HOST: &str = "apply the host settings, which last across reboots (docs/guide/host.md)";
+/// The service does not exist without the package, until the Compose installation has added it.
+const PREPARE_COMMAND: &str = "systemctl restart tidings-host || ./host/tidings-host install";
 
 /// Fields are `None` if the value could not be determined.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +38,7 @@ impl HostFacts {
             rmem_max: number("/proc/sys/net/core/rmem_max"),
             // `getrlimit` returns `None` for unlimited.
             descriptors: Some(getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX)),
-            conntrack: Conntrack::gather(),
+            conntrack: Conntrack::read(),
             synchronised: is_clock_synchronised(),
         }
     }
@@ -41,7 +47,12 @@ impl HostFacts {
         self.check_receive_buffer(settings, report);
         match &self.conntrack {
             None => report.skip("conntrack", "conntrack is not loaded or not visible"),
-            Some(conntrack) => conntrack.check(settings, report),
+            Some(Conntrack { capacity, .. }) if *capacity < MIN_CONNTRACK_CAPACITY => {
+                let problem = format!("the connection tracking table has room for only {capacity} entries");
+                let effect = "Behind a firewall, each client takes one. A full table drops new clients, and also SSH.";
+                report.advise("conntrack", problem, effect, PREPARE_HOST.into()).fixed_by(PREPARE_COMMAND.into());
+            }
+            Some(_) => {}
         }
         match self.synchronised {
             None => report.skip("clock", "cannot read the clock synchronisation status"),
@@ -89,9 +100,8 @@ impl HostFacts {
         let max = self.rmem_max.map_or(String::new(), |max| format!(" (net.core.rmem_max is {max})"));
         let problem = format!("the UDP receive buffer is {granted} bytes instead of {requested}{max}");
         let effect = "The kernel drops datagrams during bursts, and clients wait 15 s before retrying.";
-        let action =
-            format!("sysctl -w net.core.rmem_max={requested}, persist it in /etc/sysctl.d/tidings.conf, then restart");
-        report.advise("receive-buffer", problem, effect, action);
+        let action = format!("{PREPARE_HOST}, and restart the node");
+        report.advise("receive-buffer", problem, effect, action).fixed_by(PREPARE_COMMAND.into());
     }
 }
 
@@ -105,6 +115,6 @@ fn granted() -> Option<u64> {
     Some(socket.recv_buffer_size().ok()? as u64 / 2)
 }
 
-pub(super) fn number(path: &str) -> Option<u64> {
+fn number(path: &str) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }

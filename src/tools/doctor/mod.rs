@@ -3,7 +3,6 @@
 //! Whether a cluster is healthy is decided by its health conditions alone, so advice is never an error. Each group of
 //! checks first gathers facts, and then evaluates them without I/O.
 
-mod conntrack;
 mod host;
 mod network;
 mod report;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use tidings_config::Settings;
+use tidings_tracker::net::conntrack::Conntrack;
 
-use super::conntrack::Conntrack;
 use super::host::HostFacts;
 use super::network::{Interface, NetworkFacts};
 use super::report::Report;
@@ -25,7 +25,7 @@ fn healthy_host() -> HostFacts {
         receive_buffer: Some(8 << 20),
         rmem_max: Some(8 << 20),
         descriptors: Some(1 << 20),
-        conntrack: Some(Conntrack { entries: 10, max: 1000, rules: Some(String::new()) }),
+        conntrack: Some(Conntrack::new(10, 262_144, 262_144)),
         synchronised: Some(true),
     }
 }
@@ -46,19 +46,8 @@ fn reports_host_resource_problems() {
     assert_eq!(host(|it| it.receive_buffer = Some(212_992)), ["receive-buffer"]);
     assert_eq!(host(|it| it.descriptors = Some(1024)), ["descriptors"]);
     assert_eq!(host(|it| it.synchronised = Some(false)), ["clock"]);
-    let conntrack = |entries, rules: Option<&[&str]>| {
-        host(|it| it.conntrack = Some(Conntrack { entries, max: 1000, rules: rules.map(|rules| rules.join("\n")) }))
-    };
-    let stateful = "-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT";
-    let dnat = "-A PREROUTING -p udp --dport 80 -j REDIRECT --to-ports 6969";
-    let requests = "-A PREROUTING -p udp --dport 6969 -j NOTRACK";
-    let replies = "-A OUTPUT -p udp --sport 6969 -j NOTRACK";
-    assert_eq!(conntrack(10, Some(&[stateful])), ["conntrack"]);
-    assert_eq!(conntrack(10, Some(&[stateful, requests, replies])), [""; 0]);
-    assert_eq!(conntrack(700, Some(&[stateful, requests, replies])), ["conntrack"]);
-    assert_eq!(conntrack(950, None), ["conntrack"]);
-    assert_eq!(conntrack(10, Some(&[stateful, dnat])), [""; 0], "an exemption would break the translation");
-    assert_eq!(conntrack(10, Some(&[dnat, replies])), ["conntrack"]);
+    assert_eq!(host(|it| it.conntrack = Some(Conntrack::new(0, 8192, 8192))), ["conntrack"], "a new host with 1 GB");
+    assert_eq!(host(|it| it.conntrack = Some(Conntrack::new(0, 1 << 20, 4096))), ["conntrack"], "too few buckets");
     // Unknown values produce no findings.
     assert_eq!(found(|report| HostFacts::default().check(&Settings::default(), report)), [""; 0]);
 }

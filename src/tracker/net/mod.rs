@@ -1,6 +1,7 @@
 //! Protocol-independent socket I/O: binding, inheritance across restarts, and batched datagrams.
 
 pub mod bind;
+pub mod conntrack;
 pub mod families;
 pub mod inherited;
 mod kernel;

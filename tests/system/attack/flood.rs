@@ -27,7 +27,7 @@ use tidings_testkit::wait::wait_for;
 
 use super::throttle::throttle;
 
-const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/nftables.conf");
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/host/nftables.conf");
 /// Each announces once per second, without retries.
 const CLIENTS: u32 = 1000;
 /// An announce without a reply after this long has failed.
@@ -81,9 +81,10 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
     let per_source = (capacity * ATTACK_FACTOR / f64::from(sources) / 3.0).clamp(2.0, 10.0) as u32;
     let mut rules = fs::read_to_string(RULES).unwrap();
     for (shipped, scaled) in [
+        ("iif lo accept", String::new()),
         ("port = 6969", format!("port = {}", target.port())),
-        ("200000/second burst 10000", rate(0.5)),
-        ("320000/second burst 10000", rate(0.8)),
+        ("30000/second burst 10000", rate(0.5)),
+        ("50000/second burst 10000", rate(0.8)),
         ("over 10/second burst 10", format!("over {per_source}/second burst {}", per_source.max(3))),
     ] {
         assert!(rules.contains(shipped), "{RULES} does not contain {shipped:?}");

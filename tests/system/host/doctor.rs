@@ -10,8 +10,6 @@ use tidings_testkit::cluster::{Cluster, NO_HEDGING};
 use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::wait::wait_until;
 
-use super::responds;
-
 /// Returns the exit code and the JSON report.
 fn run(mut command: Command) -> (Option<i32>, Value) {
     let output = command.arg("--json").output().unwrap();
@@ -20,9 +18,10 @@ fn run(mut command: Command) -> (Option<i32>, Value) {
     (output.status.code(), report)
 }
 
-/// Returns the advice, except for that about the clock and the receive buffer, which depend on the test machine.
+/// Returns the advice, except for that about the clock and the kernel's limits, which depend on the test machine.
 fn advice(report: &Value) -> impl Iterator<Item = &Value> {
-    let is_injected = |advice: &&Value| advice["check"] != "clock" && advice["check"] != "receive-buffer";
+    let is_injected =
+        |advice: &&Value| !["clock", "receive-buffer", "conntrack"].map(Value::from).contains(&advice["check"]);
     report["advice"].as_array().unwrap().iter().filter(is_injected)
 }
 
@@ -39,24 +38,8 @@ fn apply_advice(network: &Network, report: &Value) {
     assert!(network.command("eu", Path::new("sh")).args(["-c", advice]).status().unwrap().success(), "{advice}");
 }
 
-/// Number of clients, each with its own source port.
-const CLIENTS: u64 = 200;
-
-/// Returns the growth of `eu-1`'s conntrack table after serving remote clients.
-fn new_entries(network: &Network) -> u64 {
-    let count = || fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").unwrap().trim().parse().unwrap();
-    let before: u64 = network.enter("eu", count);
-    let node = (network.ip("eu-1"), 6969).into();
-    network.enter("us", || {
-        for _ in 0..CLIENTS {
-            wait_until("a response", || responds(node));
-        }
-    });
-    network.enter("eu", count).saturating_sub(before)
-}
-
 #[test]
-#[ignore = "needs root, ip, iptables, nft"]
+#[ignore = "needs root, ip"]
 fn finds_exactly_the_injected_faults() {
     // On a busy machine, doctor would rightly find slow links.
     let mut cluster =
@@ -69,7 +52,6 @@ fn finds_exactly_the_injected_faults() {
     let (code, report) = doctor(&cluster);
     assert_eq!((code, found(&report)), (Some(0), vec![]), "{report:#}");
 
-    let ip = cluster.network.ip("eu-1");
     let namespaces = cluster.network.namespaces();
     let finds_and_fixes = |check: &str| {
         let (code, report) = doctor(&cluster);
@@ -87,19 +69,6 @@ fn finds_exactly_the_injected_faults() {
     eu.sysctl(&["net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.up0.rp_filter=1", "net.ipv4.conf.second.rp_filter=1"]);
     wait_until("the interfaces are up", || !found(&doctor(&cluster).1).is_empty());
     finds_and_fixes("reverse-path");
-
-    namespaces.iptables("eu", &["-A", "INPUT", "-m", "conntrack", "--ctstate", "ESTABLISHED", "-j", "ACCEPT"]);
-    assert!(new_entries(&cluster.network) >= CLIENTS / 2);
-    finds_and_fixes("conntrack");
-    assert!(new_entries(&cluster.network) < CLIENTS / 2);
-
-    // A DNAT rule needs the tracking that was just turned off.
-    let dnat = format!("-t nat -A PREROUTING -p udp --dport 80 -j DNAT --to-destination {ip}:6969");
-    namespaces.iptables("eu", &dnat.split(' ').collect::<Vec<_>>());
-    let is_translated = || cluster.network.enter("us", || responds((ip, 80).into()));
-    assert!(!is_translated());
-    finds_and_fixes("conntrack");
-    wait_until("translated requests are answered", is_translated);
 
     // A stopped node is an error, and the host is still inspected.
     eu.ip(&["link", "set", "up0", "mtu", "1200"]);

@@ -12,6 +12,7 @@ mod per_host_limits;
 mod resource_exhaustion;
 mod restart;
 mod startup_retry;
+mod strangers;
 mod systemd;
 
 use std::net::{Ipv4Addr, SocketAddr};
