@@ -79,7 +79,7 @@ pub(crate) struct Args {
     /// Maximum time for a peer announced to one target to be returned by the others
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
     replication: Duration,
-    /// Run only a health check: one announce and one scrape, which also pass on a full tracker or with an allow list
+    /// Run only a health check: one announce and one scrape, which check the address that the tracker sees, and also pass on a full tracker or with an allow list
     #[arg(long)]
     health: bool,
     /// Skip the replication check between targets

@@ -100,7 +100,7 @@ pub(crate) fn warnings(reply: &Reply, own_port: u16) -> Vec<String> {
 
 /// Whether `seen` is a plausible external address for `local`. NAT, or a tracker with a configured external address,
 /// rewrites private addresses. Public addresses never change.
-fn may_be_seen_as(local: IpAddr, seen: IpAddr) -> bool {
+pub(crate) fn may_be_seen_as(local: IpAddr, seen: IpAddr) -> bool {
     seen == local || (is_private(local) && !seen.is_loopback() && !seen.is_unspecified() && !seen.is_multicast())
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::text::printable;
-use tidings_protocol::answered_by::{AnsweredBy, NODE_HEADER, PROBE_HEADER, REGION_HEADER, WHICH_NODE};
+use tidings_protocol::answered_by::{
+    AnsweredBy, CLIENT_HEADER, NODE_HEADER, PROBE_HEADER, REGION_HEADER, WHICH_ADDRESS, WHICH_NODE,
+};
 use tidings_protocol::client::{
     AnnounceParams, HttpClient, HttpReply, RetryPolicy, Scheme, Tls, TrackerUrl, UdpClient, announce_target,
     read_announce, read_scrape, scrape_target, url_data,
@@ -48,6 +50,8 @@ pub struct Session<'a> {
     pub(crate) family: Family,
     /// Nodes that identified themselves in a response.
     pub(crate) nodes: Vec<AnsweredBy>,
+    /// The address that the last HTTP announce has been seen to come from, if the tracker has said so.
+    seen_as: Option<IpAddr>,
     /// Peers that may have been announced and not stopped since.
     live: Vec<AnnounceParams>,
 }
@@ -97,7 +101,7 @@ impl<'a> Session<'a> {
             Transport::Http(Box::new(client))
         };
         let family = Family::of(addr.ip().to_canonical());
-        Ok(Self { clock, limits, url, transport, family, nodes: Vec::new(), live: Vec::new() })
+        Ok(Self { clock, limits, url, transport, family, nodes: Vec::new(), seen_as: None, live: Vec::new() })
     }
 
     /// Lowers the timeout of subsequent requests to the `slow` limit.
@@ -181,6 +185,7 @@ impl<'a> Session<'a> {
                     announce_target(&mut target, &self.url.path, params);
                     let reply = client.get(&target).await?;
                     record_node(&mut self.nodes, &reply);
+                    self.seen_as = reply.header(CLIENT_HEADER).and_then(|address| address.parse().ok());
                     read_http_announce(&reply, self.family)
                 }
             }
@@ -224,22 +229,32 @@ impl<'a> Session<'a> {
         .await
     }
 
-    /// Identifies the serving node over UDP, using a scrape that only Tidings recognizes. HTTP uses response headers.
+    /// Identifies the serving node over UDP. HTTP uses response headers.
     pub(crate) async fn identify_node(&mut self) {
-        let slow = self.limits.slow;
-        let Transport::Udp { client, connection, .. } = &mut self.transport else { return };
+        let answer = self.ask(WHICH_NODE).await;
+        self.nodes.extend(answer.and_then(|message| AnsweredBy::parse(&message)));
+    }
+
+    /// Returns the address under which the tracker sees this client, if it says so. Over HTTP, call it after an announce.
+    pub(crate) async fn seen_address(&mut self) -> Option<IpAddr> {
+        match self.ask(WHICH_ADDRESS).await {
+            Some(message) => str::from_utf8(&message).ok()?.parse().ok(),
+            None => self.seen_as,
+        }
+    }
+
+    /// Sends a UDP scrape that only Tidings recognizes, and returns the message of the error with which that answers.
+    async fn ask(&mut self, question: InfoHash) -> Option<Vec<u8>> {
+        let Transport::Udp { client, connection, .. } = &mut self.transport else { return None };
         let request = async {
-            let id = connection_id(client, connection, self.clock).await?;
-            let encode =
-                |out: &mut Vec<u8>, transaction_id| udp::encode_scrape(out, id, transaction_id, &[WHICH_NODE.0]);
-            match client.exchange(encode).await? {
-                Response::Error { message, .. } => Ok(AnsweredBy::parse(message)),
-                _ => Ok::<_, ProbeError>(None),
+            let id = connection_id(client, connection, self.clock).await.ok()?;
+            let encode = |out: &mut Vec<u8>, transaction_id| udp::encode_scrape(out, id, transaction_id, &[question.0]);
+            match client.exchange(encode).await.ok()? {
+                Response::Error { message, .. } => Some(message.to_vec()),
+                _ => None,
             }
         };
-        if let Ok(Ok(Some(node))) = timeout(slow, request).await {
-            self.nodes.push(node);
-        }
+        timeout(self.limits.slow, request).await.ok()?
     }
 
     pub(crate) fn has_live_peers(&self) -> bool {

@@ -8,11 +8,11 @@ use itertools::Itertools;
 use tidings_common::clock::Clock;
 use tidings_protocol::client::{AnnounceParams, Scheme, TrackerUrl, socket_to};
 use tidings_protocol::udp::TransactionId;
-use tidings_protocol::{Counts, Family};
+use tidings_protocol::{Counts, Family, PeerAddr};
 use tokio::time::{sleep, timeout};
 
 use crate::error::ProbeError;
-use crate::expect::{Expected, validate_counts, warnings};
+use crate::expect::{Expected, may_be_seen_as, validate_counts, warnings};
 use crate::identity::{Identities, Trace};
 use crate::loss::Loss;
 use crate::session::Session;
@@ -119,6 +119,16 @@ impl<'a> TargetProbe<'a> {
             allow_stale,
         };
         report.announce(clock, "announce", session, &seeder, &alone).await?;
+        // The swarms of health checks return no peers, so the tracker has to be asked.
+        if spec.health_check
+            && let Some(seen) = session.seen_address().await
+        {
+            report.seen_as = Some(seen);
+            if !may_be_seen_as(local, seen) {
+                let error = ProbeError::Address { returned: PeerAddr::new(seen, seeder.port), ip: local };
+                return report.phase(clock, "address", async { Err(error) }).await;
+            }
+        }
         let leechers = u32::from(!spec.only_scrape);
         let two = Expected {
             own_port: leecher.port,

@@ -5,6 +5,9 @@
 //! - **UDP**: a scrape of only [`WHICH_NODE`] gets an error reply with the message `node=<id> region=<region>`. Like
 //!   any scrape it needs a valid connection id. Other trackers report an empty swarm.
 //!
+//! A probe can also learn the address under which the node has seen it: from the response header `X-Tidings-Client`, or
+//! from the error reply to a scrape of only [`WHICH_ADDRESS`], whose message is that address.
+//!
 //! ```
 //! use tidings_protocol::answered_by::AnsweredBy;
 //!
@@ -19,6 +22,10 @@ use crate::InfoHash;
 /// The info hash that requests the node's identity over UDP: `746964696e6773207768696368206e6f64652031`, the ASCII
 /// text `tidings which node 1`.
 pub const WHICH_NODE: InfoHash = InfoHash(*b"tidings which node 1");
+/// The info hash that requests the client's own address over UDP.
+pub const WHICH_ADDRESS: InfoHash = InfoHash(*b"tidings which addr 1");
+/// The response header with the client's address.
+pub const CLIENT_HEADER: &str = "x-tidings-client";
 /// The HTTP header that requests the node's identity when set to `1`.
 pub const PROBE_HEADER: &str = "x-tidings-probe";
 /// The response header with the id of the node.

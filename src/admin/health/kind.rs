@@ -109,7 +109,7 @@ kinds! {
     StaleReplies, "stale_replies", Error, Copies;
     ClientsAffected, "clients_affected", Warning, Unrelated;
     AllowList, "allow_list", Warning, Unrelated;
-    SharedAddress, "shared_address", Warning, Unrelated;
+    SharedAddress, "shared_address", Error, Unrelated;
     HiddenSeeder, "hidden_seeder", Warning, Unrelated;
     TraceExport, "trace_export", Warning, Unrelated;
     EventExport, "event_export", Warning, Unrelated;

@@ -8,7 +8,9 @@ use bytesize::ByteSize;
 use tidings_api::{Severity, WorkerState, WorkerStatus};
 use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
-use tidings_tracker::access::MissingLists;
+use tidings_protocol::Family;
+use tidings_telemetry::trace::Transport;
+use tidings_tracker::access::{MissingLists, SharedAddress};
 use tidings_tracker::net::conntrack::Conntrack;
 use tidings_tracker::partition::HiddenSeeder;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
@@ -160,21 +162,39 @@ fn check_workers(workers: &[WorkerStatus], raised: &mut Raised<'_>) {
     }
 }
 
+fn describe_shared_address(
+    &SharedAddress { transport, family, private_ip, has_header }: &SharedAddress,
+    me: &str,
+) -> String {
+    let protocol = if transport == Transport::Udp { "UDP" } else { "HTTP" };
+    let family = if family == Family::V4 { "IPv4" } else { "IPv6" };
+    let front = match private_ip {
+        Some(ip) => format!("the private address {ip}"),
+        None if has_header => "a proxy".to_owned(),
+        None => "one address".to_owned(),
+    };
+    let remedy = match transport {
+        Transport::Udp if has_header => "the node does not read that proxy's header, so publish only an HTTP URL",
+        _ if has_header => "list that proxy in announce.trusted_proxies, and check announce.proxy_protocol",
+        _ => "have the proxy, container runtime or NAT in front of the node keep their own addresses",
+    };
+    format!(
+        "nearly all {protocol} clients over {family} reach {me} through {front}, so they cannot find each other: {remedy}"
+    )
+}
+
 /// Raises conditions about replies that are served, but lead their clients nowhere.
 fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
-    let shared = context.http.access.shared_addresses.latest(now);
-    if let Some(ip) = shared {
-        let cause = format!(
-            "many different clients reach {} from the private address {ip}, so they cannot find each other: have the \
-             proxy, container runtime or NAT in front of the node keep their own addresses",
-            raised.me
-        );
-        raised.own(Kind::SharedAddress, cause);
+    let shared = context.http.access.shared_addresses.judge(now);
+    if !shared.is_empty() {
+        let causes: Vec<_> = shared.iter().map(|path| describe_shared_address(path, raised.me)).collect();
+        raised.own(Kind::SharedAddress, causes.join(". Also, "));
     }
+    let is_shared = |ip| shared.iter().any(|path| path.private_ip == Some(ip));
     let owners = context.router.owners().load();
     let hidden = owners.iter().filter_map(|owner| *owner.status().hidden_seeder.lock());
     // An external address would only list the strangers behind a shared one under the address of this host.
-    let hidden = hidden.filter(|it| now < it.at + context.settings.announce.interval && shared != Some(it.ip));
+    let hidden = hidden.filter(|it| now < it.at + context.settings.announce.interval && !is_shared(it.ip));
     // A seeder on this host announces in both families, and one external address makes it reachable.
     let has_external =
         context.settings.announce.external_ipv4.is_some() || context.settings.announce.external_ipv6.is_some();

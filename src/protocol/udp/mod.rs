@@ -35,7 +35,7 @@ pub use request::{
 };
 pub use response::{
     ANNOUNCE_REPLY_HEAD, Peers, Response, ResponseError, ScrapeEntries, max_peers, max_scrape, parse_response,
-    write_announce, write_connect, write_error, write_identity, write_scrape, write_scrape_entry,
+    write_announce, write_connect, write_error, write_probe_answer, write_scrape, write_scrape_entry,
 };
 
 /// Size of an announce request without options, in bytes.

@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::{ConnectionId, Fields, TransactionId, action};
-use crate::answered_by::AnsweredBy;
 use crate::{Counts, Family, PeerAddr, TrackerMessage};
 
 /// Size of an announce reply without its peers, in bytes.
@@ -66,10 +65,10 @@ pub fn write_error(out: &mut Vec<u8>, transaction_id: TransactionId, message: Tr
     write_error_text(out, transaction_id, message.text().as_bytes(), limit);
 }
 
-/// Appends the reply to a scrape of [`WHICH_NODE`](crate::answered_by::WHICH_NODE), truncated to `limit` bytes. It is
-/// the only error with a variable text, and no client gets it for a torrent.
-pub fn write_identity(out: &mut Vec<u8>, transaction_id: TransactionId, node: &AnsweredBy, limit: usize) {
-    write_error_text(out, transaction_id, node.to_string().as_bytes(), limit);
+/// Appends the `answer` to a [probe's question](crate::answered_by), truncated to `limit` bytes. It is the only error with
+/// a variable text, and no client gets it for a torrent.
+pub fn write_probe_answer(out: &mut Vec<u8>, transaction_id: TransactionId, answer: &str, limit: usize) {
+    write_error_text(out, transaction_id, answer.as_bytes(), limit);
 }
 
 fn write_error_text(out: &mut Vec<u8>, transaction_id: TransactionId, text: &[u8], limit: usize) {

@@ -7,8 +7,10 @@ use arc_swap::Guard;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_protocol::{Announce, Event, InfoHash, health_check, is_private, query, udp};
+use tidings_telemetry::trace::Caller;
 
 use super::rate_limits::{Cost, Payer};
+use super::shared_address::Arrival;
 use super::{Access, AccessLists, Refusal};
 
 /// An announce in wire form, so that rarely needed fields are parsed only when a rule uses them.
@@ -61,14 +63,26 @@ impl<'a> Admission<'a> {
         self.check_lists(info_hash, raw)
     }
 
-    /// Notes the source of an admitted announce, in case that address stands for many clients.
+    /// Notes the source of an admitted announce, in case that address stands for many clients. `has_header` tells
+    /// whether the request has the header of a proxy that is not trusted.
     #[inline(always)]
-    pub(crate) fn note_source(&self, ip: IpAddr, announce: &Announce, raw: RawAnnounce<'_>) {
-        if is_private(ip)
-            && !self.access.local.names(ip)
+    pub(crate) fn note_source(&self, caller: Caller, has_header: bool, announce: &Announce, raw: RawAnnounce<'_>) {
+        let addresses = &self.access.shared_addresses;
+        if addresses.wants(caller, self.uptime)
+            && (has_header || !self.access.local.names(caller.ip))
+            && !health_check::is_probe(&announce.info_hash)
             && let Some(peer_id) = raw.peer_id()
         {
-            self.access.shared_addresses.note(ip, announce, peer_id, self.uptime);
+            let arrival = Arrival { caller, host: self.access.host(caller.ip), has_header };
+            addresses.note(arrival, announce, peer_id, self.uptime);
+        }
+    }
+
+    /// Notes a request that was refused for the header of a proxy. Anybody can forge those from a public address.
+    pub(crate) fn note_untrusted_header(&self, caller: Caller) {
+        if is_private(caller.ip) {
+            let arrival = Arrival { caller, host: self.access.host(caller.ip), has_header: true };
+            self.access.shared_addresses.note_refused(arrival, self.uptime);
         }
     }
 

@@ -41,6 +41,7 @@ pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists};
 pub use share::{Full, Share};
+pub use shared_address::SharedAddress;
 use shared_address::SharedAddresses;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;

@@ -118,9 +118,8 @@ impl<'a> Gate<'a> {
         request.caller = Some(caller);
         match verdict {
             Ok(permit) => {
-                // An untrusted proxy has a warning of its own.
-                if let (Some(announce), Some(raw), Address::Client) = (&request.announce, raw, sender.address) {
-                    self.admission.note_source(caller.ip, announce, raw);
+                if let Some((announce, raw)) = request.announce.as_ref().zip(raw) {
+                    self.admission.note_source(caller, sender.address == Address::UntrustedProxy, announce, raw);
                 }
                 let chosen = request.action == Action::Announce && self.outcomes.traces().sample();
                 let trace = self.start_trace(&request, sender, chosen);
@@ -164,6 +163,9 @@ impl<'a> Gate<'a> {
 
     /// Records the refusal of a request that has been charged, and returns it.
     pub(crate) fn record(&self, request: &Request, sender: &Sender<'_>, refusal: Refusal) -> Refusal {
+        if refusal == Refusal::UntrustedProxyHeader {
+            self.admission.note_untrusted_header(sender.caller);
+        }
         let chosen = false;
         let slot = self.sample(request, sender, chosen);
         self.outcomes.refuse_with(request, refusal.reason(), slot, |trace| {

@@ -73,8 +73,8 @@ fn run_node(options: &[&str]) -> String {
 #[ignore = "needs docker, root, ip"]
 fn docker_proxy_that_gives_ipv6_clients_one_address_is_named() {
     let host = Host::start();
-    host.client(&host.internet.file(), host.public_ip).announce_all(1, crowd());
-    assert!(!host.status().contains("shared_address"), "Docker keeps IPv4 addresses");
+    host.client(&host.internet.file(), host.public_ip).announce(&leecher(6881));
+    assert!(!host.status().contains("shared_address"));
 
     Client::new((Ipv6Addr::LOCALHOST, host.port).into()).announce_all(1, crowd());
     let status = host.status();

@@ -12,7 +12,7 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use parking_lot::Mutex;
-use tidings_protocol::answered_by::{NODE_HEADER, PROBE_HEADER, REGION_HEADER};
+use tidings_protocol::answered_by::{CLIENT_HEADER, NODE_HEADER, PROBE_HEADER, REGION_HEADER};
 use tidings_protocol::private::{Endpoint, split_path};
 use tidings_protocol::{TrackerMessage, is_private};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -143,6 +143,7 @@ impl Session {
             None => !is_http_10,
         };
         let is_probe = request.headers().get(&PROBE).is_some_and(|value| value == "1");
+        let probe_address = if is_probe { self.client(request.headers()).ok() } else { None };
         let mut response = match self.site_api(request.uri()) {
             Some(api) => Box::pin(self.site_request(api, request)).await,
             None => self.respond(&request, form).await,
@@ -151,6 +152,9 @@ impl Session {
             let options = &self.context.options;
             response.headers_mut().insert(NODE_HEADER, options.node_id.clone());
             response.headers_mut().insert(REGION_HEADER, options.region.clone());
+        }
+        if let Some(address) = probe_address.and_then(|ip| HeaderValue::try_from(ip.to_string()).ok()) {
+            response.headers_mut().insert(CLIENT_HEADER, address);
         }
         if !is_http_1 && let ReplyBody::Full(bytes) = response.body_mut() {
             // HTTP/2 keeps a body after its stream's task has ended, for as long as the client withholds the window.

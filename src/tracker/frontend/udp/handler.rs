@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_common::clock::{Now, Uptime};
-use tidings_protocol::answered_by::{AnsweredBy, WHICH_NODE};
+use tidings_protocol::answered_by::{WHICH_ADDRESS, WHICH_NODE};
 use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, health_check, spp};
+use tidings_protocol::{Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, health_check, proxy_protocol, spp};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 
@@ -63,8 +63,8 @@ pub(super) struct ErrorReply {
 
 enum ErrorText {
     Refusal(TrackerMessage),
-    /// The reply to a probe's [`WHICH_NODE`].
-    Identity(Box<AnsweredBy>),
+    /// The reply to a probe's [`WHICH_NODE`] or [`WHICH_ADDRESS`].
+    Answer(Box<str>),
 }
 
 /// An admitted announce that joins a batch.
@@ -135,7 +135,7 @@ impl<'a> Handler<'a> {
                 error(Action::Other, refusal, transaction_id, datagram.len())
             }
             Err(_) => {
-                let refusal = if is_proxied(datagram) {
+                let refusal = if is_proxied(datagram) || proxy_protocol::starts_header(datagram) {
                     Refusal::UntrustedProxyHeader
                 } else {
                     Refusal::Malformed(TrackerMessage::NotARequest)
@@ -214,7 +214,7 @@ impl<'a> Handler<'a> {
             TraceSlot::Unsampled
         };
         let announce = self.normalize(request, ip);
-        self.gate.admission().note_source(ip, &announce, raw);
+        self.gate.admission().note_source(Caller::udp(ip), false, &announce, raw);
         Disposition::Batch(BatchedAnnounce { transaction_id, announce, trace })
     }
 
@@ -291,11 +291,16 @@ impl<'a> Handler<'a> {
     #[inline(never)]
     fn scrape(&self, transaction_id: TransactionId, info_hashes: &[[u8; 20]], bytes: usize, ip: IpAddr) -> Disposition {
         let sender = Sender::new(Caller::udp(ip));
-        if *info_hashes == [WHICH_NODE.0] {
+        let answer = match *info_hashes {
+            [hash] if hash == WHICH_NODE.0 => Some(self.context.answered_by.to_string()),
+            [hash] if hash == WHICH_ADDRESS.0 => Some(ip.to_string()),
+            _ => None,
+        };
+        if let Some(answer) = answer {
             if let Err(refusal) = self.gate.serve(&sender, Action::Scrape) {
                 return error(Action::Scrape, refusal, transaction_id, bytes);
             }
-            let text = ErrorText::Identity(Box::new(self.context.answered_by.clone()));
+            let text = ErrorText::Answer(answer.into());
             let reply = ErrorReply { transaction_id, text, max_bytes: self.max_reply_bytes };
             return Disposition::Error(Action::Scrape, reply);
         }
@@ -355,14 +360,14 @@ impl ErrorReply {
     pub(super) fn is_due(&self, refusals: &mut Refusals, datagram: &[u8], source: SocketAddr, now: Uptime) -> bool {
         match self.text {
             ErrorText::Refusal(message) => refusals.admit(datagram, source, message, now),
-            ErrorText::Identity(_) => true,
+            ErrorText::Answer(_) => true,
         }
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match &self.text {
             ErrorText::Refusal(message) => udp::write_error(out, self.transaction_id, *message, self.max_bytes),
-            ErrorText::Identity(node) => udp::write_identity(out, self.transaction_id, node, self.max_bytes),
+            ErrorText::Answer(answer) => udp::write_probe_answer(out, self.transaction_id, answer, self.max_bytes),
         }
     }
 }
