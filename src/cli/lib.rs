@@ -24,7 +24,7 @@ mod status;
 mod torrent_folder;
 mod trace;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -34,7 +34,7 @@ pub use self::features::FEATURES;
 
 /// A clustered BitTorrent tracker
 ///
-/// Without a subcommand, serves UDP and HTTP announces on port 6969 and the admin API on 127.0.0.1:7070. Commands read
+/// `tidings serve` serves UDP and HTTP announces on port 6969 and the admin API on 127.0.0.1:7070. Commands read
 /// /etc/tidings/tidings.toml if it exists, or the file named by --config or TIDINGS_CONFIG.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
@@ -49,7 +49,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Run a tracker node (the default)
+    /// Run a tracker node
     Serve(serve::Args),
     /// Print the default settings or check a settings file
     Config(config::Args),
@@ -93,13 +93,13 @@ enum Command {
 
 const EXAMPLES: &str = "\
 Examples:
-  tidings                                                serve with the default settings
+  tidings serve                                          serve with the default settings
   tidings demo                                           try a local cluster
   tidings config > tidings.toml                          create a settings file
   tidings config check tidings.toml                      validate it
   tidings serve --config tidings.toml                    serve with it
-  tidings --set announce.interval=15m                    override a setting
-  TIDINGS_ADMIN__LISTEN=off tidings                      override a setting from the environment
+  tidings serve --set announce.interval=15m              override a setting
+  TIDINGS_ADMIN__LISTEN=off tidings serve                override a setting from the environment
   tidings cluster init --region eu                       create a cluster on this host
   tidings status                                         show the cluster
   tidings probe                                          test every node
@@ -125,6 +125,11 @@ pub fn command() -> clap::Command {
 
 /// Parses the process arguments and runs the subcommand.
 pub fn main() -> ExitCode {
+    // Whoever types the bare name wants to see what the program does, and not to start a node.
+    if std::env::args_os().len() == 1 && io::stdin().is_terminal() {
+        let _ = command().print_help();
+        return ExitCode::from(2);
+    }
     let matches = command().get_matches_from(acl::escape_peer_id_prefixes(std::env::args_os().collect()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     tidings_common::faults::init_from_env();

@@ -1,15 +1,18 @@
 //! `tidings serve`: runs a node. Also the default without a subcommand.
 
+use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use rustix::process::geteuid;
 use tidings_admin::setup::{SettingsFile, Warnings};
 use tidings_common::clock::SystemClock;
 use tidings_common::identity::ClusterId;
@@ -63,6 +66,9 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
         let settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
+        if let Some(dir) = &settings.node.data_dir {
+            refuse_root_in(dir)?;
+        }
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
         let traces = TraceOptions::new(&settings, variable).map(TraceExport::start).transpose();
         let traces = traces.context("cannot start the thread for traces")?;
@@ -71,6 +77,20 @@ impl Args {
             .and_then(|path| SettingsFile::new(path, self.set, settings.clone()));
         serve(settings, file, traces)
     }
+}
+
+/// Fails if root would leave its files in the data directory of another user, whose node could then no longer start.
+fn refuse_root_in(dir: &Path) -> Result<(), Failure> {
+    let owner = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.uid());
+    let has_run_as_root = owner(&dir.join("lock")) == Some(0);
+    if geteuid().is_root() && owner(dir).is_some_and(|user| user != 0) && !has_run_as_root {
+        return Err(Failure::Settings(anyhow::anyhow!(
+            "{} belongs to another user, so root must not run a node in it; start the service with `systemctl start \
+             tidings`, or see `tidings --help` for the other commands",
+            dir.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Status text reported to systemd.

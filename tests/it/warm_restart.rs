@@ -446,7 +446,7 @@ fn unusable_data_dir_gives_one_line_error() {
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
     for (path, code, problem) in
-        [(dir.path(), 1, "is in use by another node"), (&file, 2, "cannot write to the data directory")]
+        [(dir.path(), 1, "is in use by another node"), (&file, 2, "cannot write to")]
     {
         let mut command = command(None);
         command.args(["serve", "--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[]"]);

@@ -18,7 +18,7 @@ const CORRUPT_RETENTION_MILLIS: u64 = 7 * 24 * 3600 * 1000;
 /// Error returned by [`DataDir::open`].
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("cannot write to the data directory {}: {error}; make it writable or change node.data_dir", path.display())]
+    #[error("cannot write to {}: {error}; give the node's user all files in node.data_dir, or change that setting", path.display())]
     Unusable { path: PathBuf, error: io::Error },
     #[error("the data directory {} is in use by another node; stop that node or change node.data_dir", path.display())]
     InUse { path: PathBuf },
@@ -48,15 +48,16 @@ impl DataDir {
         })?;
         let snapshots = path.join("snapshot");
         fs::create_dir_all(&snapshots).map_err(unusable)?;
-        let lock =
-            File::options().create(true).truncate(false).write(true).open(path.join("lock")).map_err(unusable)?;
+        let lock_path = path.join("lock");
+        let lock = File::options().create(true).truncate(false).write(true).open(&lock_path);
+        let lock = lock.map_err(|error| DataDirError::Unusable { path: lock_path, error })?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DataDirError::InUse { path: path.to_owned() },
             TryLockError::Error(error) => unusable(error),
         })?;
         format::mark_dir(path).map_err(unusable)?;
         let dir = Self { snapshots, _lock: lock };
-        dir.prepare().map_err(unusable)?;
+        dir.prepare().map_err(|error| DataDirError::Unusable { path: dir.snapshots.clone(), error })?;
         Ok(dir)
     }
 
@@ -277,7 +278,7 @@ mod tests {
         let path = dir.path().join("file");
         fs::write(&path, "").unwrap();
         let error = DataDir::open(&path).unwrap_err().to_string();
-        assert!(error.starts_with("cannot write to the data directory") && error.contains("node.data_dir"), "{error}");
+        assert!(error.starts_with("cannot write to") && error.contains("node.data_dir"), "{error}");
     }
 
     #[test]
