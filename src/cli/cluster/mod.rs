@@ -2,6 +2,7 @@
 
 mod backup;
 mod emergency;
+mod firewall;
 mod keys;
 mod leave;
 mod node;
@@ -39,8 +40,11 @@ const KEYS_DIR: &str = "keys";
 const OFF: &str = "off";
 const JOIN_ATTEMPTS: u32 = 4;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const START_HINT: &str = "Start the node with one of:\n  \
+    systemctl enable --now tidings\n  \
+    docker compose up -d --force-recreate";
 /// A node that is already running keeps its old settings, so these commands also restart one.
-const START_HINT: &str = "Start the node, or restart it if it is running, with one of:\n  \
+const RESTART_HINT: &str = "Start the node, or restart it if it is running, with one of:\n  \
     systemctl enable tidings && systemctl restart tidings\n  \
     docker compose up -d --force-recreate";
 
@@ -121,8 +125,8 @@ enum Command {
         node: NodeArgs,
         #[command(flatten)]
         config: ConfigArg,
-        /// Token from `tidings cluster init` or `tidings cluster token create`
-        #[arg(long, required_unless_present = "token_file")]
+        /// Token from `tidings cluster init` or `tidings cluster token create`. A host that has joined needs none for --set
+        #[arg(long, required_unless_present_any = ["token_file", "set"])]
         token: Option<String>,
         /// File with the token, which keeps it out of the process list
         #[arg(long, value_name = "FILE", conflicts_with = "token")]
@@ -235,6 +239,13 @@ impl Args {
                     init(&node.keep_address(&file)?, &file, force)?
                 }
             }
+            Command::Join { node, config, token: None, token_file: None, .. } => {
+                let file = config.path();
+                if node::existing(&file)?.cluster.issuer.is_none() {
+                    return Err(Failure::Settings(anyhow!("this host has not joined a cluster, so it needs --token")));
+                }
+                reconfigure(node, &file, Vec::new())?
+            }
             Command::Join { node, config, token, token_file, force, merge } => {
                 let file = config.path();
                 let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
@@ -320,7 +331,19 @@ fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
     let ids = [settings.node.id.clone()];
     setup.write(|| pki::init(&dir, &ids, settings.cluster.certificate_validity).map(drop))?;
     let backup = format!("Back up {}: it holds the cluster's CA.", dir.display());
-    Ok(format!("{}{}{backup}\n{START_HINT}\n{}", setup.summary(), node.nat_hint(&host), invitation(settings)?))
+    Ok(format!(
+        "{}{}{backup}\n{}{}",
+        setup.summary(),
+        node.nat_hint(&host),
+        next_steps(settings),
+        invitation(settings)?
+    ))
+}
+
+/// Returns how to open the firewall for a node that has just been set up, and how to start it.
+fn next_steps(settings: &Settings) -> String {
+    let has_run = settings.node.data_dir.as_ref().is_some_and(|dir| dir.join("lock").exists());
+    format!("{}{}\n", firewall::hint(settings), if has_run { RESTART_HINT } else { START_HINT })
 }
 
 /// Creates a join token, and returns the instructions for using it after a blank line.
@@ -360,15 +383,18 @@ fn reconfigure_issuer(node: NodeArgs, file: &Path, listen: SocketAddr) -> Result
 fn reconfigure(node: NodeArgs, file: &Path, assignments: Vec<String>) -> Result<String, Failure> {
     let node = node.keep_address(file)?;
     let setup = node.setup(file, &node.advertise_host(None)?, assignments)?;
-    let before = node::existing(file)?.node;
-    let after = &setup.settings.node;
-    if after.id != before.id || after.region != before.region || after.data_dir != before.data_dir {
+    let before = node::existing(file)?;
+    let after = &setup.settings;
+    if after.node.id != before.node.id
+        || after.node.region != before.node.region
+        || after.node.data_dir != before.node.data_dir
+    {
         return Err(Failure::Settings(anyhow!(
             "this host is already in a cluster, so its ID, region and data directory cannot change"
         )));
     }
     setup.write(|| Ok(()))?;
-    Ok(format!("{}{START_HINT}\n", setup.summary()))
+    Ok(format!("{}{RESTART_HINT}\n{}", setup.summary(), node.shared_settings_hint(&before, after)))
 }
 
 fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> Result<String, Failure> {
@@ -401,11 +427,15 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
 
     let key = KeyPair::generate().context("cannot generate a key")?;
     let mut attempts = 1..JOIN_ATTEMPTS;
+    eprintln!("Contacting the issuer at TCP {}.", token.address);
     let (enrollment, local_ip) = loop {
         match block_on(enrollment::join(token, &id, &key, requirement))? {
             Ok(joined) => break joined,
             // The issuer may still be starting.
-            Err(ClientError::Unreachable { .. }) if attempts.next().is_some() => thread::sleep(JOIN_RETRY_INTERVAL),
+            Err(error @ ClientError::Unreachable { .. }) if attempts.next().is_some() => {
+                eprintln!("warning: {error}. Trying again.");
+                thread::sleep(JOIN_RETRY_INTERVAL);
+            }
             Err(error @ ClientError::Unreachable { .. }) if node::is_private_host(&token.address) => {
                 return Err(Failure::Run(anyhow!(
                     "{error}. That address is private: if the issuer is behind NAT, run `tidings cluster init \
@@ -433,7 +463,7 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };
     let overwritten = inheritance.overwritten(&draft.settings, &setup.settings);
     let advice: String = overwritten.iter().chain(&inheritance.advice).flat_map(|line| [line, "\n"]).collect();
-    Ok(format!("{}{nat_hint}{advice}{START_HINT}\n", setup.summary()))
+    Ok(format!("{}{nat_hint}{advice}{}", setup.summary(), next_steps(&setup.settings)))
 }
 
 /// Runs `action` on the label of a data directory, as the directory's owner.

@@ -8,6 +8,7 @@ use std::{io, process};
 
 use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
+use tidings_admin::setup::{Rule, Scope};
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
 use tidings_config::{self as config, Settings};
@@ -17,13 +18,15 @@ use tidings_tools::failure::Failure;
 use tidings_tracker::net::families::default_route_ip;
 use toml_edit::DocumentMut;
 
+/// Stands for the region in the printed `tidings cluster join`.
+pub(super) const REGION_PLACEHOLDER: &str = "REGION";
 const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeArgs {
     /// Region of this node, such as a data centre. Each region keeps its own replicas [required, unless the host has
     /// been in a cluster]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_region)]
     region: Option<String>,
     /// Node ID, unique within the cluster [default: the first label of the host name]
     #[arg(long)]
@@ -45,6 +48,14 @@ pub(super) struct Setup {
     file: PathBuf,
     data_dir: PathBuf,
     text: String,
+}
+
+fn parse_region(text: &str) -> Result<String, &'static str> {
+    if text == REGION_PLACEHOLDER {
+        Err("replace this placeholder with a name of your own, such as us")
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 fn parse_host(text: &str) -> Result<String, &'static str> {
@@ -123,6 +134,24 @@ impl NodeArgs {
     /// Whether `--advertise` or `--set` differs from the settings file.
     pub(super) fn changes_settings(&self, file: &Path) -> Result<bool, Failure> {
         Ok(self.changes_address(file)? || config::load(Some(file), [], &self.set)? != existing(file)?)
+    }
+
+    /// Returns what to run on the other hosts if `--set` changes a setting that all nodes must share, and otherwise nothing.
+    pub(super) fn shared_settings_hint(&self, before: &Settings, after: &Settings) -> String {
+        let names = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
+        let changed =
+            names.filter(|name| Rule::of(name) == Rule::Value(Scope::Cluster) && before.get(name) != after.get(name));
+        let quoted = |name| Some(format!(" --set '{name}={}'", after.get(name)?.to_string().replace('\'', "\"")));
+        let flags: String = changed.filter_map(quoted).collect();
+        if flags.is_empty() {
+            return flags;
+        }
+        let on_issuer =
+            if after.cluster.issuer.is_some() { "; on the first host, replace `join` with `init`" } else { "" };
+        format!(
+            "\nAll nodes must share this change. Run this on each other host{on_issuer}:\n  \
+             tidings cluster join{flags} && systemctl restart tidings\n"
+        )
     }
 
     /// Returns a line of advice if `host` was not chosen by the operator and is private, and otherwise nothing.

@@ -13,6 +13,8 @@ use tidings_pki::{self as pki, DAY, PkiError, TokenRecord};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json};
 
+use super::node::REGION_PLACEHOLDER;
+
 pub(super) const DEFAULT_TTL: Duration = DAY;
 const MAX_TTL: Duration = Duration::from_hours(365 * 24);
 
@@ -138,8 +140,8 @@ impl Created {
     pub(super) fn instructions(&self) -> String {
         let Self { token, record } = self;
         format!(
-            "To add a node, run this on its host, which must reach {}:\n\n  \
-             tidings cluster join --region REGION --token {token}\n\n\
+            "To add a node, run this on its host with a region of your choice. The host must reach {}:\n\n  \
+             tidings cluster join --region {REGION_PLACEHOLDER} --token {token}\n\n\
              Keep the token secret. Its ID is {}, and it expires at {}.\n",
             token.address,
             record.id(),
