@@ -12,7 +12,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends keepalived wget
 
 FROM ${RUST_IMAGE} AS build
 # The Cargo profile and features.
-ARG PROFILE=dist
+ARG PROFILE=release
 ARG FEATURES=edge,kafka,unit3d
 WORKDIR /src
 COPY . .

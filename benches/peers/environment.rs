@@ -57,7 +57,7 @@ impl Environment {
     /// Continues the summary with the other facts.
     pub fn details(&self) -> String {
         let Self { cores, kernel, compiler, .. } = self;
-        format!("{cores} cores; Linux {kernel}; {compiler}; aquatic {}; the `dist` profile", aquatic::VERSION)
+        format!("{cores} cores; Linux {kernel}; {compiler}; aquatic {}; the `release` profile", aquatic::VERSION)
     }
 }
 

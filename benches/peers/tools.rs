@@ -106,7 +106,7 @@ pub fn target() -> PathBuf {
 
 /// Builds the binary as it is published. The one that `cargo bench` builds has the features of the dev-dependencies.
 fn build_tidings() -> Result<PathBuf> {
-    eprintln!("building tidings with the dist profile");
+    eprintln!("building tidings with the release profile");
     let mut build = Command::new(env!("CARGO"));
     build.current_dir(root());
     // `cargo bench` sets these. Build scripts that watch them would run again.
@@ -116,10 +116,10 @@ fn build_tidings() -> Result<PathBuf> {
             build.env_remove(&key);
         }
     }
-    build.args(["build", "--profile", "dist", "--locked", "--bin", "tidings"]);
+    build.args(["build", "--release", "--locked", "--bin", "tidings"]);
     build.args(["--package", "tidings", "--features", "edge,kafka,unit3d"]);
     ensure!(build.arg("--target-dir").arg(target()).status()?.success(), "cannot build tidings");
-    Ok(target().join("dist/tidings"))
+    Ok(target().join("release/tidings"))
 }
 
 /// Finds a program that `tests/setup` has unpacked, or that is in `PATH`.

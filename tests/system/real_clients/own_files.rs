@@ -23,7 +23,7 @@ fn run_block(number: usize, host: &mut Host<'_>, srv: &Path) -> String {
     let region = &host.id[..2];
     let mut output = String::new();
     for line in guide::commands("own-files", number) {
-        if line.starts_with("ufw") || line.starts_with("apt-get") {
+        if line.starts_with("ufw") {
             continue;
         }
         if line.ends_with("systemctl restart tidings") {
@@ -81,7 +81,8 @@ fn listed_files_are_served_and_counted_without_the_first_host() {
     fs::create_dir_all(srv.join("files")).unwrap();
     fs::write(srv.join("files/image"), [7; 1 << 18]).unwrap();
     let token = &token_in(&run_block(1, &mut eu, srv)).to_owned();
-    run_block(3, &mut eu, srv);
+    run_block(4, &mut eu, srv);
+    run_block(5, &mut eu, srv);
 
     let mut make = std::process::Command::new(PYTHON);
     make.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/make_torrents.py"));
