@@ -108,7 +108,7 @@ fn announce(swarm: u32, peer: u32) -> Announce {
 
 fn requester(announce: &Announce, random: u64) -> Requester {
     let want = announce.num_want.into();
-    Requester { peer: announce.peer, client: None, role: Role::Leecher, stage: Stage::Connected, want, random }
+    Requester { peer: announce.peer, client: None, role: Role::Leecher, stage: Stage::Returning, want, random }
 }
 
 /// Fills a tracker and returns it with the announces of its peers, shuffled.

@@ -49,7 +49,7 @@ pub struct Announce {
     pub seeder: bool,
     /// `downloaded` is not zero, so the client has found a peer that works.
     pub has_downloaded: bool,
-    /// Number of peers to return, after applying the default and the maximum.
+    /// Number of peers to return of each family, after applying the default and the maximum.
     pub num_want: u16,
     /// The reply can carry peers of both address families, as over HTTP (BEP 7).
     pub takes_both_families: bool,

@@ -58,7 +58,7 @@ reboot_vm() {
 follow_manual() {
     build_package
     vm 'cat >tidings.deb' <"$WORK/tidings.deb"
-    vm 'apt-get install --yes --quiet ./tidings.deb && ufw allow 22/tcp && ufw allow 6969 && ufw --force enable &&
+    vm 'apt-get install --yes --quiet ./tidings.deb && ufw allow 22/tcp && ufw allow Tidings && ufw --force enable &&
         tidings cluster init --region eu && systemctl enable tidings && systemctl restart tidings'
 }
 

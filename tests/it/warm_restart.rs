@@ -445,9 +445,7 @@ fn unusable_data_dir_gives_one_line_error() {
     let _tracker = tracker(dir.path());
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    for (path, code, problem) in
-        [(dir.path(), 1, "is in use by another node"), (&file, 2, "cannot write to")]
-    {
+    for (path, code, problem) in [(dir.path(), 1, "is in use by another node"), (&file, 2, "cannot write to")] {
         let mut command = command(None);
         command.args(["serve", "--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[]"]);
         command.args(["--set", "node.startup_timeout=0s", "--set", "admin.listen=off"]);

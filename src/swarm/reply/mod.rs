@@ -4,7 +4,7 @@
 //!
 //! 1. **Size.** The client's need sets the number of places, and divides them between two [classes](Class) ([`size`]).
 //! 2. **Usable.** Peers that the client cannot connect to are left out ([`Viewpoint::address`]).
-//! 3. **Live first.** Overdue peers take the places that live ones leave ([`Draft::fill`]).
+//! 3. **Live first.** Overdue peers get a small share, and the places that live ones leave ([`Draft::fill`]).
 //! 4. **At random.** Among equals, every choice is as likely as any other ([`shuffle`]).
 //! 5. **Shares.** No user, host or prefix dominates the reply ([`shares`]).
 //! 6. **Order.** The best peers come first, and are also the last ones of their address ([`order`]).
@@ -35,13 +35,13 @@ use crate::record::{AddressFamily, Record};
 use crate::stamp::Role;
 use crate::store::Withheld;
 
-/// While a leecher gets a live seeder, each class keeps this fraction of the reply for its overdue peers.
+/// Each class keeps up to this fraction of the reply for its overdue peers, one of which may be the only one that works.
 const OVERDUE_DIVISOR: usize = 50;
 
 /// What a peer is to the client. Each class has its own places in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
-    /// A seeder to a leecher, or a leecher to an uploader.
+    /// A seeder to a client that [may download](Requester::may_download), or a leecher to an uploader.
     Sought,
     /// A leecher or partial seed to a leecher, or another uploader to an uploader.
     Fellow,
@@ -102,8 +102,6 @@ impl<K> Groups<K> {
 pub(crate) struct Selection {
     /// The number of different peers.
     pub peers: usize,
-    /// How many of them are not overdue.
-    pub live: usize,
     /// Whether a live one is what the client seeks: a seeder for a leecher, or a leecher for an uploader.
     pub is_served: bool,
     /// The private address of a live peer that the client seeks, but cannot reach.
@@ -129,7 +127,7 @@ pub(crate) struct Selector<F: AddressFamily> {
 impl<F: AddressFamily> Selector<F> {
     /// Appends the reply to `view` from a swarm's `peers`, in compact form (BEP 23, BEP 7).
     pub(crate) fn select(&mut self, peers: &Peers<F>, view: &Viewpoint<'_, F>, out: &mut Vec<u8>) -> Selection {
-        let classes = classes(peers, view.requester.role);
+        let classes = classes(peers, view.requester);
         let places = Places::of(view, peers);
         let mut draft = Draft { selector: self, view, classes, places, hidden: None };
 
@@ -146,11 +144,9 @@ impl<F: AddressFamily> Selector<F> {
 
         let hidden = draft.hidden;
         order::write(&mut self.chosen, view, &mut self.listed, out);
-        let [sought, fellows] = CLASSES.map(|class| self.chosen.of(Group(Liveness::Live, class)).len());
         Selection {
             peers: self.chosen.len(),
-            live: sought + fellows,
-            is_served: sought > 0,
+            is_served: !self.chosen.of(GROUPS[0]).is_empty(),
             hidden,
             places: places.total,
             has_given_up: self.shuffles.iter().any(Shuffle::has_given_up),
@@ -158,17 +154,20 @@ impl<F: AddressFamily> Selector<F> {
     }
 }
 
-/// Returns the records of each [`Class`] for a client with `role`.
-pub(crate) fn classes<F: AddressFamily>(peers: &Peers<F>, role: Role) -> [&[Record<F>]; 2] {
+/// Returns the records of each [`Class`] for a client.
+pub(crate) fn classes<'a, F: AddressFamily>(peers: &'a Peers<F>, requester: &Requester) -> [&'a [Record<F>]; 2] {
     let leechers = peers.with_roles(Role::Leecher, Role::Leecher);
     let seeders = peers.with_roles(Role::Seeder, Role::Seeder);
-    match role {
-        Role::Leecher => [seeders, peers.with_roles(Role::Leecher, Role::PartialSeed)],
+    if requester.may_download() {
+        [seeders, peers.with_roles(Role::Leecher, Role::PartialSeed)]
+    } else if F::LAYOUT.has_user() {
         // A member who may only seed could download from other uploaders.
-        _ if F::LAYOUT.has_user() => [leechers, &[]],
+        [leechers, &[]]
+    } else if seeders.len() > usize::from(requester.role == Role::Seeder) {
         // A client that only seems to seed, as with a magnet link (trap 25), needs a seeder if there is one.
-        _ if seeders.len() > usize::from(role == Role::Seeder) => [leechers, seeders],
-        _ => [leechers, peers.with_roles(Role::PartialSeed, Role::Seeder)],
+        [leechers, seeders]
+    } else {
+        [leechers, peers.with_roles(Role::PartialSeed, Role::Seeder)]
     }
 }
 
@@ -204,13 +203,14 @@ impl<F: AddressFamily> Draft<'_, F> {
     /// Fills the empty places. Each class first gets its own, and then those that the other one leaves.
     fn fill(&mut self, rule: Rule) {
         for class in CLASSES {
+            self.take_overdue_share(class, rule);
             let own_places = self.own_places_left(class);
             self.take(Group(Liveness::Live, class), own_places, rule);
         }
         // With a live seeder, a leecher gains more from any live peer than from an overdue one. Without one, it needs
         // every chance, and an uploader has no use for live peers of the other class.
         let has_live_sought = !self.selector.chosen.of(Group(Liveness::Live, Class::Sought)).is_empty();
-        let has_live_seeder = has_live_sought && self.view.requester.role == Role::Leecher;
+        let has_live_seeder = has_live_sought && self.view.requester.may_download();
         let max_overdue = self.places.total.div_ceil(if has_live_seeder { OVERDUE_DIVISOR } else { 1 });
         for class in CLASSES {
             let group = Group(Liveness::Overdue, class);
@@ -221,6 +221,25 @@ impl<F: AddressFamily> Draft<'_, F> {
         for group in GROUPS {
             self.take(group, usize::MAX, rule);
         }
+    }
+
+    /// Gives overdue peers their share before live ones can fill the reply. Only those that turn up in the first draw
+    /// are considered, since a search would read the whole of a swarm that has none.
+    fn take_overdue_share(&mut self, class: Class, rule: Rule) {
+        let group = Group(Liveness::Overdue, class);
+        let own_places = self.own_places_left(class);
+        let other_class = self.classes[1 - class as usize];
+        self.draw(class, own_places.max(self.places.total.saturating_sub(other_class.len())));
+        let drawn = self.selector.waiting.of(group).len();
+        if drawn == 0 {
+            return;
+        }
+        // A lone overdue peer may be merely late, whereas many are a crowd that has gone. Rounding is at random, so that
+        // a small share is not zero.
+        let divisor = OVERDUE_DIVISOR * drawn;
+        let share = (self.places.total + self.view.requester.random as usize % divisor) / divisor;
+        let allowed = share.saturating_sub(self.selector.chosen.of(group).len());
+        self.take(group, allowed.min(own_places).min(drawn), rule);
     }
 
     /// Like [`Self::fill`], but peers beyond a share only take places that would otherwise stay empty.

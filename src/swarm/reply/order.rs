@@ -7,7 +7,6 @@
 use super::{Class, GROUPS, Group, Groups, Viewpoint};
 use crate::hash::GOLDEN;
 use crate::record::AddressFamily;
-use crate::stamp::Role;
 
 /// The size of the filter of addresses, as a power of two.
 const FILTER_BITS: u32 = 12;
@@ -28,7 +27,7 @@ pub(super) fn write<F: AddressFamily>(
         let best = listed[first];
         if listed.len() < view.requester.want {
             listed.push(best);
-        } else if view.requester.role == Role::Leecher {
+        } else if view.requester.may_download() {
             // The client would use only one port of the address anyway.
             listed[last] = best;
         }
@@ -40,14 +39,14 @@ pub(super) fn write<F: AddressFamily>(
 }
 
 /// Returns the first and last position of each address that has peers in several groups, and moves its best peer to the
-/// first. The client's own address is left out, because few routers let it connect there.
+/// first.
 fn shared_addresses<F: AddressFamily>(listed: &mut [(Group, F::Key)], view: &Viewpoint<'_, F>) -> Vec<(usize, usize)> {
     let mut shared: Vec<(usize, usize)> = Vec::new();
     let best_group = listed.first().map(|(group, _)| *group);
     if best_group == listed.last().map(|(group, _)| *group) {
         return shared;
     }
-    let lacks_seeder = view.requester.role == Role::Leecher && best_group != Some(GROUPS[0]);
+    let lacks_seeder = view.requester.may_download() && best_group != Some(GROUPS[0]);
     // Most addresses occur once, and a filter with one bit for each saves the search for them.
     let mut filter = [0u64; (1 << FILTER_BITS) / 64];
     for at in 0..listed.len() {
@@ -57,7 +56,7 @@ fn shared_addresses<F: AddressFamily>(listed: &mut [(Group, F::Key)], view: &Vie
         let bit = (u64::from(tail).wrapping_mul(GOLDEN) >> (64 - FILTER_BITS)) as usize;
         let may_be_known = filter[bit / 64] & 1 << (bit % 64) != 0;
         filter[bit / 64] |= 1 << (bit % 64);
-        if !may_be_known || Some(group) == best_group || address == F::address(&view.own_key) {
+        if !may_be_known || Some(group) == best_group {
             continue;
         }
         let Some(first) = listed[..at].iter().position(|(_, other)| F::address(other) == address) else { continue };

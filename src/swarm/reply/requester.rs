@@ -1,4 +1,4 @@
-//! The client for which a reply is made, and how far it has come.
+//! The client for which a reply is made.
 
 use tidings_protocol::private::UserClient;
 use tidings_protocol::{Announce, Event, Family, PeerAddr};
@@ -19,39 +19,32 @@ impl Intervals {
     pub(crate) const UNKNOWN: Self = Self { overdue_after: u16::MAX, short: 0 };
 }
 
-/// How far a client has come, which tells how many peers it needs.
+/// Whether a client is new to the swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It has just joined the swarm.
+    /// It has just joined the swarm, or has restarted.
     Starting,
-    /// It has announced before, and has still downloaded nothing.
-    Searching,
-    /// It has announced before, and has found peers that work.
-    Connected,
+    /// It has been served before.
+    Returning,
 }
 
 impl Stage {
-    /// `age` is the time in seconds since the peer's previous announce in the same role, unless it has stopped since.
-    ///
-    /// The event alone does not tell, because rqbit sends `started` with every UDP announce.
-    pub(crate) fn of(announce: &Announce, age: Option<u16>, Intervals { short, .. }: Intervals) -> Self {
+    /// `age` is the time in seconds since the peer's record was last stamped, as every event does. It is `None` if the
+    /// peer is unknown, has stopped, or has just become a leecher.
+    pub(crate) fn of(announce: &Announce, age: Option<u64>, intervals: Intervals) -> Self {
+        let short = u64::from(intervals.short);
+        let says_started = announce.event == Event::Started;
         let is_start = match age {
-            _ if announce.event != Event::Started => false,
-            None => true,
-            // A retransmission, or the same start at another URL.
-            Some(age) if age <= short / 2 => true,
-            // The client returns after the short interval, which it must not get again and again.
-            Some(age) if age <= short + short / 2 => false,
-            // A restart resets the counters.
-            Some(_) => !announce.has_downloaded,
+            // rqbit starts a magnet link without an event. A peer without a port is never stored, and so never known.
+            None => says_started || announce.peer.accepts_connections(),
+            Some(_) if Role::of(announce) != Role::Leecher => says_started,
+            // superseedr follows its start with a plain announce, and keeps the interval of that one.
+            Some(age) if !says_started => age <= short / 8,
+            // A retransmission, or a restart. rqbit also says `started` when it returns after the short interval, which
+            // it must not get again and again.
+            Some(age) => age <= short / 2 || (age > short + short / 2 && !announce.has_downloaded),
         };
-        if is_start {
-            Self::Starting
-        } else if announce.has_downloaded {
-            Self::Connected
-        } else {
-            Self::Searching
-        }
+        if is_start { Self::Starting } else { Self::Returning }
     }
 }
 
@@ -64,13 +57,19 @@ pub struct Requester {
     /// Never [`Role::Stopped`].
     pub role: Role,
     pub stage: Stage,
-    /// The most peers that the reply may have.
+    /// The most peers that the reply may have of each address family.
     pub want: usize,
     /// Source of the random choices.
     pub random: u64,
 }
 
 impl Requester {
+    /// Whether the client is served as a leecher. One that starts with `left=0` may have only a magnet link (trap 25),
+    /// but in private mode, it may also be a member who is only allowed to seed.
+    pub(crate) fn may_download(&self) -> bool {
+        self.role == Role::Leecher || (self.stage == Stage::Starting && self.client.is_none())
+    }
+
     /// Whether the client should announce again soon. A seeder that arrives later cannot connect to a leecher behind
     /// NAT, so a leecher that starts without one has to ask again. Private mode keeps its interval.
     pub fn awaits_seeder(&self, has_live_seeder: bool) -> bool {

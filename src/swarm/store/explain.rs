@@ -67,9 +67,7 @@ impl Withheld {
             }
             Self::SearchLimit => "the selection gave up among many overdue or unreachable peers",
             Self::NumWant => "the reply is full; a client may ask for up to announce.max_numwant peers",
-            Self::ReplySize => {
-                "the client has as many peers as it can use; a leecher gets all until it has downloaded something"
-            }
+            Self::ReplySize => "a seeder that returns gets only the leechers that it should serve, and a few seeders",
             Self::OtherFamily => "the peer announced over the other address family; only HTTP replies have both",
             Self::Residency => "cluster.replicate keeps the peer inside another region",
         }
@@ -170,7 +168,7 @@ impl<F: AddressFamily> Store<F> {
         };
         let mut judge = Judge {
             view: Viewpoint::new(requester, local, now, self.ttl, self.intervals),
-            candidates: classes(peers, requester.role),
+            candidates: classes(peers, requester),
             unclaimed,
             claimed: HashSet::default(),
             otherwise,

@@ -223,7 +223,8 @@ impl<F: AddressFamily> Store<F> {
         let known = at.and_then(|at| self.swarms[at].peers.get(key, &self.hash));
         let unexpired = known.filter(|record| !record.expired(now, self.ttl));
         let alive = unexpired.filter(|record| record.stamp.announced_role() != Role::Stopped);
-        let age = alive.filter(|old| old.stamp.announced_role() == role).map(|old| old.seen.age(now));
+        let previous = alive.filter(|old| role != Role::Leecher || old.stamp.announced_role() == Role::Leecher);
+        let age = previous.map(|old| time.millis().saturating_sub(old.stamp.time().millis()) / 1_000);
         let stage = Stage::of(announce, age, self.intervals);
         let is_noop =
             !announce.peer.accepts_connections() || (role == Role::Stopped && alive.is_none() && !self.keeps_all_stops);

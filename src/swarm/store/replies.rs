@@ -15,6 +15,8 @@ pub struct Reply {
     pub peers: Vec<u8>,
     /// In the other family.
     pub other_peers: Vec<u8>,
+    /// Whether a leecher has asked for peers, and gets no live seeder.
+    pub lacks_seeder: bool,
     /// See [`Requester::awaits_seeder`].
     pub awaits_seeder: bool,
     /// Set if a leecher gets no live seeder, although there is one at this private address, which the operator has not
@@ -27,6 +29,7 @@ impl Reply {
     pub fn clear(&mut self) {
         self.peers.clear();
         self.other_peers.clear();
+        self.lacks_seeder = false;
         self.awaits_seeder = false;
         self.hidden_seeder = None;
     }
@@ -43,24 +46,16 @@ impl<F: AddressFamily> Store<F> {
         now: Second,
         reply: &mut Reply,
     ) {
-        let mut own = self.select(swarm, requester, now, &mut reply.peers);
+        let own = self.select(swarm, requester, now, &mut reply.peers);
         let mut foreign = Selection::default();
         if let Some(other) = other {
-            let want = requester.places_for_other_family(own);
-            foreign = other.select(swarm, &Requester { want, ..*requester }, now, &mut reply.other_peers);
-            // Once the client is served, overdue peers of the other family take no place from live ones of its own.
-            let want = foreign.live.max(requester.want - own.live);
-            if own.is_served && want < foreign.peers {
-                foreign = other.select(swarm, &Requester { want, ..*requester }, now, &mut reply.other_peers);
-            }
-            let want = requester.want - reply.other_peers.len() / G::FAMILY.stride();
-            if want < reply.peers.len() / F::FAMILY.stride() {
-                own = self.select(swarm, &Requester { want, ..*requester }, now, &mut reply.peers);
-            }
+            let requester = Requester { want: requester.want_of_other_family(), ..*requester };
+            foreign = other.select(swarm, &requester, now, &mut reply.other_peers);
         }
         let is_served = own.is_served || (foreign.is_served && requester.is_likely_dual_stack());
         reply.awaits_seeder = requester.awaits_seeder(is_served);
-        if requester.role == Role::Leecher && !is_served {
+        reply.lacks_seeder = requester.role == Role::Leecher && requester.want > 0 && !is_served;
+        if reply.lacks_seeder {
             reply.hidden_seeder = own.hidden.or(foreign.hidden).filter(|ip| !self.quota.local_networks().names(*ip));
         }
     }

@@ -18,7 +18,7 @@ fn join(tracker: &mut Tracker<V4>, number: u32, ip: [u8; 4], port: u16, seeder: 
 
 fn preview(tracker: &mut Tracker<V4>, ip: [u8; 4], role: Role) -> Explanation {
     let peer = PeerAddr::new(ip.into(), 6881);
-    let requester = Requester { peer, client: None, role, stage: Stage::Connected, want: 50, random: 7 };
+    let requester = Requester { peer, client: None, role, stage: Stage::Returning, want: 50, random: 7 };
     tracker.store.explain(&swarm(0), &requester, tracker.now(), 256)
 }
 

@@ -58,13 +58,18 @@ impl<F: AddressFamily> Swarm<F> {
     fn peers(&mut self, announce: Announce) -> Vec<PeerAddr> {
         self.serve(announce).peers.as_chunks().0.iter().map(|entry| V4::peer(*entry)).collect()
     }
+
+    fn peers_of_returning_seeder(&mut self, num_want: u16) -> Vec<PeerAddr> {
+        self.join(&[host(CLIENT)], Role::Seeder);
+        self.peers(seeder_announces(num_want))
+    }
 }
 
 fn leecher_starts(num_want: u16) -> Announce {
     Announce { num_want, ..announce(0, host(CLIENT), Event::Started, false) }
 }
 
-fn seeder_returns(num_want: u16) -> Announce {
+fn seeder_announces(num_want: u16) -> Announce {
     Announce { num_want, ..announce(0, host(CLIENT), Event::None, true) }
 }
 
@@ -90,7 +95,8 @@ fn check_live_first<F: AddressFamily>() {
         swarm.join(&live[live_seeders..], Role::Leecher);
         for _ in 0..20 {
             let reply = swarm.peers(leecher_starts(50));
-            assert_eq!([reply.len(), count(&reply[..49], &live)], [50, 49], "with {live_seeders} seeders");
+            // Each of the two classes may give one place to an overdue peer.
+            assert_eq!([reply.len(), count(&reply[..48], &live)], [50, 48], "with {live_seeders} seeders");
         }
     }
 }
@@ -159,9 +165,9 @@ fn seeder_gets_every_leecher_however_many_seeders_are_dead_or_invented() {
     swarm.join(&leechers[..95], Role::Leecher);
     swarm.wait(36 * MINUTE);
     swarm.join(&leechers[95..], Role::Leecher);
-    assert_eq!(count(&swarm.peers(seeder_returns(200)), &leechers), 190);
+    assert_eq!(count(&swarm.peers_of_returning_seeder(200), &leechers), 190);
     swarm.join(&invented, Role::Seeder);
-    assert_eq!(count(&swarm.peers(seeder_returns(200)), &leechers), 190);
+    assert_eq!(count(&swarm.peers_of_returning_seeder(200), &leechers), 190);
 }
 
 #[test]
@@ -171,21 +177,82 @@ fn seeder_behind_nat_gets_every_leecher_of_an_ordinary_swarm() {
         let leechers = hosts(0..leechers);
         swarm.join(&leechers, Role::Leecher);
         swarm.join(&hosts(1000..1000 + seeders), Role::Seeder);
-        assert_eq!(count(&swarm.peers(seeder_returns(num_want)), &leechers), leechers.len());
+        assert_eq!(count(&swarm.peers_of_returning_seeder(num_want), &leechers), leechers.len());
     }
 }
 
 #[test]
-fn leecher_gets_all_that_it_asks_for_until_it_has_downloaded() {
+fn leecher_that_has_stalled_gets_all_that_it_asks_for() {
     let mut swarm = Swarm::<V4>::new();
     swarm.join(&hosts(0..301), Role::Seeder);
-    for event in [Event::None, Event::Started] {
-        swarm.serve(leecher_starts(200));
-        for (has_downloaded, size) in [(false, 200), (true, 50)] {
-            swarm.wait(10 * MINUTE);
-            assert_eq!(swarm.peers(Announce { event, has_downloaded, ..leecher_starts(200) }).len(), size);
+    swarm.serve(leecher_starts(200));
+    swarm.wait(30 * MINUTE);
+    assert_eq!(swarm.peers(Announce { event: Event::None, has_downloaded: true, ..leecher_starts(200) }).len(), 200);
+}
+
+/// aria2 says `started` with a magnet link, and rqbit sends no event.
+#[test]
+fn newcomer_with_nothing_left_is_served_as_a_leecher_until_it_returns() {
+    for event in [Event::Started, Event::None] {
+        let mut swarm = Swarm::<V4>::new();
+        let seeders = hosts(0..100);
+        swarm.join(&seeders, Role::Seeder);
+        let announce = Announce { event, has_downloaded: false, ..seeder_announces(50) };
+        assert_eq!(count(&swarm.peers(announce), &seeders), 50);
+        assert_eq!(count(&swarm.peers(Announce { event: Event::None, ..announce }), &seeders), 10);
+        swarm.join(&hosts(100..200), Role::Leecher);
+        assert_eq!(count(&swarm.peers(Announce { event: Event::Started, ..announce }), &seeders), 25);
+    }
+}
+
+#[test]
+fn late_seeder_is_in_some_replies_at_every_age() {
+    for (live_seeders, num_want) in [(80, 50), (80, 80), (500, 50), (80, 10)] {
+        let mut swarm = Swarm::<V4>::new();
+        let late = hosts(0..1);
+        swarm.join(&late, Role::Seeder);
+        swarm.wait(30 * MINUTE);
+        swarm.join(&hosts(1..1 + live_seeders), Role::Seeder);
+        for _ in 0..5 {
+            swarm.wait(5 * MINUTE + 30);
+            let replies: usize = (0..500).map(|_| count(&swarm.peers(leecher_starts(num_want)), &late)).sum();
+            assert!(replies > 0, "among {live_seeders}, with {num_want} places");
         }
     }
+}
+
+#[test]
+fn seeder_at_the_clients_own_address_is_its_first_and_last_port() {
+    fn check<F: AddressFamily>() {
+        let mut swarm = Swarm::<F>::new();
+        let seeder = at::<V4>(CLIENT, 7000);
+        swarm.join(&[seeder], Role::Seeder);
+        swarm.join(&[at::<V4>(CLIENT, 7001)], Role::Leecher);
+        let reply = swarm.peers(leecher_starts(50));
+        assert_eq!([reply.first(), reply.last()], [Some(&seeder); 2], "{reply:?}");
+    }
+    check::<V4>();
+    check::<UserV4>();
+}
+
+#[test]
+fn plain_announce_right_after_another_gets_the_same_interval() {
+    let mut swarm = Swarm::<V4>::new();
+    let mut awaits_after = |seconds, event| {
+        swarm.wait(seconds);
+        swarm.serve(Announce { event, ..leecher_starts(50) }).awaits_seeder
+    };
+    assert_eq!([awaits_after(0, Event::Started), awaits_after(1, Event::None)], [true; 2]);
+    assert_eq!([awaits_after(120, Event::None), awaits_after(1, Event::None)], [false; 2]);
+}
+
+#[test]
+fn leecher_that_is_never_stored_gets_the_short_interval_only_at_its_start() {
+    let mut swarm = Swarm::<V4>::new();
+    let start = Announce { peer: at::<V4>(CLIENT, 1), ..leecher_starts(50) };
+    assert!(swarm.serve(start).awaits_seeder);
+    swarm.wait(2 * MINUTE);
+    assert!(!swarm.serve(Announce { event: Event::None, ..start }).awaits_seeder);
 }
 
 fn check_shared_address<F: AddressFamily>() {
@@ -254,39 +321,26 @@ fn client_that_always_says_started_gets_the_short_interval_only_once_in_a_row() 
 }
 
 #[test]
-fn client_over_ipv4_gets_a_few_ipv6_peers() {
+fn other_family_takes_no_place_from_the_clients_own() {
     let mut ipv4 = Swarm::<V4>::new();
     let mut ipv6 = Swarm::<V6>::new();
     ipv4.join(&hosts(0..100), Role::Leecher);
     ipv6.join(&Vec::from_iter((0..100).map(|number| at::<V6>(number, 6881))), Role::Seeder);
-    for (stage, expected) in [(Stage::Starting, [40, 10]), (Stage::Searching, [40, 10]), (Stage::Connected, [47, 3])] {
-        let requester = Requester { peer: host(CLIENT), client: None, role: Role::Leecher, stage, want: 50, random: 7 };
-        let swarm = keyed_hash().swarm_key(info_hash(0));
-        let mut reply = Reply::default();
-        ipv4.0.store.reply(Some(&mut ipv6.0.store), &swarm, &requester, ipv4.0.now(), &mut reply);
-        assert_eq!([reply.peers.len() / 6, reply.other_peers.len() / 18], expected);
-        assert_eq!(reply.awaits_seeder, stage == Stage::Starting, "the client probably cannot reach those seeders");
-    }
-}
+    let swarm = keyed_hash().swarm_key(info_hash(0));
+    let now = ipv4.0.now();
+    let requester = |peer, role, stage| Requester { peer, client: None, role, stage, want: 50, random: 7 };
 
-#[test]
-fn live_peers_of_either_family_come_before_overdue_ones_of_the_other() {
-    for (ipv4_lateness, ipv6_lateness, expected) in [(36 * MINUTE, 0, [0, 50]), (0, 36 * MINUTE, [40, 10])] {
-        let mut ipv4 = Swarm::<V4>::new();
-        let mut ipv6 = Swarm::<V6>::new();
-        ipv4.wait(36 * MINUTE - ipv4_lateness);
-        ipv4.join(&hosts(0..100), Role::Seeder);
-        ipv6.wait(36 * MINUTE - ipv6_lateness);
-        ipv6.join(&Vec::from_iter((0..100).map(|number| at::<V6>(number, 6881))), Role::Seeder);
-        ipv6.wait(ipv6_lateness);
-        let peer = at::<V6>(CLIENT, 6881);
-        let requester =
-            Requester { peer, client: None, role: Role::Leecher, stage: Stage::Starting, want: 50, random: 7 };
-        let swarm = keyed_hash().swarm_key(info_hash(0));
+    for (role, stage, expected) in [(Role::Leecher, Stage::Starting, 10), (Role::Seeder, Stage::Returning, 4)] {
         let mut reply = Reply::default();
-        ipv6.0.store.reply(Some(&mut ipv4.0.store), &swarm, &requester, ipv6.0.now(), &mut reply);
-        assert_eq!([reply.other_peers.len() / 6, reply.peers.len() / 18], expected);
+        ipv4.0.store.reply(Some(&mut ipv6.0.store), &swarm, &requester(host(CLIENT), role, stage), now, &mut reply);
+        assert_eq!([reply.peers.len() / 6, reply.other_peers.len() / 18], [50, expected]);
+        assert_eq!(reply.awaits_seeder, role == Role::Leecher, "the client probably cannot reach those seeders");
     }
+
+    let mut reply = Reply::default();
+    let over_ipv6 = requester(at::<V6>(CLIENT, 6881), Role::Leecher, Stage::Starting);
+    ipv6.0.store.reply(Some(&mut ipv4.0.store), &swarm, &over_ipv6, now, &mut reply);
+    assert_eq!([reply.peers.len() / 18, reply.other_peers.len() / 6], [50, 50]);
 }
 
 /// A client with a magnet link looks like a seeder (trap 25).
@@ -298,6 +352,6 @@ fn repeated_leecher_does_not_displace_the_only_seeder() {
     swarm.join(&[at::<V4>(0, 7000)], Role::Leecher);
     swarm.join(&hosts(1..60), Role::Leecher);
     for _ in 0..20 {
-        assert_eq!(count(&swarm.peers(seeder_returns(50)), &seeder), 1);
+        assert_eq!(count(&swarm.peers_of_returning_seeder(50), &seeder), 1);
     }
 }

@@ -130,14 +130,14 @@ fn reply_sizes(leechers: u32, seeders: u32) -> [usize; 4] {
 }
 
 #[test]
-fn connected_clients_get_fewer_peers() {
-    assert_eq!(reply_sizes(250, 750), [200, 50, 50, 44]);
+fn only_a_returning_seeder_gets_fewer_peers() {
+    assert_eq!(reply_sizes(250, 750), [200, 200, 200, 44]);
 }
 
 #[test]
 fn scarce_seeders_get_more_leechers() {
-    assert_eq!(reply_sizes(300, 200), [200, 50, 160, 154]);
-    assert_eq!(reply_sizes(300, 1), [200, 50, 200, 200]);
+    assert_eq!(reply_sizes(300, 200), [200, 200, 200, 154]);
+    assert_eq!(reply_sizes(300, 1), [200; 4]);
 }
 
 #[test]

@@ -146,6 +146,7 @@ fn trap_25_uploaders_get_leechers_and_a_few_uploaders() {
             let event = if number % 2 == 0 { Event::None } else { Event::Paused };
             tracker.announce(0, number, event, number % 2 == 0, 0);
         }
+        tracker.seeder(0, 9_000);
         for event in [Event::None, Event::Paused] {
             let (_, returned) = tracker.announce(0, 9_000, event, event == Event::None, want);
             let count = returned.iter().filter(|key| leecher_keys.contains(key)).count();

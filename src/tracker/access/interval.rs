@@ -24,7 +24,7 @@ const RETRY_JITTER_DIVISOR: u32 = 4;
 pub enum ReplyKind {
     /// From a holder.
     Normal,
-    /// From a holder, to a leecher that starts in a public swarm and gets no live seeder.
+    /// From a holder, to a leecher without a live seeder that starts in a public swarm, or while a region is unreachable.
     NoSeeder,
     /// The reply may lack peers, because no holder was reachable or the client has been kept out of the swarm.
     Stale,
@@ -64,7 +64,7 @@ impl IntervalReason {
             Self::Normal => "announce.interval applies",
             Self::Emergency => "emergency mode is on, so emergency.interval applies",
             Self::Retry => "the reply may lack peers, so the client should ask again soon",
-            Self::NoSeeder => "the reply has no live seeder, so a leecher that starts should ask again soon",
+            Self::NoSeeder => "the reply has no live seeder, so the leecher should ask again soon",
         }
     }
 }

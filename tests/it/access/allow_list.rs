@@ -174,7 +174,8 @@ fn count_outlives_the_ipv6_swarm() {
 
 #[test]
 fn min_interval_follows_the_interval() {
-    assert_eq!(Mirror::closed("announce.interval=10m").announce(&LISTED).int("min interval"), 300);
+    let mirror = Mirror::closed("announce.interval=10m");
+    assert_eq!(http::announce(mirror.tracker.http[0], &LISTED, 7000, "&event=paused").int("min interval"), 300);
 }
 
 #[test]

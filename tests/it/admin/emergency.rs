@@ -15,7 +15,7 @@ fn emergency_needs_token_and_survives_restart() {
     let dir = TempDir::new().unwrap();
     let (running, admin, token) = node_with_token(&dir);
     let (_, document) = get_json(admin, "/api/v1/openapi.json");
-    let interval = |tracker| http::announce(tracker, &[7; 20], 7000, "").int("interval");
+    let interval = |tracker| http::announce(tracker, &[7; 20], 7000, "&event=paused").int("interval");
     let usual = 1620..=1980;
     assert!(usual.contains(&interval(running.http())));
 

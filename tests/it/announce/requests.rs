@@ -274,13 +274,13 @@ fn trap_25_seeder_receives_seeders_even_if_leechers_could_fill_the_reply() {
 }
 
 #[test]
-fn leecher_that_starts_without_a_seeder_gets_the_short_interval_once() {
+fn leecher_that_starts_without_a_seeder_gets_the_short_interval() {
     let mut settings = settings();
     settings.announce.http_listen = vec![local(0)];
     let node = Node::start(settings);
     for (announce, expected) in [
         (leecher(1001), 90..=150),
-        (Announce { event: 0, ..leecher(1001) }, 1620..=1980),
+        (Announce { event: 0, ..leecher(1001) }, 90..=150),
         (leecher(2), 90..=150),
         (Announce { left: 0, ..leecher(3) }, 1620..=1980),
         (leecher(4), 1620..=1980),

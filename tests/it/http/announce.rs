@@ -24,7 +24,7 @@ fn two_peers_find_each_other() {
         format!("http/1.1 200 ok\r\nkeep-alive: timeout=2\r\ncontent-length: {}\r\n\r\n", first.body.len())
     );
     assert_eq!(first.bytes("peers"), b"");
-    let second = announce(&mut client, "port=6882");
+    let second = announce(&mut client, "port=6882&event=paused");
     assert_eq!(second.bytes("peers"), b"\x7f\x00\x00\x01\x1a\xe1");
     assert_eq!((second.int("incomplete"), second.int("complete")), (2, 0));
     assert_eq!((second.int("interval"), second.int("min interval")), (1800, 900));
@@ -66,7 +66,7 @@ fn ipv4_peers_for_an_ipv6_client_are_sized_by_its_need() {
         from("198.51.100.1", &format!("port={port}&left=0"));
     }
     for (rest, expected) in
-        [("left=1&event=started", 100), ("left=1", 100), ("left=1&downloaded=1", 50), ("left=0", 10)]
+        [("left=1&event=started", 100), ("left=1", 100), ("left=1&downloaded=1", 100), ("left=0", 10)]
     {
         let reply = from("2001:db8::2", &format!("port=1001&numwant=200&{rest}"));
         assert_eq!(reply.bytes("peers").len() / 6, expected, "{rest}");
@@ -90,11 +90,11 @@ fn ipv6_clients_also_receive_ipv4_peers() {
     }
     for (rest, expected) in [
         ("left=1", [20, 8]),
-        ("left=1&numwant=20", [12, 8]),
-        ("left=1&numwant=9", [4, 5]),
-        ("left=1&numwant=1", [0, 1]),
+        ("left=1&numwant=20", [20, 8]),
+        ("left=1&numwant=9", [9, 8]),
+        ("left=1&numwant=1", [1, 1]),
         ("left=1&numwant=0", [0, 0]),
-        ("left=0&numwant=10", [5, 5]),
+        ("left=0&numwant=10", [10, 8]),
         ("left=1&event=stopped", [0, 0]),
     ] {
         let reply = from("2001:db8::2", &format!("port=1001&{rest}"));
@@ -213,7 +213,7 @@ fn trap_27_http_interval_jitter_is_bounded() {
         let mut context = context(options());
         context.random = random;
         let tracker = Tracker::with(context);
-        assert_eq!(announce(&mut tracker.connect(), "port=6881").int("interval"), interval);
+        assert_eq!(announce(&mut tracker.connect(), "port=6881&event=paused").int("interval"), interval);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A download counts once, and a client that arrives as a seeder adds none.
+//! A download counts once and survives a cut, and a client that arrives as a seeder adds none.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -110,4 +110,23 @@ fn downloads_count_through_a_split_of_a_region() {
     namespaces.heal();
     cluster.wait_ready();
     assert_converges("downloads", 60.0, || nodes.iter().map(|node| downloads(&cluster, node)).sum::<f64>());
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn leecher_without_a_seeder_is_asked_back_soon_during_a_cut() {
+    let cluster = start(&["eu-1", "us-1"], &[]);
+    // A peer with port 1 is never stored, so its plain announces do not count as a start.
+    let returns = Announce { info_hash: [0; 20], event: 0, ..leecher(1) };
+    let has_short_interval = || {
+        let reply = cluster.at("eu-1", |addr| http::announce_for("198.51.100.1", addr, &returns));
+        reply.int("interval") <= 150
+    };
+    assert!(!has_short_interval());
+    cluster.network.namespaces().isolate("us");
+    wait_until("the interval is short", has_short_interval);
+    sleep(Duration::from_secs(choose(5, 180)));
+    assert!(has_short_interval());
+    cluster.network.namespaces().heal();
+    wait_until("the interval is normal", || !has_short_interval());
 }

@@ -53,11 +53,9 @@ fn forwarded_announce_gets_what_its_client_needs() {
     for host in 0..100 {
         announce(&format!("198.18.{host}.1"), leecher(6881));
     }
-    for (event, downloaded, peers, interval) in
-        [(STARTED, 0, 100, 90..=150), (0, 0, 100, 1620..=1980), (0, 1, 50, 1620..=1980)]
-    {
-        let reply = announce("203.0.113.1", Announce { event, downloaded, num_want: 200, ..leecher(6881) });
-        assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], [peers, 1]);
+    for (event, left, interval) in [(STARTED, 1, 90..=150), (0, 1, 90..=150), (0, 0, 1620..=1980)] {
+        let reply = announce("203.0.113.1", Announce { event, left, num_want: 200, ..leecher(6881) });
+        assert_eq!([reply.bytes("peers").len() / 6, reply.bytes("peers6").len() / 18], [100, 1]);
         assert!(interval.contains(&reply.int("interval")), "{}", reply.text());
     }
 }

@@ -99,8 +99,7 @@ impl Asker {
         now: Second,
     ) -> Explanation {
         let client = F::LAYOUT.has_user().then_some(self.client);
-        // Whoever looks up a stored leecher wants to know why it finds nobody.
-        let stage = if self.origin == Origin::Stored { Stage::Searching } else { Stage::Starting };
+        let stage = if self.origin == Origin::Stored { Stage::Returning } else { Stage::Starting };
         // Not random, so that equal copies give equal answers.
         let requester = Requester { peer: self.peer, client, role: self.role, stage, want, random: swarm.hash };
         store.explain(swarm, &requester, now, SAMPLES)

@@ -83,6 +83,8 @@ pub struct OwnerState {
     random: SmallRng,
     /// The peers for the announce that was applied last.
     reply: Reply,
+    /// Whether another region was unreachable at the last tick.
+    has_lost_region: bool,
     /// Reusable buffer for the announces that go to the sink.
     applied: Vec<ExportedAnnounce>,
     /// Deltas buffered for other regions.
@@ -200,6 +202,7 @@ impl OwnerState {
             partitions,
             random: SmallRng::seed_from_u64(seed),
             reply: Reply::default(),
+            has_lost_region: false,
             applied: Vec::new(),
             cross_region: CrossRegion::default(),
             sweep,
@@ -226,6 +229,7 @@ impl OwnerState {
         if let Some(replication) = &self.common.replication {
             replication.flush(&mut self.partitions.changes, &mut self.cross_region, now);
             replication.flush_cross_region(&mut self.cross_region, now);
+            self.has_lost_region = replication.has_lost_region();
         }
         self.partitions.follow(&self.common.emergency, now.uptime);
         self.sweep.tick(&mut self.partitions, now);
@@ -408,6 +412,8 @@ impl OwnerState {
         if let Some(requester) = &requester {
             let both_families = has_other_family && announce.takes_both_families;
             self.partitions.reply(&request.key(), requester, both_families, second, &mut self.reply);
+            // The seeder may be in that region, and the leecher should learn of it as soon as the network heals.
+            self.reply.awaits_seeder |= self.has_lost_region && self.reply.lacks_seeder;
             if let Some(ip) = self.reply.hidden_seeder
                 && !health_check::is_probe(&announce.info_hash)
                 && !announce.info_hash.0.ends_with(&health_check::SHARED_SUFFIX)

@@ -97,6 +97,15 @@ impl OutgoingDeltas<'_> {
     }
 }
 
+/// Returns the holders that have become unreachable without having stopped in good order.
+fn lost_nodes(routes: &Routes) -> impl Iterator<Item = NodeIndex> {
+    routes.table.indexes().filter(|index| {
+        let node = routes.table.node(*index);
+        let is_lost = routes.remote(*index).is_some_and(|remote| remote.link.is_proven() && !remote.link.is_routable());
+        is_lost && !node.is_stopping && !node.is_gateway
+    })
+}
+
 impl Replication {
     pub fn new(routes: SharedRoutes, partitions: PartitionCount) -> Self {
         Self { routes, partitions, records: AtomicU64::new(0), cross_region_records: AtomicU64::new(0) }
@@ -110,14 +119,19 @@ impl Replication {
 
     /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.
     pub(crate) fn has_lost_contact(&self) -> bool {
+        lost_nodes(&self.routes.load()).next().is_some()
+    }
+
+    /// Whether this node has lost contact with a whole region, whose peers it therefore no longer learns of.
+    pub(crate) fn has_lost_region(&self) -> bool {
         let routes = self.routes.load();
-        let running = routes
-            .table
-            .indexes()
-            .filter(|node| !routes.table.node(*node).is_stopping && !routes.table.node(*node).is_gateway);
-        running
-            .filter_map(|node| routes.remote(node))
-            .any(|remote| remote.link.is_proven() && !remote.link.is_routable())
+        let table = &routes.table;
+        let is_reachable = |node| routes.remote(node).is_none_or(|remote| remote.link.is_routable());
+        lost_nodes(&routes).any(|lost| {
+            let region = &table.node(lost).region;
+            let mut holders = table.indexes().filter(|node| !table.node(*node).is_gateway);
+            !holders.any(|node| table.node(node).region == *region && is_reachable(node))
+        })
     }
 
     /// Queues `changes` for the replicas in this region, and buffers them for the other regions. Call at every tick.
