@@ -146,7 +146,7 @@ impl<F: AddressFamily> Selector<F> {
         order::write(&mut self.chosen, view, &mut self.listed, out);
         Selection {
             peers: self.chosen.len(),
-            is_served: !self.chosen.of(GROUPS[0]).is_empty(),
+            is_served: !self.chosen.of(Group(Liveness::Live, Class::Sought)).is_empty(),
             hidden,
             places: places.total,
             has_given_up: self.shuffles.iter().any(Shuffle::has_given_up),
@@ -236,7 +236,7 @@ impl<F: AddressFamily> Draft<'_, F> {
         }
         // A lone overdue peer may be merely late, whereas many are a crowd that has gone. Rounding is at random, so that
         // a small share is not zero.
-        let divisor = OVERDUE_DIVISOR * drawn;
+        let divisor = OVERDUE_DIVISOR * drawn * drawn;
         let share = (self.places.total + self.view.requester.random as usize % divisor) / divisor;
         let allowed = share.saturating_sub(self.selector.chosen.of(group).len());
         self.take(group, allowed.min(own_places).min(drawn), rule);

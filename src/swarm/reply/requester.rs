@@ -38,7 +38,7 @@ impl Stage {
             // rqbit starts a magnet link without an event. A peer without a port is never stored, and so never known.
             None => says_started || announce.peer.accepts_connections(),
             Some(_) if Role::of(announce) != Role::Leecher => says_started,
-            // superseedr follows its start with a plain announce, and keeps the interval of that one.
+            // superseedr follows its start with a plain announce, and keeps that interval. This allows 15 s by default.
             Some(age) if !says_started => age <= short / 8,
             // A retransmission, or a restart. rqbit also says `started` when it returns after the short interval, which
             // it must not get again and again.
