@@ -19,11 +19,13 @@ use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, Event, Family, Host, InfoHash, is_private};
 use tidings_telemetry::trace::{Caller, Transport};
 
-/// Fewer clients with a proxy's header may be somebody's experiment.
+/// Fewer clients with a proxy's header may be somebody's experiment, unless the proxy has a private address.
 const MIN_PROXIED: usize = 3;
 /// More clients than one machine has in common swarms. btfs announces five ports.
 const MIN_CROWD: usize = 8;
+/// Beside two direct hosts, this many clients stay below [`MIN_PERCENT`].
 const MAX_WEIGHT: usize = 16;
+/// Leaves room for the few hosts that get past a front, such as the operator's own seeder.
 const MIN_PERCENT: usize = 90;
 /// Further addresses and clients are ignored until earlier ones have expired.
 const MAX_SOURCES: usize = 128;
@@ -96,6 +98,8 @@ struct Census {
     direct_hosts: usize,
     /// The clients behind fronts, with at most [`MAX_WEIGHT`] for each prefix.
     behind_fronts: usize,
+    /// Further clients, behind proxies with private addresses. No stranger can add to them.
+    behind_own_proxies: usize,
     /// The front with the most clients, and whether those have a header.
     largest: Option<(IpAddr, bool)>,
     torrents: HashSet<InfoHash>,
@@ -104,8 +108,7 @@ struct Census {
 impl Client {
     /// libtorrent and Transmission have another peer ID for each torrent, but one port for all.
     fn may_be(&self, other: &Self) -> bool {
-        self.peer_id == other.peer_id
-            || (self.port == other.port && self.info_hash != other.info_hash && !self.has_header)
+        self.peer_id == other.peer_id || (self.port == other.port && self.info_hash != other.info_hash)
     }
 }
 
@@ -137,7 +140,11 @@ impl Census {
                 census.direct_hosts += 1;
                 continue;
             }
-            *by_prefix.entry(source.prefix).or_default() += behind;
+            if proxied > 0 && is_private(*ip) {
+                census.behind_own_proxies += behind;
+            } else {
+                *by_prefix.entry(source.prefix).or_default() += behind;
+            }
             if behind > most {
                 most = behind;
                 census.largest = Some((*ip, proxied > 0));
@@ -148,8 +155,9 @@ impl Census {
     }
 
     fn is_behind_fronts(&self) -> bool {
-        self.behind_fronts >= MIN_PROXIED
-            && self.behind_fronts * 100 >= (self.behind_fronts + self.direct_hosts) * MIN_PERCENT
+        let behind = self.behind_fronts + self.behind_own_proxies;
+        let is_evidence = self.behind_own_proxies > 0 || self.behind_fronts >= MIN_PROXIED;
+        is_evidence && behind * 100 >= (behind + self.direct_hosts) * MIN_PERCENT
     }
 }
 
@@ -302,6 +310,7 @@ mod tests {
         for seconds in [0, 8, 180] {
             let nginx = proxied(20, |number| ([127, 0, 0, 1], 0, number));
             assert_eq!(judged(seconds, &[nginx]), [Http]);
+            assert_eq!(judged(seconds, &[proxied(1, |_| ([127, 0, 0, 1], 0, 0))]), [Http]);
             let cdn = proxied(20, |number| ([198, 51, number, 1], 0, number % 2));
             assert_eq!(judged(seconds, &[cdn]), [Http]);
             let forwarder = group(Udp, 200, |number| ([198, 51, 100, 1], number % 3, number % 4));
@@ -317,6 +326,8 @@ mod tests {
         assert_eq!(judged(1, &[direct(Http, 30), tunnel]), [Udp]);
         let cdn = proxied(20, |number| ([198, 51, number, 1], 0, number % 2));
         assert_eq!(judged(1, &[direct(Udp, 30), cdn]), [Http]);
+        let nginx = proxied(60, |number| ([127, 0, 0, 1], number, 0));
+        assert_eq!(judged(1, &[direct(Http, 2), nginx]), [Http]);
     }
 
     #[test]
@@ -330,6 +341,7 @@ mod tests {
             ("a LAN", vec![lan, twelve_downloads]),
             ("a classroom", vec![direct(Udp, 2), classroom]),
             ("a seedbox", vec![seedbox]),
+            ("a client behind Squid", vec![direct(Udp, 30), proxied(9, |number| ([198, 51, 100, 4], 0, number))]),
             ("junk on an unused protocol", vec![direct(Udp, 1), junk()]),
             ("junk beside clients", vec![direct(Http, 2), junk()]),
         ] {

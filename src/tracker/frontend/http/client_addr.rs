@@ -55,6 +55,17 @@ impl ProxyRules {
         client
     }
 
+    /// Whether the headers name a hop before `client`, which is then itself a proxy, such as a CDN before nginx.
+    pub(super) fn names_earlier_hop(&self, headers: &HeaderMap, client: IpAddr) -> bool {
+        let Some(line) = headers.get(&self.header).map(|line| line.as_bytes()) else { return false };
+        let first = if self.header == FORWARDED {
+            elements(line).first().map(|element| parse_for(element.trim_ascii()))
+        } else {
+            line.split(|byte| *byte == b',').next().map(|element| address(element.trim_ascii()))
+        };
+        matches!(first, Some(Ok(hop)) if hop != client)
+    }
+
     /// Returns the first untrusted address, or else the last address; `None` if there are no elements.
     fn rightmost_untrusted<'a>(
         &self,

@@ -108,7 +108,9 @@ impl Session {
         let mut sender: Sender<'a> = self.sender();
         if let Some(client) = client {
             sender.caller.ip = client;
-            sender.address = if self.has_untrusted_proxy(headers) { Address::UntrustedProxy } else { Address::Client };
+            let is_proxy = self.has_untrusted_proxy(headers)
+                || (self.behind_proxy && self.context.options.proxies.names_earlier_hop(headers, client));
+            sender.address = if is_proxy { Address::UntrustedProxy } else { Address::Client };
         }
         if self.context.traces.trusts(sender.caller.ip) {
             sender.parent = headers.get(TRACEPARENT).and_then(|parent| Parent::parse(parent.to_str().ok()?));
@@ -180,7 +182,8 @@ impl Session {
         response
     }
 
-    /// Returns for how long the connection stays open after a response, which `is_simple` for most announces and scrapes.
+    /// Returns for how long the connection stays open after a response. `is_simple` means that the response is
+    /// to an announce or scrape, and has a complete body.
     fn idle_timeout(&self, is_simple: bool) -> &IdleTimeout {
         let HttpContext { connections, access, outcomes, .. } = &*self.context;
         if is_simple && !self.behind_proxy && self.connection.activity.messages() == 1 {

@@ -156,7 +156,7 @@ impl AsyncRead for LazyStream {
 
 impl AsyncWrite for LazyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // The kernel holds the bytes back until the close or the next read, which follow immediately.
+        // If the close or a read follows at once, the kernel holds the bytes back until then.
         let more = if self.is_corked { libc::MSG_MORE } else { 0 };
         if !std::mem::replace(&mut self.has_written, true)
             && let Some(socket) = &self.socket
