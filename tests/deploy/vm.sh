@@ -19,16 +19,20 @@ clients() { at_router python3 tests/deploy/clients.py "$@"; }
 
 has_booted() { vm 'systemctl is-system-running' | grep -E 'running|degraded'; }
 
-boot() {
+start_router() {
     ip netns add "$ROUTER"
     ip -n "$ROUTER" -batch - <<<"link set lo up
-        tuntap add dev tap0 mode tap
-        addr add 10.78.1.1/24 dev tap0
-        addr add fd78:1::1/64 dev tap0 nodad
-        link set tap0 txqueuelen 10000 up
         route add local 11.0.0.0/8 dev lo
         route add local 2001:db8::/32 dev lo"
     at_router sysctl --quiet net.ipv6.ip_nonlocal_bind=1
+}
+
+boot() {
+    start_router
+    ip -n "$ROUTER" -batch - <<<"tuntap add dev tap0 mode tap
+        addr add 10.78.1.1/24 dev tap0
+        addr add fd78:1::1/64 dev tap0 nodad
+        link set tap0 txqueuelen 10000 up"
 
     ssh-keygen -q -t ed25519 -N '' -f "$WORK/key"
     printf '[Match]\nName=e*\n[Network]\nAddress=%s/24\nAddress=%s/64\nGateway=10.78.1.1\nGateway=fd78:1::1\n' \
@@ -40,7 +44,7 @@ boot() {
         rm /etc/hostname
         write $WORK/hostname /etc/hostname"
     # Not through `at_router`, so that the job is the process which `clean_up` has to end.
-    ip netns exec "$ROUTER" qemu-system-x86_64 -accel kvm -accel tcg -cpu max -smp 1 -m 1024 -display none \
+    ip netns exec "$ROUTER" qemu-system-x86_64 -accel tcg -cpu max -smp 1 -m 1024 -display none \
         -serial "file:$WORK/console" -kernel "$TOOLS/vm/vmlinuz" -initrd "$TOOLS/vm/initrd.img" \
         -append 'root=/dev/vda rw console=ttyS0 quiet systemd.wants=systemd-networkd.service' \
         -drive "file=$WORK/disk,format=raw,if=virtio" -nic tap,ifname=tap0,script=no,model=virtio-net-pci &
@@ -69,7 +73,11 @@ check_clients() {
     check "$1: lost announces" "$report" "none" grep -q '^0 of' <<<"$report"
 }
 
+check_status() {
+    check "$1: status" "" "no condition" vm 'tidings status | tee /dev/stderr | grep "No health condition is raised"'
+}
+
 check_quiet() {
-    check "$1: status" "" "no condition" vm 'tidings status | tee /dev/stderr | grep -q "No health condition is raised"'
+    check_status "$1"
     check "$1: kernel log" "" "no full table" vm '! dmesg | grep "table full"'
 }
