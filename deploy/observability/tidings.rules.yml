@@ -347,6 +347,16 @@ groups:
       summary: "BIRD commands are failing on {{ $labels.instance }}"
       description: "The PoP's routes no longer follow the health of its tracker."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsbirdfailing"
+  - alert: TidingsBgpSessionDown
+    expr: |-
+      tidings_edge_bgp_sessions{state="down"} > 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "A BGP session of {{ $labels.instance }} has been down for 5 minutes"
+      description: "The PoP gets no clients over that session, and cannot take over from another PoP."
+      runbook_url: "http://127.0.0.1:7070/runbook#tidingsbgpsessiondown"
   - alert: TidingsEdgeAgentDown
     expr: |-
       up{job="tidings-edge"} == 0

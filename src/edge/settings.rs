@@ -28,6 +28,8 @@ pub struct EdgeSettings {
     #[serde(deserialize_with = "optional_addr")]
     pub(crate) metrics_listen: Option<SocketAddr>,
     #[serde(default)]
+    pub(crate) other_sites: Vec<SocketAddr>,
+    #[serde(default)]
     pub webhook_url: String,
     pub(crate) check: CheckSettings,
     pub(crate) bird: BirdSettings,
@@ -96,14 +98,18 @@ impl EdgeSettings {
         if self.targets.is_empty() {
             return Err("targets must contain at least one URL, such as udp://198.51.100.1:6969".into());
         }
+        if !self.other_sites.is_empty() && self.metrics_listen.is_none_or(|addr| addr.ip().is_loopback()) {
+            return Err("with other_sites, metrics_listen must be reachable from them, as 0.0.0.0:7081 is".into());
+        }
         if let Some(name) = self.bird.preferred.iter().chain(&self.bird.fallback).find(|name| !is_symbol(name)) {
             return Err(format!("invalid BIRD protocol name {name:?}"));
         }
         if let Some(plans) = &self.plans {
             plans.check(&self.node)?;
-            if self.bird.fallback.is_empty() && !self.bird.preferred.is_empty() {
-                return Err("bird.fallback is required with [plans]".into());
-            }
+        }
+        let withdraws = self.plans.is_some() || !self.other_sites.is_empty();
+        if withdraws && self.bird.fallback.is_empty() && !self.bird.preferred.is_empty() {
+            return Err("bird.fallback is required with other_sites or [plans]".into());
         }
         Ok(())
     }
@@ -170,6 +176,7 @@ mod tests {
             ("\"vip_up\"", "\"two words\"", "invalid BIRD protocol name"),
             ("udp://198.51.100.1:6969", "198.51.100.1", "198.51.100.1"),
             ("127.0.0.1:7081", "7081", "IP:PORT"),
+            ("other_sites = []", "other_sites = [\"192.0.2.2:7081\"]", "metrics_listen must be reachable"),
             ("node = ", "nodes = ", "unknown field"),
         ] {
             let error = load(&EXAMPLE.replacen(from, to, 1)).unwrap_err().to_string();

@@ -5,6 +5,7 @@ use super::metrics::{Metric, catalogue, counter, gauge};
 catalogue! {
 pub const HEALTHY: Metric = gauge("tidings_edge_healthy", &[], "1 if this PoP's tracker is healthy.");
 pub const PREFERRED: Metric = gauge("tidings_edge_preferred", &[], "1 if this PoP advertises its preferred routes.");
+pub const SESSIONS: Metric = gauge("tidings_edge_bgp_sessions", &["state"], "BGP sessions that are up or down.");
 pub const DRAINED: Metric = gauge("tidings_edge_drained", &[], "1 if an operator has drained this PoP.");
 pub const CHECKS: Metric = counter("tidings_edge_checks_total", &["outcome"], "Health checks by outcome.");
 pub const CHANGES: Metric =

@@ -13,8 +13,7 @@ use anyhow::anyhow;
 use clap::{CommandFactory, Parser, Subcommand};
 use indicatif::ProgressBar;
 use tidings_common::clock::SystemClock;
-use tidings_edge::plans::Routes;
-use tidings_edge::pop::PopStatus;
+use tidings_edge::pop::{DrainOutcome, PopStatus};
 use tidings_edge::{EXAMPLE, EdgeSettings, Webhook, pop};
 use tidings_telemetry::logs::Logs;
 use tidings_tools::failure::Failure;
@@ -27,7 +26,7 @@ use crate::generate::Manual;
 /// Anycast, DNS failover and ACME agents for Tidings
 ///
 /// The anycast agent runs next to the tracker and probes it through the anycast address. While the tracker is healthy,
-/// BIRD advertises the PoP's preferred routes. The fallback route is never withdrawn.
+/// BIRD advertises the PoP's preferred routes. Its fallback routes are withdrawn only while another PoP serves clients.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidings-edge",
@@ -123,8 +122,14 @@ impl Cli {
                     |rate| spinner.set_message(format!("Waiting for traffic to stop: {rate:.0} announces/s"));
                 let drained = block_on(pop::drain(&config.load()?, wait, progress));
                 spinner.finish_and_clear();
-                drained?.map_err(failed)?;
-                print("PoP drained. Run `tidings-edge resume` to return it to service.\n")
+                let outcome = match drained?.map_err(failed)? {
+                    DrainOutcome::Moved => "PoP drained.",
+                    DrainOutcome::Unknown => {
+                        "Cannot tell whether the clients have moved, because the PoP has little traffic. It keeps its \
+                         fallback routes until one of its other_sites is preferred."
+                    }
+                };
+                print(&format!("{outcome} Run `tidings-edge resume` to return it to service.\n"))
             }
             Command::Status { config, json } => status(&config.load()?, json),
             Command::Resume(config) => resume(&config.load()?),
@@ -140,19 +145,29 @@ impl Cli {
 
 fn status(settings: &EdgeSettings, json: bool) -> Result<(), Failure> {
     let status = block_on(pop::status(settings))?.map_err(failed)?;
-    let routes = match (status.preferred, status.planned_routes) {
-        (None, _) => "unknown",
-        (Some(true), _) => "preferred",
-        (Some(false), Routes::Withdrawn) => "withdrawn",
-        (Some(false), _) => "depreferenced",
+    let routes = match status.preferred {
+        None => "unknown",
+        Some(false) if status.withdrawn => "withdrawn",
+        Some(_) if !status.is_announced() => "not announced",
+        Some(true) => "preferred",
+        Some(false) => "depreferenced",
     };
     if json {
         print_json(&status)?;
     } else {
         let health = status.healthy.map_or("unknown", |healthy| if healthy { "healthy" } else { "unhealthy" });
         print(&format!("Tracker: {health}\nRoutes:  {routes}\n{}", bullets(&status.obstacles())))?;
+        for session in &status.sessions {
+            print(&format!("Session: {} is {}\n", session.name, if session.is_up { "up" } else { "down" }))?;
+        }
+        for (address, answer) in block_on(pop::ask_other_sites(settings))? {
+            match answer {
+                Ok(service) => print(&format!("Site:    {address} offers {service}\n"))?,
+                Err(_) => print(&format!("Site:    {address} does not answer; check its agent and its firewall\n"))?,
+            }
+        }
     }
-    if status.preferred == Some(true) { Ok(()) } else { Err(failed(anyhow!("the PoP is not preferred"))) }
+    if status.is_preferred() { Ok(()) } else { Err(failed(anyhow!("the PoP is not preferred"))) }
 }
 
 fn resume(settings: &EdgeSettings) -> Result<(), Failure> {

@@ -48,7 +48,7 @@ pub(crate) struct PlanArgs {
 
 #[derive(Debug, Subcommand)]
 enum PlanCommand {
-    /// Depreference PoPs, keeping their fallback routes
+    /// Depreference PoPs
     Drain(Pops),
     /// Restore the routes of drained or withdrawn PoPs
     Resume(Pops),

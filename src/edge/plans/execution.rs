@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings_api::{ApiClient, PlanRequest, Token};
+use tidings_api::{ApiClient, PlanRequest, ReportStatus, Token};
 use tidings_common::clock::Clock;
 use tidings_common::format;
 use tokio::time::{sleep, timeout};
@@ -154,12 +154,29 @@ impl<'a> Execution<'a> {
     /// Fails if the plan is rejected or still pending after `wait`. PoPs apply a published plan regardless.
     pub async fn run(self, wait: Duration) -> Result<Plan, PlanError> {
         let Plan { author, reason, .. } = self.plan.clone();
+        if recorded_outcome(self.settings, &self.text)?.is_none() {
+            self.check_withdrawals().await?;
+        }
         self.client.publish_plan(&PlanRequest { text: self.text.clone(), author, reason }).await?;
         match timeout(wait, self.wait_applied()).await {
             Ok(result) => result?,
             Err(_) => self.check_applied().await?,
         }
         Ok(self.plan)
+    }
+
+    /// Fails if the plan withdraws a PoP that it cannot reach. It would take effect only when it is no longer wanted.
+    async fn check_withdrawals(&self) -> Result<(), PlanError> {
+        let nodes = self.client.nodes().await?.nodes;
+        for (pop, change) in &self.plan.changes {
+            let is_up = nodes.iter().any(|node| {
+                node.id == *pop && matches!(node.report_status, ReportStatus::Reported | ReportStatus::NotLinked)
+            });
+            if change.routes == Some(Routes::Withdrawn) && !is_up {
+                return Err(PlanError::TrackerDown(pop.clone()));
+            }
+        }
+        Ok(())
     }
 
     async fn wait_applied(&self) -> Result<(), PlanError> {

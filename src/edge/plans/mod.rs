@@ -102,7 +102,12 @@ pub enum PlanError {
     NotEvaluated,
     #[error("plan published, but emergency mode has not started; see the log of `tidings-edge run`")]
     EmergencyPending,
-    #[error("plan published, but still pending at {}", .0.join(", "))]
+    #[error(
+        "plan refused: it would reach {0} only through its tracker, which is down. With other_sites, the agent there \
+         withdraws its routes by itself; otherwise, stop BIRD there"
+    )]
+    TrackerDown(String),
+    #[error("plan published, but still pending at {}, until the tracker and the agent there run", .0.join(", "))]
     PopsPending(Vec<String>),
 }
 

@@ -13,7 +13,7 @@ pub enum Routes {
     /// The fallback routes and, while the tracker is healthy, the preferred routes.
     #[default]
     Preferred,
-    /// Only the fallback routes.
+    /// At most the fallback routes.
     Depreferenced,
     /// No routes.
     Withdrawn,

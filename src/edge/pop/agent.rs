@@ -1,5 +1,6 @@
 //! The PoP agent's control loop and HTTP endpoints.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,9 +24,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::bird::{Bird, BirdError};
-use super::health::{Health, Steering};
+use super::bird::{Bird, BirdError, Session};
+use super::health::Health;
+use super::other_sites::{OtherSite, best_service};
 use super::status::PopStatus;
+use super::steering::{Service, Steering};
 use crate::plans::{FollowerHandle, PlanError};
 use crate::settings::{BirdSettings, EdgeSettings};
 use crate::webhook::{Subject, Webhook};
@@ -34,6 +37,8 @@ use crate::webhook::{Subject, Webhook};
 const READINESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a demotion is assumed to last while the admin API does not respond.
 const DEMOTION_TTL: Duration = Duration::from_secs(60);
+/// How long a working tracker keeps its fallback routes, so that routers can move its clients without loss (RFC 8326).
+pub(super) const GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Failure to start the PoP agent.
@@ -79,6 +84,8 @@ pub async fn run(
     let mut health = Health::new(settings.health_policy());
     let mut demotion = DemotionCheck::new(settings);
     let mut readiness = ReadinessGate::new(settings, clock.uptime());
+    let mut other_sites: Vec<_> = settings.other_sites.iter().copied().map(OtherSite::new).collect();
+    let mut graceful_until = Uptime::ZERO;
     let mut previous = None;
     let mut bird_failing = false;
     while !shutdown.is_cancelled() {
@@ -99,15 +106,26 @@ pub async fn run(
         let desired = plans.desired_state(clock.now().wall_millis);
         let drained_locally = settings.drain_file.exists();
         let planned_routes = desired.pop(&settings.node).routes;
-        let steering = Steering::new(health.verdict(), drained_locally, planned_routes);
+        let steering = Steering::new(health.verdict(), check.is_ok(), drained_locally, planned_routes);
         if steering.drained {
             health.reset_damping();
         }
+        let mut others = Service::None;
+        if steering.offer == Service::Preferred {
+            graceful_until = now + GRACEFUL_SHUTDOWN;
+        } else if !other_sites.is_empty() {
+            others = ask_others(&mut other_sites, steering.offer, &status, now).await;
+            if steering.is_needed(others) {
+                health.end_hold_down();
+            }
+        }
+        let is_graceful = steering.offer == Service::Fallback && now < graceful_until;
+        let fallback = is_graceful || steering.keeps_fallback(others);
         report_transition(&settings.node, previous, steering, &check, webhook);
         // Sent in every round, because BIRD resets its protocols when it restarts or reloads.
-        let applied = set_routes(&settings.bird, steering).await;
+        let applied = set_routes(&settings.bird, steering.preferred, fallback).await;
         match &applied {
-            Ok(()) => plans.mark_applied(&desired, steering.preferred == Some(false)),
+            Ok(_) => plans.mark_applied(&desired, steering.preferred == Some(false)),
             Err(_) if bird_failing => {}
             Err(error) => tracing::error!(event = "bird_failed", "cannot update routes, retrying: {error}"),
         }
@@ -121,8 +139,12 @@ pub async fn run(
                 drained_locally,
                 planned_routes,
                 preferred: steering.preferred.filter(|_| !bird_failing),
+                withdrawn: !fallback && !bird_failing,
+                service: Service::None,
                 bird_error: applied.as_ref().err().map(ToString::to_string),
+                sessions: applied.unwrap_or_default(),
             };
+            status.pop.service = steering.service(fallback && !bird_failing && status.pop.is_announced());
             status.checks_passed += u64::from(check.is_ok());
             status.checks_failed += u64::from(check.is_err());
             status.route_changes += u64::from(previous.is_some() && steering.preferred != previous);
@@ -135,6 +157,18 @@ pub async fn run(
     tasks.close();
     tasks.wait().await;
     Ok(())
+}
+
+/// Returns the best service of the other sites, for a PoP that now makes a lesser `offer`.
+async fn ask_others(sites: &mut [OtherSite], offer: Service, status: &Mutex<AgentStatus>, now: Uptime) -> Service {
+    let families = {
+        let pop = &mut status.lock().pop;
+        // Two sites that fail together must not each withdraw in favour of the other, so each tells before it asks.
+        pop.service = pop.service.min(offer);
+        // A tracker that works may be the only one for an address family.
+        if offer == Service::Fallback { pop.families() } else { BTreeSet::new() }
+    };
+    best_service(sites, &families, now).await
 }
 
 /// Fails if the tracker is demoted and a healthy node can take its clients. A slow tracker passes the other checks.
@@ -219,20 +253,26 @@ impl ReadinessGate {
     }
 }
 
-async fn set_routes(settings: &BirdSettings, steering: Steering) -> Result<(), BirdError> {
+/// Enables or disables the routes, and returns the BGP sessions that carry them.
+async fn set_routes(
+    settings: &BirdSettings,
+    preferred: Option<bool>,
+    fallback: bool,
+) -> Result<Vec<Session>, BirdError> {
     if settings.preferred.is_empty() && settings.fallback.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let mut bird = Bird::connect(&settings.socket).await?;
-    if let Some(enabled) = steering.preferred {
+    // In this order, routers see one change when the preferred routes go, whether or not the fallback routes stay.
+    for protocol in &settings.fallback {
+        bird.set_protocol(protocol, fallback).await?;
+    }
+    if let Some(enabled) = preferred {
         for protocol in &settings.preferred {
             bird.set_protocol(protocol, enabled).await?;
         }
     }
-    for protocol in &settings.fallback {
-        bird.set_protocol(protocol, steering.fallback).await?;
-    }
-    Ok(())
+    bird.sessions().await
 }
 
 fn router(status: Arc<Mutex<AgentStatus>>) -> Router {
@@ -253,7 +293,9 @@ async fn get_metrics(State(status): State<Arc<Mutex<AgentStatus>>>, headers: Hea
         let status = status.lock();
         let mut out = Exposition::new(format);
         out.single(&metric::HEALTHY, f64::from(status.pop.healthy == Some(true)));
-        out.single(&metric::PREFERRED, f64::from(status.pop.preferred == Some(true)));
+        out.single(&metric::PREFERRED, f64::from(status.pop.is_preferred()));
+        let count = |is_up| status.pop.sessions.iter().filter(|session| session.is_up == is_up).count() as f64;
+        out.by_label(&metric::SESSIONS, [(["up"], count(true)), (["down"], count(false))]);
         out.single(&metric::DRAINED, f64::from(status.pop.is_drained()));
         let checks = [(["passed"], status.checks_passed as f64), (["failed"], status.checks_failed as f64)];
         out.by_label(&metric::CHECKS, checks);

@@ -1,12 +1,9 @@
-//! Health state machine with hysteresis and flap damping, and the routing decision that follows from it. Performs no
-//! I/O and reads no clock.
+//! Health state machine with hysteresis and flap damping. Performs no I/O and reads no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-
-use crate::plans::Routes;
 
 /// Thresholds and intervals of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +32,13 @@ pub struct Health {
     last: (bool, u32),
     /// Uptimes of recent transitions to unhealthy.
     falls: VecDeque<Uptime>,
+    /// The end of the latest hold-down.
+    held_until: Uptime,
 }
 
 impl Health {
     pub fn new(policy: HealthPolicy) -> Self {
-        Self { policy, verdict: None, last: (false, 0), falls: VecDeque::new() }
+        Self { policy, verdict: None, last: (false, 0), falls: VecDeque::new(), held_until: Uptime::ZERO }
     }
 
     /// Whether the target is healthy. `None` until a threshold is reached, so that an agent restart moves no traffic.
@@ -52,12 +51,13 @@ impl Health {
         let streak = if passed == self.last.0 { self.last.1.saturating_add(1) } else { 1 };
         self.last = (passed, streak);
         let needed = if passed { self.policy.rise } else { self.policy.fall };
-        if self.verdict == Some(passed) || streak < needed || now < self.held_until() {
+        if self.verdict == Some(passed) || streak < needed || now < self.held_until {
             return false;
         }
         self.verdict = Some(passed);
         if !passed {
             self.falls.retain(|fall| now.duration_since(*fall) < FLAP_WINDOW);
+            self.held_until = now + HOLD_DOWNS[self.falls.len().min(HOLD_DOWNS.len() - 1)];
             self.falls.push_back(now);
         }
         true
@@ -71,49 +71,23 @@ impl Health {
     /// Forgets past failures and ends a hold-down. Restarts during maintenance are not flapping.
     pub(crate) fn reset_damping(&mut self) {
         self.falls.clear();
+        self.end_hold_down();
+    }
+
+    /// Lets the next passing checks restore the target. A further failure still counts as flapping.
+    pub(super) fn end_hold_down(&mut self) {
+        self.held_until = Uptime::ZERO;
     }
 
     /// Returns the remaining time for which flap damping keeps the target unhealthy.
     pub(crate) fn hold_down(&self, now: Uptime) -> Duration {
-        self.held_until().duration_since(now)
+        self.held_until.duration_since(now)
     }
 
     /// Returns the delay before the next check.
     pub fn next_check(&self, now: Uptime) -> Duration {
-        let changes = self.verdict != Some(self.last.0) && now >= self.held_until();
+        let changes = self.verdict != Some(self.last.0) && now >= self.held_until;
         if changes { self.policy.fast_interval } else { self.policy.interval }
-    }
-
-    /// End of the hold-down, or zero unless unhealthy.
-    fn held_until(&self) -> Uptime {
-        match self.falls.back() {
-            Some(last) if self.verdict == Some(false) => {
-                *last + HOLD_DOWNS[(self.falls.len() - 1).min(HOLD_DOWNS.len() - 1)]
-            }
-            _ => Uptime::ZERO,
-        }
-    }
-}
-
-/// The routes that a PoP must announce.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Steering {
-    /// Whether an operator has drained the PoP, locally or through a change plan.
-    pub drained: bool,
-    /// Whether to announce the preferred routes. `None` leaves them unchanged.
-    pub preferred: Option<bool>,
-    /// Whether to announce the fallback routes. Only a change plan can withdraw them.
-    pub fallback: bool,
-}
-
-impl Steering {
-    /// Combines the health verdict, the local drain flag and the routes required by change plans.
-    ///
-    /// Without a verdict the preferred routes are left alone, because only the agent may have restarted.
-    pub fn new(healthy: Option<bool>, drained: bool, desired: Routes) -> Self {
-        let drained = drained || desired != Routes::Preferred;
-        let preferred = if drained { Some(false) } else { healthy };
-        Self { drained, preferred, fallback: desired != Routes::Withdrawn }
     }
 }
 

@@ -443,6 +443,9 @@ fn pops() -> Vec<Case> {
         Case::new("BIRD is unresponsive for ten minutes")
             .with(&of("tidings_edge_bird_errors_total", "a"), &counter(&[(0, 20), (30, 20), (0, 20)]))
             .fires(14, 18, 26, &alert("TidingsBirdFailing", "a")),
+        Case::new("a BGP session is down for ten minutes")
+            .with(r#"tidings_edge_bgp_sessions{job="tidings-edge",instance="a",state="down"}"#, "0x20 1x20 0x20")
+            .fires(14, 17, 22, &alert("TidingsBgpSessionDown", "a").replace('}', r#",state="down"}"#)),
         Case::new("an agent is gone").with(&of("up", "a"), "1x20 0x40 1x20").fires(
             14,
             20,

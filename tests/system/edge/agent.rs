@@ -74,7 +74,7 @@ fn quiet_pop_drains() {
         uptime > 6.0 && checks > 5.0 * uptime
     });
     let (code, text) = pop.edge(&["drain", "--wait", "20s"]);
-    assert!(code == 0 && text.contains("PoP drained"), "{text}");
+    assert!(code == 0 && text.contains("Cannot tell whether the clients have moved"), "{text}");
     let (code, text) = pop.edge(&["status"]);
     assert!(code == 1 && text.contains("depreferenced") && text.contains("tidings-edge resume"), "{text}");
 }

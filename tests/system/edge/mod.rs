@@ -8,7 +8,9 @@ mod name_servers;
 mod outage;
 mod plans;
 mod pops;
+mod providers;
 #[cfg(feature = "route53")]
 mod route53;
+mod routers;
 mod schedule;
 mod zones;

@@ -215,6 +215,22 @@ fn assert_rejections(pops: &Pops, approvers: &Approvers) {
     assert!(code == Some(2) && error.contains("would leave 1 of 3 sites with a route"), "{error}");
 }
 
+#[test]
+#[ignore = "needs root, ip, bird, ssh-keygen"]
+fn plan_that_cannot_reach_a_dead_tracker_is_refused() {
+    let _guard = exclusive();
+    let pops = Pops::start_cluster();
+    let approvers = Approvers::new(pops.dir());
+    wait_until("the nodes are one cluster", || pops.pops.iter().all(|pop| pop.is_cluster_healthy()));
+    pops.pops[0].tracker.signal(Signal::KILL);
+    wait_until("the failure is noticed", || !pops.pops[1].is_cluster_healthy());
+    let plan = plan(&pops.pops[1], &["withdraw", "pop-1"]);
+    let signatures = ["ann", "bob"].map(|name| approvers.sign(name, &plan));
+    let (code, _, error) = run(approvers.execute(&pops.pops[1], &plan, &signatures));
+    assert!(code != Some(0) && error.contains("its tracker, which is down"), "{error}");
+    assert_eq!(audits(&pops)[1], "");
+}
+
 /// Withdraws and restores the fallback route of a PoP.
 fn withdraw(pops: &Pops, approvers: &Approvers) {
     let has_route = || {

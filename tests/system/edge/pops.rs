@@ -15,7 +15,9 @@ use tidings_testkit::process::{Process, Run};
 use tidings_testkit::route::Route;
 use tidings_testkit::traffic::Announcer;
 use tidings_testkit::udp_client::leecher;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{wait_for, wait_until};
+
+use super::routers::Provider;
 
 pub const POPS: usize = 3;
 const BIRD_CONF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster-configs/bird.conf");
@@ -38,32 +40,37 @@ pub struct Pop {
 pub struct Pops {
     pub pops: Vec<Pop>,
     pub router: Namespace,
-    _bird: Process,
+    _provider: Process,
     dir: TempDir,
 }
 
 impl Pops {
     /// Starts PoPs with a single node each.
     pub fn start() -> Self {
-        let dir = TempDir::new().unwrap();
-        fs::write(dir.path().join("secret"), "5a".repeat(32)).unwrap();
-        Self::start_in(dir)
+        Self::start_at(Provider::Bird)
     }
 
-    /// Starts PoPs whose nodes are one cluster.
+    /// Like [`Self::start`], at another provider.
+    pub fn start_at(provider: Provider) -> Self {
+        let dir = TempDir::new().unwrap();
+        fs::write(dir.path().join("secret"), "5a".repeat(32)).unwrap();
+        Self::start_in(dir, provider)
+    }
+
+    /// Starts PoPs whose nodes are one cluster. They have change plans, and no `other_sites`.
     pub fn start_cluster() -> Self {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new(binary());
         command.args(["cluster", "keys", "init"]).arg(dir.path().join("keys")).arg("--node");
         command.args((1..=POPS).map(|number| format!("pop-{number}"))).succeed();
-        Self::start_in(dir)
+        Self::start_in(dir, Provider::Bird)
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    fn start_in(dir: TempDir) -> Self {
+    fn start_in(dir: TempDir, provider: Provider) -> Self {
         let router = Namespace::with_loopback();
         router.ip(&["addr", "add", "10.98.250.1/32", "dev", "lo"]);
         router.ip(&["addr", "add", "fd98:250::1/128", "dev", "lo"]);
@@ -71,12 +78,15 @@ impl Pops {
         // Keeps the IPv6 addresses of a link that goes down.
         let keep = "net.ipv6.conf.all.keep_addr_on_down=1";
         router.sysctl(&["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1", keep]);
-        let conf = dir.path().join("router.conf");
-        fs::write(&conf, router_conf()).unwrap();
-        let bird = bird(&router, &conf);
+        let provider = provider.start(&router, dir.path());
         let start = |(number, namespace)| Pop::start(number, namespace, dir.path());
         let pops = (1..).zip(namespaces).map(start).collect();
-        Self { pops, router, _bird: bird, dir }
+        Self { pops, router, _provider: provider, dir }
+    }
+
+    /// Connects a host with the address `10.98.NUMBER.1` to the router.
+    pub fn add_network(&self, number: usize) -> Namespace {
+        attach_host(&self.router, number)
     }
 
     /// Returns the PoP that the router's kernel forwards `service` to, or `None` if there is no route.
@@ -102,48 +112,32 @@ impl Pops {
 }
 
 fn pop_namespace(router: &Namespace, number: usize) -> Namespace {
-    let pop = Namespace::with_loopback();
-    let device = format!("s{number}");
-    pop.ip(&["link", "add", "up0", "type", "veth", "peer", "name", &device, "netns", router.name()]);
+    let pop = attach_host(router, number);
     for service in ["198.51.100.1/32", "2001:db8:5::1/128"] {
         pop.ip(&["addr", "add", service, "dev", "lo"]);
     }
+    pop
+}
+
+fn attach_host(router: &Namespace, number: usize) -> Namespace {
+    let host = Namespace::with_loopback();
+    let device = format!("s{number}");
+    host.ip(&["link", "add", "up0", "type", "veth", "peer", "name", &device, "netns", router.name()]);
     let link = |here| [format!("10.98.{number}.{here}/30"), format!("fd98:{number}::{here}/64")];
     for address in link(1) {
-        pop.ip(&["addr", "add", &address, "dev", "up0", "nodad"]);
+        host.ip(&["addr", "add", &address, "dev", "up0", "nodad"]);
     }
     for address in link(2) {
         router.ip(&["addr", "add", &address, "dev", &device, "nodad"]);
     }
-    pop.ip(&["link", "set", "up0", "up"]);
+    host.ip(&["link", "set", "up0", "up"]);
     router.ip(&["link", "set", &device, "up"]);
-    pop.ip(&["route", "add", "default", "via", &format!("10.98.{number}.2")]);
-    pop.ip(&["-6", "route", "add", "default", "via", &format!("fd98:{number}::2")]);
-    pop
+    host.ip(&["route", "add", "default", "via", &format!("10.98.{number}.2")]);
+    host.ip(&["-6", "route", "add", "default", "via", &format!("fd98:{number}::2")]);
+    host
 }
 
-/// Gives routes with the GRACEFUL_SHUTDOWN community the lowest preference, as RFC 8326 recommends.
-fn router_conf() -> String {
-    let session = |number| {
-        let options = "bfd on; debug { events }; connect delay time 1; connect retry time 3; error wait time 1, 5;";
-        format!(
-            "protocol bgp pop{number} {{ local 10.98.{number}.2 as 64500; neighbor 10.98.{number}.1 as 64512; \
-             {options} ipv4 {{ import filter honor_gshut; export none; }}; }}\n\
-             protocol bgp six{number} {{ local fd98:{number}::2 as 64500; neighbor fd98:{number}::1 as 64512; \
-             {options} ipv6 {{ import filter honor_gshut; export none; }}; }}\n"
-        )
-    };
-    let sessions: String = (1..=POPS).map(session).collect();
-    format!(
-        "router id 10.98.250.1;\nlog stderr all;\nprotocol device {{ }}\n\
-         protocol kernel {{ debug {{ routes }}; ipv4 {{ import none; export all; }}; }}\n\
-         protocol kernel {{ debug {{ routes }}; ipv6 {{ import none; export all; }}; }}\n\
-         protocol bfd {{ interface \"*\" {{ min rx interval 100 ms; min tx interval 100 ms; multiplier 3; }}; }}\n\
-         filter honor_gshut {{ if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }}\n{sessions}"
-    )
-}
-
-fn bird(namespace: &Namespace, conf: &Path) -> Process {
+pub fn bird(namespace: &Namespace, conf: &Path) -> Process {
     let mut command = namespace.command(Path::new("bird"));
     command.arg("-f").arg("-c").arg(conf).arg("-s").arg(conf.with_extension("ctl"));
     Process::logging_to(command, &conf.with_extension("bird.log"))
@@ -167,7 +161,13 @@ impl Pop {
             dir.join("signers"),
             path(".plans"),
         );
-        let settings = if keys(dir, number).exists() { settings + &plans } else { settings };
+        let others: Vec<_> = (1..=POPS).filter(|it| *it != number).map(|it| format!("10.98.{it}.1:7081")).collect();
+        let settings = if keys(dir, number).exists() {
+            settings + &plans
+        } else {
+            let settings = settings.replace("127.0.0.1:7081", "0.0.0.0:7081");
+            settings.replace("other_sites = []", &format!("other_sites = {others:?}"))
+        };
         fs::write(dir.join(format!("pop{number}.toml")), settings).unwrap();
         let tracker = start_tracker(number, &namespace, dir);
         let bird = bird(&namespace, &dir.join(format!("pop{number}.conf")));
@@ -179,6 +179,21 @@ impl Pop {
     pub fn is_cluster_healthy(&self) -> bool {
         let mut command = self.namespace.command(&binary());
         command.arg("status").output().unwrap().status.success()
+    }
+
+    /// Makes the host fall silent, as a loss of power does.
+    pub fn lose_power(&self) {
+        for chain in ["INPUT", "OUTPUT"] {
+            self.namespace.iptables(&["--append", chain, "--jump", "DROP"]);
+        }
+    }
+
+    /// Waits until `tidings-edge status` prints `text`, and returns its exit code.
+    pub fn wait_for_status(&self, text: &str) -> i32 {
+        wait_for(&format!("the status shows {text:?}"), || {
+            let (code, status) = self.edge_command(&["status"]).outcome();
+            status.contains(text).then_some(code)
+        })
     }
 
     pub fn restart_tracker(&mut self) {

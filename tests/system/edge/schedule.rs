@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use tidings_common::clock::Uptime;
 use tidings_edge::plans::Routes;
-use tidings_edge::pop::{Health, HealthPolicy, Steering};
+use tidings_edge::pop::{Health, HealthPolicy, Service, Steering};
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::http;
@@ -88,9 +88,9 @@ impl ModelPop {
     fn advance(&mut self, until: Uptime) {
         while let Some((health, next)) = self.agent.as_mut().filter(|(_, next)| *next <= until) {
             health.observe(self.works, *next);
-            let Steering { preferred, fallback, .. } = Steering::new(health.verdict(), self.drained, Routes::Preferred);
-            self.preferred = preferred.unwrap_or(self.preferred);
-            self.fallback = fallback;
+            let steering = Steering::new(health.verdict(), self.works, self.drained, Routes::Preferred);
+            self.preferred = steering.preferred.unwrap_or(self.preferred);
+            self.fallback = steering.keeps_fallback(Service::None);
             *next += health.next_check(*next);
         }
     }
@@ -103,7 +103,7 @@ fn agent(now: Uptime) -> (Health, Uptime) {
 
 #[test]
 #[ignore = "slow"]
-fn model_always_keeps_fallback_route() {
+fn model_without_other_sites_keeps_fallback_route() {
     for seed in 0..choose(2_000, 100_000) {
         let mut pops = [(); POPS].map(|()| ModelPop::new());
         let mut now = Uptime::ZERO;

@@ -3,7 +3,7 @@
 //! DHT, PEX and LPD are off, so only the tracker can introduce them. Clients ignore peers with loopback addresses, so
 //! each test runs in a network namespace with ordinary addresses, which requires root.
 
-mod client;
+pub mod client;
 mod counts;
 mod floating;
 mod host_failure;
