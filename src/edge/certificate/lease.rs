@@ -87,9 +87,9 @@ impl<'a> Lease<'a> {
         published.into_iter().collect()
     }
 
-    /// Waits until published records are visible on all authoritative servers.
-    pub(crate) async fn wait_for_propagation(&self) -> Result<(), DnsError> {
-        join_all(self.servers.iter().map(|server| server.wait_for_propagation())).await.into_iter().collect()
+    /// Waits until all authoritative servers have the published TXT `value` at `name`.
+    pub(crate) async fn wait_for_propagation(&self, name: &str, value: &str) -> Result<(), DnsError> {
+        join_all(self.servers.iter().map(|server| server.wait_for_propagation(name, value))).await.into_iter().collect()
     }
 
     pub(crate) async fn release(self, now: u32) {

@@ -93,9 +93,10 @@ async fn solve_challenges(
         }
         let mut challenge = authorization.challenge(ChallengeType::Dns01).ok_or(OrderError::Dns01Unsupported)?;
         let name = format!("_acme-challenge.{}", challenge.identifier().to_string().trim_start_matches("*."));
-        challenges.entry(name).or_default().insert(challenge.key_authorization().dns_value());
+        let value = challenge.key_authorization().dns_value();
+        challenges.entry(name.clone()).or_default().insert(value.clone());
         lease.publish(&challenges.clone().into_iter().collect::<Vec<_>>(), now).await?;
-        lease.wait_for_propagation().await?;
+        lease.wait_for_propagation(&name, &value).await?;
         step("published");
         challenge.set_ready().await?;
         step("ready");

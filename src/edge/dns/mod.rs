@@ -10,6 +10,7 @@ mod route53;
 mod server;
 mod settings;
 mod txt;
+mod votes;
 
 pub use changeset::{ChangeSet, RecordChange, Records, UnsafeChange};
 pub use reconciler::{ReconcileError, Reconciler, ServerResult};

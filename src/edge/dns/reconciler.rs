@@ -7,14 +7,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidings_common::clock::Clock;
 use tidings_common::systemd::notify_ready;
-use tidings_probe::{Checker, TrustError};
+use tidings_probe::{CheckError, Checker, TrustError};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::changeset::{ChangeSet, SafetyLimits, UnsafeChange, keep_foreign};
-use super::records::RecordType;
+use super::records::{RecordKey, RecordType};
 use super::server::{DnsError, DnsServer, next_serial};
 use super::settings::DnsSettings;
+use super::votes::{Vote, Votes};
 use crate::plans::DesiredState;
 use crate::pop::{Health, HealthPolicy};
 use crate::webhook::{Subject, Webhook};
@@ -25,6 +26,63 @@ const MAX_ATTEMPTS: usize = 10;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Consecutive failed checks before an address is removed.
 const FAILURE_THRESHOLD: u32 = 3;
+/// The intervals for which a vote counts, and so the most by which a dead agent's objection delays a removal.
+const VOTE_INTERVALS: u32 = 4;
+/// Allows for rounds that wait for a dead tracker or name server.
+const MIN_VOTE_LIFETIME: Duration = Duration::from_secs(15);
+
+/// What an agent's own checks say of an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    Passes,
+    /// It has failed fewer than [`FAILURE_THRESHOLD`] checks in a row.
+    Suspect,
+    Fails,
+}
+
+/// The outcome of one round of checks. An address that was not checked is published.
+#[derive(Debug, Default)]
+struct Round {
+    findings: BTreeMap<IpAddr, Finding>,
+    /// For the votes of this round, in Unix seconds.
+    vote_expiry: u32,
+}
+
+impl Round {
+    /// Returns the addresses to publish, and casts this agent's votes. `select` leaves out the addresses that it is
+    /// given, as far as that is safe.
+    fn decide(
+        &self,
+        published: &BTreeSet<IpAddr>,
+        votes: &mut Votes,
+        select: impl Fn(&BTreeSet<IpAddr>) -> Vec<IpAddr>,
+    ) -> Vec<IpAddr> {
+        let mut failing = BTreeSet::new();
+        for (&address, &finding) in &self.findings {
+            // A published address goes only after the other agents have had a round in which to object.
+            let is_due = !published.contains(&address) || (finding == Finding::Fails && votes.has(Vote::Down, address));
+            if finding != Finding::Passes && is_due && !votes.has(Vote::Up, address) {
+                failing.insert(address);
+            }
+        }
+        let selected = select(&failing);
+        for (&address, &finding) in self.findings.iter().filter(|(address, _)| selected.contains(address)) {
+            // Another agent may have removed this address, and would do so again without an objection.
+            let is_restored = !published.is_empty() && !published.contains(&address);
+            if finding == Finding::Passes && (is_restored || votes.has(Vote::Down, address)) {
+                votes.cast(Vote::Up, address, self.vote_expiry);
+            } else if finding != Finding::Passes && self.reaches_family_of(address) {
+                votes.cast(Vote::Down, address, self.vote_expiry);
+            }
+        }
+        selected
+    }
+
+    /// Whether some address of that family passes. If none does, the agent's own network is the likelier fault.
+    fn reaches_family_of(&self, address: IpAddr) -> bool {
+        self.findings.iter().any(|(other, finding)| other.is_ipv4() == address.is_ipv4() && *finding == Finding::Passes)
+    }
+}
 
 /// Updates all name servers concurrently and independently.
 pub struct Reconciler<'a> {
@@ -55,12 +113,12 @@ pub enum ReconcileError {
 impl Reconciler<'_> {
     /// Computes the changes for each server without applying them. Assumes that all addresses are healthy.
     pub async fn plan(&self, state: &DesiredState) -> Vec<ServerResult> {
-        self.reconcile_all(&BTreeSet::new(), state, false).await
+        self.reconcile_all(&Round::default(), state, false).await
     }
 
     /// Updates each server once. Assumes that all addresses are healthy.
     pub async fn apply(&self, state: &DesiredState) -> Vec<ServerResult> {
-        self.reconcile_all(&BTreeSet::new(), state, true).await
+        self.reconcile_all(&Round::default(), state, true).await
     }
 
     /// Checks all addresses and updates all servers every `interval` until `shutdown` is cancelled.
@@ -86,25 +144,25 @@ impl Reconciler<'_> {
         notify_ready("checking tracker addresses");
         let mut last_errors = BTreeMap::new();
         while !shutdown.is_cancelled() {
-            join_all(monitors.iter_mut().map(|monitor| monitor.check(self.clock, webhook))).await;
-            // An address without a verdict is published.
-            let failing = monitors.iter().filter(|monitor| monitor.health.verdict() == Some(false));
-            let failing = failing.map(|monitor| monitor.address).collect();
+            let findings = join_all(monitors.iter_mut().map(|monitor| monitor.check(self.clock, webhook))).await;
+            let lifetime = (interval * VOTE_INTERVALS).max(MIN_VOTE_LIFETIME).as_secs() as u32;
+            let vote_expiry = self.clock.now().wall_seconds().saturating_add(lifetime);
+            let round = Round { findings: findings.into_iter().collect(), vote_expiry };
             match self.settings.desired_state(self.clock.now().wall_millis) {
                 Ok(latest) => state = latest,
                 Err(error) => tracing::warn!(event = "plan_sync_failed", "{error}; keeping the last desired state"),
             }
-            for result in self.reconcile_all(&failing, &state, true).await {
-                report(result, &mut last_errors, webhook);
+            for result in self.reconcile_all(&round, &state, true).await {
+                report(result, &self.settings.votes_record(), &mut last_errors, webhook);
             }
             shutdown.run_until_cancelled(sleep(interval)).await;
         }
         Ok(())
     }
 
-    async fn reconcile_all(&self, failing: &BTreeSet<IpAddr>, state: &DesiredState, apply: bool) -> Vec<ServerResult> {
+    async fn reconcile_all(&self, round: &Round, state: &DesiredState, apply: bool) -> Vec<ServerResult> {
         let results = self.servers.iter().map(|server| async move {
-            ServerResult { server: server.name(), result: self.reconcile(&**server, failing, state, apply).await }
+            ServerResult { server: server.name(), result: self.reconcile(&**server, round, state, apply).await }
         });
         join_all(results).await
     }
@@ -112,7 +170,7 @@ impl Reconciler<'_> {
     async fn reconcile(
         &self,
         server: &dyn DnsServer,
-        failing: &BTreeSet<IpAddr>,
+        round: &Round,
         state: &DesiredState,
         apply: bool,
     ) -> Result<ChangeSet, ReconcileError> {
@@ -124,23 +182,24 @@ impl Reconciler<'_> {
             // Failover continues on a server that cannot serve weights.
             let is_forbidden = matches!(error, DnsError::Api(status, _) if status.is_client_error());
             if is_forbidden || matches!(error, DnsError::LuaDisabled(_)) {
-                self.update(server, failing, state, false, apply).await?;
+                self.update(server, round, state, false, apply).await?;
             }
             return Err(error.into());
         }
-        self.update(server, failing, state, weighted, apply).await
+        self.update(server, round, state, weighted, apply).await
     }
 
     async fn update(
         &self,
         server: &dyn DnsServer,
-        failing: &BTreeSet<IpAddr>,
+        round: &Round,
         state: &DesiredState,
         weighted: bool,
         apply: bool,
     ) -> Result<ChangeSet, ReconcileError> {
         let Self { settings, max_remove_percent, adopt, .. } = *self;
-        let names = settings.names();
+        let votes_record = settings.votes_record();
+        let names = [settings.names(), vec![votes_record.name.clone()]].concat();
         let marker = settings.marker_record();
         let drained = settings.drained(state);
         let configured: Vec<_> = settings.addresses().collect();
@@ -156,8 +215,14 @@ impl Reconciler<'_> {
             let own =
                 current.iter().filter(|(record, _)| record.name == settings.name && record.kind != RecordType::Txt);
             let published = own.flat_map(|(_, set)| &set.values).filter_map(|value| value.parse().ok()).collect();
-            let addresses = select_addresses(&configured, &published, failing, &drained, max_remove_percent);
-            let desired = keep_foreign(settings.records(&addresses, state, weighted), &current, &marker);
+            let mut votes = Votes::read(current.get(&votes_record), self.clock.now().wall_seconds());
+            let select = |failing: &_| select_addresses(&configured, &published, failing, &drained, max_remove_percent);
+            let addresses = round.decide(&published, &mut votes, select);
+            let mut desired = keep_foreign(settings.records(&addresses, state, weighted), &current, &marker);
+            match votes.record_set() {
+                Some(set) => desired.insert(votes_record.clone(), set),
+                None => desired.remove(&votes_record),
+            };
             let changes = ChangeSet::new(&current, &desired);
             changes.check(limits).map_err(ReconcileError::Unsafe)?;
             if !apply || changes.is_empty() {
@@ -176,15 +241,16 @@ impl Reconciler<'_> {
     }
 }
 
-/// Logs applied changes, and reports an error unless it repeats the server's previous one.
+/// Logs applied changes other than votes, and reports an error unless it repeats the server's previous one.
 fn report(
     ServerResult { server, result }: ServerResult,
+    votes_record: &RecordKey,
     last_errors: &mut BTreeMap<String, String>,
     webhook: &Webhook,
 ) {
     let last_error = last_errors.remove(&server);
     match result.map_err(|error| error.to_string()) {
-        Ok(changes) if changes.is_empty() => {}
+        Ok(changes) if changes.changes.iter().all(|change| change.record == *votes_record) => {}
         Ok(changes) => tracing::info!(event = "dns_updated", server, "updated DNS records:\n{changes}"),
         Err(error) => {
             if last_error.as_ref() != Some(&error) {
@@ -203,13 +269,24 @@ struct AddressMonitor {
 }
 
 impl AddressMonitor {
-    async fn check(&mut self, clock: &dyn Clock, webhook: &Webhook) {
+    async fn check(&mut self, clock: &dyn Clock, webhook: &Webhook) -> (IpAddr, Finding) {
         let result = self.checker.check_any(clock).await;
-        let address = self.address;
         let previous = self.health.verdict();
-        if !self.health.observe(result.is_ok(), clock.uptime()) {
-            return;
+        if self.health.observe(result.is_ok(), clock.uptime()) {
+            self.report(previous, &result, webhook);
         }
+        let finding = match result {
+            // This includes an address that is held down.
+            _ if self.health.verdict() == Some(false) => Finding::Fails,
+            Ok(()) => Finding::Passes,
+            Err(_) => Finding::Suspect,
+        };
+        (self.address, finding)
+    }
+
+    /// Reports a verdict that differs from the `previous` one.
+    fn report(&self, previous: Option<bool>, result: &Result<(), CheckError>, webhook: &Webhook) {
+        let address = self.address;
         match result {
             // Being healthy at startup is not a recovery.
             Ok(()) if previous.is_none() => {}
@@ -229,7 +306,7 @@ impl AddressMonitor {
 /// Returns `all` without drained and failing addresses, in configuration order within each family.
 ///
 /// Failures remove at most `max_remove_percent` percent of a family, or one address if that is more. If a whole family
-/// fails, the checker is the likelier fault and nothing is removed. Failing addresses that are not `published` are
+/// fails, the checker is the likelier fault and the published addresses stay. Failing addresses that are not `published` are
 /// removed first, so that one failure never brings back another failed address.
 pub(crate) fn select_addresses(
     all: &[IpAddr],
@@ -245,7 +322,11 @@ pub(crate) fn select_addresses(
         let max = (all.len() * max_remove_percent / 100).max(1);
         let mut removed: Vec<&IpAddr> = eligible.iter().filter(|address| failing.contains(address)).collect();
         removed.sort_by_key(|address| published.contains(address));
-        let removed = if removed.len() == eligible.len() { &[] } else { &removed[..removed.len().min(max)] };
+        if removed.len() == eligible.len() {
+            let is_any_published = eligible.iter().any(|address| published.contains(address));
+            removed.retain(|address| is_any_published && !published.contains(address));
+        }
+        removed.truncate(max);
         eligible.iter().copied().filter(|address| !removed.contains(&address)).collect::<Vec<_>>()
     };
     [of_family(IpAddr::is_ipv4), of_family(IpAddr::is_ipv6)].concat()
@@ -253,6 +334,8 @@ pub(crate) fn select_addresses(
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -280,6 +363,61 @@ mod tests {
             ["192.0.2.1", "2001:db8::2"]
         );
         assert_eq!(selected(&all, &["2001:db8::2"], &["2001:db8::1"]), [&v4[..], &v6[1..]].concat());
+    }
+
+    /// One name server with two addresses, and rounds of 15 seconds.
+    struct Zone {
+        published: BTreeSet<IpAddr>,
+        votes: Option<crate::dns::RecordSet>,
+        now: u32,
+    }
+
+    const SITES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
+
+    impl Zone {
+        fn new() -> Self {
+            Self { published: SITES.into(), votes: None, now: 1000 }
+        }
+
+        /// Lets agents with these findings take turns, and returns the fewest addresses that were published.
+        fn round(&mut self, agents: &[[Finding; 2]]) -> usize {
+            self.now += 15;
+            let mut fewest = SITES.len();
+            for findings in agents {
+                let round = Round { findings: SITES.into_iter().zip(*findings).collect(), vote_expiry: self.now + 60 };
+                let mut votes = Votes::read(self.votes.as_ref(), self.now);
+                let select = |failing: &_| select_addresses(&SITES, &self.published, failing, &BTreeSet::new(), 30);
+                self.published = round.decide(&self.published, &mut votes, select).into_iter().collect();
+                self.votes = votes.record_set();
+                fewest = fewest.min(self.published.len());
+            }
+            fewest
+        }
+    }
+
+    #[test]
+    fn address_stays_while_a_live_agent_reaches_it() {
+        use Finding::{Fails, Passes, Suspect};
+        let mut zone = Zone::new();
+        for other in [Suspect, Suspect].into_iter().chain([Fails; 20]) {
+            assert_eq!(zone.round(&[[Passes, other], [other, Passes]]), 2);
+        }
+        // The second site dies with its agent.
+        assert_eq!([(); 4].map(|()| zone.round(&[[Passes, Fails]])), [2, 2, 2, 1]);
+        // An agent that reaches nothing does not bring the address back.
+        for _ in 0..5 {
+            assert_eq!(zone.round(&[[Fails, Fails]]), 1);
+        }
+        assert_eq!(zone.votes, None);
+        // The site returns, but is still cut off.
+        assert_eq!(zone.round(&[[Suspect, Passes], [Passes, Fails]]), 2);
+    }
+
+    #[test]
+    fn agreement_does_not_delay_a_removal() {
+        use Finding::{Fails, Passes, Suspect};
+        let mut zone = Zone::new();
+        assert_eq!([Suspect, Suspect, Fails].map(|dead| zone.round(&[[Passes, dead]; 2])), [2, 2, 1]);
     }
 
     #[test]

@@ -1,23 +1,31 @@
 //! Dynamic update provider (RFC 2136) with TSIG authentication (RFC 8945), for Knot, BIND, PowerDNS and others.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use domain::base::iana::{Class, Opcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, PushError};
 use domain::base::{Message, MessageBuilder, Name, Serial, ToName, Ttl, UnknownRecordData};
-use domain::rdata::Soa;
 use domain::rdata::tsig::Time48;
+use domain::rdata::{Ns, Soa};
 use domain::tsig::{ClientTransaction, Key};
+use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
 
 use super::changeset::{ChangeSet, RecordChange, Records};
 use super::records::{RecordKey, RecordSet, RecordType};
 use super::server::{DnsError, DnsServer, REQUEST_TIMEOUT};
 use super::txt;
+
+const DNS_PORT: u16 = 53;
+/// How long a secondary may lag before a certificate order goes on without it. The CA may ask another server.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(90);
+const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 type DnsName = Name<Vec<u8>>;
 type Builder = domain::base::message_builder::AnswerBuilder<Vec<u8>>;
@@ -47,7 +55,7 @@ impl Rfc2136Server {
         let mut records = Records::new();
         let mut is_alias = false;
         for kind in RecordType::ALL {
-            let response = self.query(&owner, rtype(kind)).await?;
+            let response = query(self.address, &owner, rtype(kind)).await?;
             if !response.header().aa() && response.header_counts().ancount() == 0 {
                 return Err(DnsError::NotAuthoritative(text.to_owned()));
             }
@@ -80,7 +88,8 @@ impl Rfc2136Server {
         let owner = name(text)?;
         let Some((_, parent)) = text.split_once('.').filter(|_| owner != self.zone) else { return Ok(false) };
         // Servers log every update, so one is sent only if a wildcard covers the name's siblings.
-        let sibling = self.query(&name(&format!("{:016x}.{parent}", rand::random::<u64>()))?, Rtype::A).await?;
+        let sibling =
+            query(self.address, &name(&format!("{:016x}.{parent}", rand::random::<u64>()))?, Rtype::A).await?;
         if sibling.header().rcode() == Rcode::NXDOMAIN && sibling.header_counts().ancount() == 0 {
             return Ok(false);
         }
@@ -106,7 +115,7 @@ impl Rfc2136Server {
     /// Signs and sends an update. A failed prerequisite is a [`DnsError::Conflict`].
     async fn send_update(&self, mut message: AdditionalBuilder<Vec<u8>>) -> Result<(), DnsError> {
         let transaction = ClientTransaction::request(&self.key, &mut message, Time48::now())?;
-        let mut response = self.exchange(message.finish()).await?;
+        let mut response = exchange(self.address, message.finish()).await?;
         // A server that does not know the key cannot sign its response.
         match response.header().rcode() {
             Rcode::NOTAUTH | Rcode::REFUSED => return Err(DnsError::Rejected(response.header().rcode())),
@@ -120,7 +129,7 @@ impl Rfc2136Server {
     }
 
     async fn soa(&self) -> Result<(Soa<DnsName>, Ttl), DnsError> {
-        let response = self.query(&self.zone, Rtype::SOA).await?;
+        let response = query(self.address, &self.zone, Rtype::SOA).await?;
         let section = response.answer().map_err(|_| DnsError::Malformed)?;
         let record = section.limit_to_in::<Soa<_>>().next().and_then(Result::ok).ok_or(DnsError::Malformed)?;
         let soa = record.data();
@@ -130,31 +139,73 @@ impl Rfc2136Server {
         Ok((soa, ttl))
     }
 
-    async fn query(&self, name: &DnsName, kind: Rtype) -> Result<Message<Vec<u8>>, DnsError> {
-        let mut message = MessageBuilder::new_vec();
-        message.header_mut().set_id(rand::random());
-        let mut message = message.question();
-        message.push((name, kind))?;
-        let response = self.exchange(message.finish()).await?;
-        // An error response must not be mistaken for an empty record set.
-        match response.header().rcode() {
-            Rcode::NOERROR | Rcode::NXDOMAIN => Ok(response),
-            rcode => Err(DnsError::Query(rcode)),
+    /// Returns the addresses of the zone's name servers, which include secondaries that no setting names.
+    async fn name_servers(&self) -> Result<BTreeSet<IpAddr>, DnsError> {
+        let response = query(self.address, &self.zone, Rtype::NS).await?;
+        let section = response.answer().map_err(|_| DnsError::Malformed)?;
+        let hosts: Vec<DnsName> =
+            section.limit_to_in::<Ns<_>>().flatten().map(|ns| ns.data().nsdname().to_name()).collect();
+        let mut addresses = BTreeSet::new();
+        for host in hosts {
+            if host.ends_with(&self.zone) {
+                for kind in [RecordType::A, RecordType::Aaaa] {
+                    let values = read_values(self.address, &host, kind).await?;
+                    addresses.extend(values.iter().filter_map(|value| value.parse::<IpAddr>().ok()));
+                }
+            } else if let Ok(Ok(found)) = timeout(REQUEST_TIMEOUT, lookup_host((host.to_string(), DNS_PORT))).await {
+                addresses.extend(found.map(|address| address.ip()));
+            }
         }
+        Ok(addresses)
     }
+}
 
-    async fn exchange(&self, request: Vec<u8>) -> Result<Message<Vec<u8>>, DnsError> {
-        let exchange = async {
-            let mut stream = TcpStream::connect(self.address).await?;
-            let length = u16::try_from(request.len()).map_err(|_| DnsError::Malformed)?;
-            stream.write_all(&[&length.to_be_bytes()[..], &request].concat()).await?;
-            let mut response = vec![0; stream.read_u16().await?.into()];
-            stream.read_exact(&mut response).await?;
-            Message::from_octets(response).map_err(|_| DnsError::Malformed)
-        };
-        let response = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| DnsError::Timeout)??;
-        if response.header().id().to_be_bytes() == request[..2] { Ok(response) } else { Err(DnsError::Malformed) }
+/// Waits until a name server has a TXT value. One that does not answer at first is skipped, as a CA skips it too.
+async fn wait_for_text(server: SocketAddr, owner: &DnsName, value: &str) {
+    let Ok(mut values) = read_values(server, owner, RecordType::Txt).await else { return };
+    let arrived = async {
+        while !values.contains(value) {
+            sleep(PROPAGATION_POLL_INTERVAL).await;
+            values = read_values(server, owner, RecordType::Txt).await.unwrap_or_default();
+        }
+    };
+    if timeout(PROPAGATION_TIMEOUT, arrived).await.is_err() {
+        tracing::warn!(event = "challenge_missing", %server, "name server still lacks the DNS-01 challenge; going on");
     }
+}
+
+/// Returns the values of a type in a server's answer for a name.
+async fn read_values(server: SocketAddr, owner: &DnsName, kind: RecordType) -> Result<BTreeSet<String>, DnsError> {
+    let response = query(server, owner, rtype(kind)).await?;
+    let answer = response.answer().map_err(|_| DnsError::Malformed)?;
+    let records = answer.limit_to_in::<UnknownRecordData<_>>().flatten().filter(|record| record.rtype() == rtype(kind));
+    Ok(records.filter_map(|record| decode(kind, record.data().data())).collect())
+}
+
+async fn query(server: SocketAddr, name: &DnsName, kind: Rtype) -> Result<Message<Vec<u8>>, DnsError> {
+    let mut message = MessageBuilder::new_vec();
+    message.header_mut().set_id(rand::random());
+    let mut message = message.question();
+    message.push((name, kind))?;
+    let response = exchange(server, message.finish()).await?;
+    // An error response must not be mistaken for an empty record set.
+    match response.header().rcode() {
+        Rcode::NOERROR | Rcode::NXDOMAIN => Ok(response),
+        rcode => Err(DnsError::Query(rcode)),
+    }
+}
+
+async fn exchange(server: SocketAddr, request: Vec<u8>) -> Result<Message<Vec<u8>>, DnsError> {
+    let exchange = async {
+        let mut stream = TcpStream::connect(server).await?;
+        let length = u16::try_from(request.len()).map_err(|_| DnsError::Malformed)?;
+        stream.write_all(&[&length.to_be_bytes()[..], &request].concat()).await?;
+        let mut response = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut response).await?;
+        Message::from_octets(response).map_err(|_| DnsError::Malformed)
+    };
+    let response = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| DnsError::Timeout)??;
+    if response.header().id().to_be_bytes() == request[..2] { Ok(response) } else { Err(DnsError::Malformed) }
 }
 
 #[async_trait]
@@ -181,6 +232,13 @@ impl DnsServer for Rfc2136Server {
 
     async fn serial(&self) -> Result<u32, DnsError> {
         Ok(self.soa().await?.0.serial().into())
+    }
+
+    async fn wait_for_propagation(&self, text: &str, value: &str) -> Result<(), DnsError> {
+        let owner = name(text)?;
+        let servers = self.name_servers().await?;
+        join_all(servers.into_iter().map(|ip| wait_for_text((ip, DNS_PORT).into(), &owner, value))).await;
+        Ok(())
     }
 
     async fn update(&self, change_set: &ChangeSet, serial: u32) -> Result<(), DnsError> {

@@ -197,7 +197,7 @@ impl DnsServer for Route53 {
     }
 
     /// Propagation usually takes less than a minute.
-    async fn wait_for_propagation(&self) -> Result<(), DnsError> {
+    async fn wait_for_propagation(&self, _name: &str, _value: &str) -> Result<(), DnsError> {
         let Some(id) = self.last.lock().clone() else { return Ok(()) };
         let propagated = async {
             loop {

@@ -49,8 +49,8 @@ pub trait DnsServer: Send + Sync {
     /// Returns [`DnsError::Conflict`] if a precondition fails. After a timeout, the update may still have applied.
     async fn update(&self, change_set: &ChangeSet, serial: u32) -> Result<(), DnsError>;
 
-    /// Waits until the last update is visible on all of the provider's name servers.
-    async fn wait_for_propagation(&self) -> Result<(), DnsError> {
+    /// Waits until the zone's name servers have the last update, which added the TXT `value` at `name`.
+    async fn wait_for_propagation(&self, _name: &str, _value: &str) -> Result<(), DnsError> {
         Ok(())
     }
 }

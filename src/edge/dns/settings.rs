@@ -159,7 +159,12 @@ impl DnsSettings {
         RecordKey { name: format!("_tidings.{}", self.name), kind: RecordType::Txt }
     }
 
-    /// Names of all managed records.
+    /// The TXT record in which agents dispute the removal of an address.
+    pub(super) fn votes_record(&self) -> RecordKey {
+        RecordKey { name: format!("_tidings-votes.{}", self.name), kind: RecordType::Txt }
+    }
+
+    /// Names of the records that [`Self::records`] builds.
     pub fn names(&self) -> Vec<String> {
         vec![self.name.clone(), self.marker_record().name]
     }

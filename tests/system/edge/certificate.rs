@@ -14,6 +14,7 @@ use tidings_testkit::binary::edge_command;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::http::{self, Connection};
+use tidings_testkit::namespace::Namespace;
 use tidings_testkit::network::Network;
 use tidings_testkit::process::{Process, Run};
 use tidings_testkit::route::free_tcp_addr;
@@ -21,7 +22,7 @@ use tidings_testkit::tls;
 use tidings_testkit::wait::{wait_for, wait_until};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::name_servers::{SECRET, Server, settings};
+use super::name_servers::{SECRET, Server, settings, start_secondary};
 
 const NAME: &str = "announce.tracker.test";
 /// Certificate lifetime in the renewal test. Renewal starts after two thirds of it.
@@ -133,6 +134,24 @@ fn start_agent(settings: &Path, log: &Path) -> Process {
     command.args(["certificate", "run", "--interval", "1s", "--config"]).arg(settings);
     command.env("TIDINGS_LOG", "debug");
     Process::logging_to(command, log)
+}
+
+#[test]
+#[ignore = "needs root, ip, knotd, named, setpriv, pebble"]
+fn order_waits_for_a_secondary_name_server() {
+    // The secondary needs port 53.
+    Namespace::with_loopback().enter(|| {
+        let cluster = start(&["eu-1"]);
+        let dir = cluster.dir.path();
+        let primary = [Server::new(dir, 1)];
+        let (_secondary, address) = start_secondary(dir, &primary[0]);
+        let authority = Authority::start(dir, 0, address, 3600, 0);
+        let settings = agent_settings(&cluster, "eu-1", &primary, &authority, 60);
+        edge_command().args(["certificate", "run", "--once", "--config"]).arg(&settings).succeed();
+        for _ in 1..choose(3, 16) {
+            edge_command().args(["certificate", "rotate", "--config"]).arg(&settings).succeed();
+        }
+    });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{scope, sleep};
@@ -10,9 +11,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidings_edge::dns::{ChangeSet, DnsError, DnsServer, DnsSettings};
 use tidings_edge::plans::{DesiredState, Plan, PopChange, SavedState};
-use tidings_testkit::binary::edge_command;
+use tidings_testkit::binary::{command, edge_binary, edge_command};
 use tidings_testkit::figures::{Figures, choose};
-use tidings_testkit::process::Run;
+use tidings_testkit::namespace::Namespace;
+use tidings_testkit::process::{Process, Run};
 use tidings_testkit::traffic::SetOnDrop;
 use tidings_testkit::wait::wait_until;
 
@@ -106,6 +108,40 @@ fn updates_never_leave_name_without_address() {
     assert!(queried.load(Relaxed) > rounds * 40);
     figures.zero("responses without an address", empty.load(Relaxed));
     figures.assert_passed();
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables, knotd, setpriv"]
+fn address_stays_until_all_live_agents_agree() {
+    let namespace = Namespace::with_loopback();
+    namespace.enter(|| {
+        let dir = TempDir::new().unwrap();
+        let dir = dir.path();
+        let servers = [Server::new(dir, 0)];
+        let addresses = ["127.0.0.11", "127.0.0.12"];
+        let settings = settings(dir, "dns", &servers, &addresses, SECRET, "us");
+        let mut tracker = command(None);
+        tracker.arg("serve");
+        let _tracker = Process::logging_to(tracker, &dir.join("tracker.log"));
+        // The group of an agent stands for its site.
+        let [_first, second] = ["11", "12"].map(|group| {
+            let mut agent = Command::new("setpriv");
+            agent.args(["--regid", group, "--keep-groups"]).arg(edge_binary());
+            agent.args(["dns", "run", "--interval", "1s", "--config"]).arg(&settings);
+            Process::logging_to(agent, &dir.join(format!("agent-{group}.log")))
+        });
+        wait_until("both addresses are published", || servers[0].addresses() == Some(2));
+
+        for (group, other) in [("11", addresses[1]), ("12", addresses[0])] {
+            namespace.iptables(&["-A", "OUTPUT", "-d", other, "-m", "owner", "--gid-owner", group, "-j", "DROP"]);
+        }
+        for _ in 0..choose(250, 1650) {
+            assert_eq!(servers[0].addresses(), Some(2));
+            sleep(Duration::from_millis(100));
+        }
+        drop(second);
+        wait_until("the address of the dead site is removed", || servers[0].addresses() == Some(1));
+    });
 }
 
 /// Unsafe and unauthorized changes must be rejected with a specific reason.

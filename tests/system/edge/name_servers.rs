@@ -166,6 +166,25 @@ impl Server {
     }
 }
 
+/// Starts a secondary at the address of the zone's name server, which lags up to five seconds behind `primary`.
+pub fn start_secondary(dir: &Path, primary: &Server) -> (Process, SocketAddr) {
+    let dir = dir.join("secondary");
+    fs::create_dir(&dir).unwrap();
+    let path = dir.display();
+    let conf = format!(
+        "server:\n    rundir: {path}\n    listen: 127.0.0.1@53\ndatabase:\n    storage: {path}\n\
+         remote:\n  - id: primary\n    address: 127.0.0.1@{}\n\
+         zone:\n  - domain: tracker.test\n    storage: {path}\n    master: primary\n    refresh-max-interval: 5\n",
+        primary.addr.port()
+    );
+    fs::write(dir.join("conf"), conf).unwrap();
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "knotd", "-c"]).arg(dir.join("conf"));
+    let process = Process::logging_to(command, &dir.join("log"));
+    wait_until("the secondary has the zone", || dir.join("tracker.test.zone").exists());
+    (process, (Ipv4Addr::LOCALHOST, 53).into())
+}
+
 fn knot_conf(dir: &Path, addr: SocketAddr) {
     let ip = addr.ip();
     let port = addr.port();
