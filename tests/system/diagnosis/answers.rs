@@ -158,7 +158,8 @@ fn spans_explain_replies_under_one_pseudonym() {
         wait_until("the owner's span has arrived", || {
             let trace = waterfall(&cluster, "eu-1", &lookup, &["announce", node]);
             names.insert(pseudonym(&trace).to_owned());
-            let attributes = ["peers_withheld=itself:1,private_address:1", "swarm.peers=2", "interval.reason=normal"];
+            let attributes =
+                ["peers_withheld=itself:1,private_address:1", "swarm.peers=2", "interval.reason=no_seeder"];
             attributes.iter().all(|attribute| trace.contains(attribute))
         });
     }

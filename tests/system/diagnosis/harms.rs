@@ -112,10 +112,16 @@ fn host_drops_packets() {
         fault.is_named(&cluster, "eu-1", "status", &["requests_failing", "eu-1", "connect_unsent"]);
     });
 
+    // The burst of a single sender would count as a flood.
+    let clients = [2, 3].map(|host| {
+        let address = Ipv4Addr::new(198, 51, 100, host);
+        namespaces.add_address("eu", address);
+        cluster.network.enter("eu", || Client::from_address(cluster.announce("eu-1"), address))
+    });
     kill_process(cluster.pid("eu-1"), Signal::STOP).unwrap();
-    // Twice the largest receive buffer.
-    for _ in 0..1024 {
-        client.socket.send(&[0; 32 << 10]).unwrap();
+    // More than the largest receive buffer holds.
+    for client in clients.iter().cycle().take(50_000) {
+        client.send(&leecher(1001));
     }
     kill_process(cluster.pid("eu-1"), Signal::CONT).unwrap();
     wait_until("the drops are counted", || {

@@ -27,9 +27,9 @@ fn denied_torrent() {
     let lookup = format!("lookup {hash}");
     fault.is_named(&cluster, "eu-1", &lookup, &["eu-1, us-1", "denied_torrent", "denied-torrents"]);
 
-    let client = Client::new(cluster.announce("us-1"));
     let announce = |number| match number % 2 {
-        0 => observer::udp(&client, &leecher(1001)),
+        // Copies of a refused request from one socket get only one error a second.
+        0 => observer::udp(&Client::new(cluster.announce("us-1")), &leecher(1001)),
         _ if http::announce(cluster.announce("us-1"), &HASH, 1, "").contains(b"failure reason") => Seen::Refused,
         _ => Seen::Served,
     };
