@@ -13,6 +13,7 @@ fn source(number: u32) -> Ipv4Addr {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the client measures real time")]
 fn connection_stays_for_as_long_as_its_last_reply_says() {
     let node = Node::start(local_settings(1));
     let target = leecher(6881).target();

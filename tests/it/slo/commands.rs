@@ -29,9 +29,10 @@ fn runbook_commands_work() {
     // `leave` runs last because it stops the node.
     commands.sort_by_key(|command| command.starts_with("tidings cluster leave"));
     assert!(commands.len() > 20, "{commands:#?}");
-    // `cluster remove` needs a node that is down.
-    let changes_members =
-        |command: &str| command.starts_with("tidings cluster leave") || command.starts_with("tidings cluster remove");
+    // `cluster remove` and `cluster restore` need a node that is down.
+    let changes_members = |command: &str| {
+        ["leave", "remove", "restore"].iter().any(|name| command.starts_with(&format!("tidings cluster {name}")))
+    };
     for command in commands.iter().filter(|command| !changes_members(command)) {
         let (code, text) = fixture.run("eu", command);
         assert_eq!(code, Some(0), "{command}: {text}");
