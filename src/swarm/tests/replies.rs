@@ -95,8 +95,7 @@ fn check_live_first<F: AddressFamily>() {
         swarm.join(&live[live_seeders..], Role::Leecher);
         for _ in 0..20 {
             let reply = swarm.peers(leecher_starts(50));
-            // Each of the two classes may give one place to an overdue peer.
-            assert_eq!([reply.len(), count(&reply[..48], &live)], [50, 48], "with {live_seeders} seeders");
+            assert_eq!([reply.len(), count(&reply[..49], &live)], [50, 49], "with {live_seeders} seeders");
         }
     }
 }
