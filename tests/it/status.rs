@@ -48,7 +48,9 @@ fn selects_node_by_flag_config_or_environment() {
     let missing = run(&["cluster", "leave", "--admin", &admin, "--token-file", "/nonexistent/token"], &[]);
     assert!(missing.0 == 2 && missing.2.contains("--token-file"), "{missing:?}");
 
-    let (code, output, errors) = run(&["cluster", "leave", "--config", &path], &[]);
+    let began = std::time::Instant::now();
+    let (code, output, errors) = run(&["cluster", "leave", "--config", &path, "--after", "1s"], &[]);
+    assert!(began.elapsed().as_secs() >= 1);
     assert_eq!((code, &*output), (0, "The node will hand off its partitions and then stop.\n"), "{errors}");
     assert_eq!(tracker.wait().code(), Some(0));
 }

@@ -16,8 +16,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[command(after_help = "\
 The other nodes take over its partitions and stop expecting it. After SIGTERM or Ctrl-C, it is expected back instead.
 
-The command returns immediately; the node stops once other nodes have its peers, or after cluster.leave_timeout. Run
-`tidings status` against another node to follow the progress.
+The command returns once it has told the node, which stops when other nodes have its peers, or after
+cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
 
 In private mode, the command first waits until another node has all users and totals, and fails if none is reachable.
 Keep the disk until `tidings status` on another node lists this one as left.
@@ -30,12 +30,17 @@ Examples:
   tidings cluster leave --config cluster-configs/eu-1.toml
   tidings cluster leave --admin 10.0.0.1:7070 --token-file eu-1/admin-token")]
 pub(crate) struct Args {
+    /// Wait this long first, while the node stays ready. For a Kubernetes preStop hook, so that load balancers can
+    /// move their traffic
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
+    after: Duration,
     #[command(flatten)]
     node: AdminArgs,
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        std::thread::sleep(self.after);
         self.node.call(leave)?;
         print("The node will hand off its partitions and then stop.\n")
     }
