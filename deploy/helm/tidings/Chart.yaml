@@ -4,4 +4,4 @@ description: One region of a Tidings BitTorrent tracker cluster
 type: application
 version: 0.4.0
 appVersion: "0.4.0"
-kubeVersion: ">=1.28.0-0"
+kubeVersion: ">=1.30.0-0"

@@ -4,19 +4,7 @@ metadata:
   name: {{ include "tidings.name" . }}
   labels: {{- include "tidings.labels" . | nindent 4 }}
   annotations: {{- toYaml .Values.service.annotations | nindent 4 }}
-spec:
-  type: {{ .Values.service.type }}
-  {{- if ne .Values.service.type "ClusterIP" }}
-  # The default policy would replace client addresses with those of Kubernetes nodes.
-  externalTrafficPolicy: Local
-  {{- end }}
-  selector: {{- include "tidings.selector" . | nindent 4 }}
-  ports:
-    - {name: udp, protocol: UDP, port: {{ .Values.service.port }}, targetPort: udp}
-    - {name: http, protocol: TCP, port: {{ .Values.service.port }}, targetPort: http}
-    {{- range .Values.service.extraPorts }}
-    - {{ toJson . }}
-    {{- end }}
+spec: {{- include "tidings.serviceSpec" . | nindent 2 }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,12 +1,7 @@
 {{- $name := include "tidings.name" . }}
-{{- range .Values.extraEnv }}
-{{- if eq .name "TIDINGS_PRIVATE__ENABLED" }}
-{{- fail "set private.enabled under settings, because the chart's seeds and volumes depend on it" }}
-{{- end }}
-{{- end }}
-{{- if and (include "tidings.isPrivate" .) (not .Values.persistence.enabled) }}
-{{- fail "private.enabled needs persistence.enabled: without volumes, replacing all pods would erase the users and totals" }}
-{{- end }}
+{{- $selector := include "tidings.selector" . | fromYaml }}
+{{- $port := include "tidings.announcePort" . }}
+{{- $pause := int .Values.preStopSeconds }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,25 +13,30 @@ spec:
   podManagementPolicy: Parallel
   # Scaling down or uninstalling must not discard the last copy of the data.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
-  # Lets a restarted node catch up before the next one stops.
-  minReadySeconds: 10
+  # Lets a restarted node catch up, and the load balancer find it, before the next one stops.
+  minReadySeconds: 20
   selector:
     matchLabels: {{- include "tidings.selector" . | nindent 6 }}
   # Any change here restarts every pod, so it has only what a running node depends on.
   template:
     metadata:
-      labels: {{- include "tidings.selector" . | nindent 8 }}
+      labels: {{- merge (deepCopy $selector) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
     spec:
       {{- include "tidings.pod" . | nindent 6 }}
-      # Covers node.shutdown_delay, cluster.leave_timeout and the final snapshot.
-      terminationGracePeriodSeconds: 60
+      # After the pause, a minute covers node.shutdown_delay, cluster.leave_timeout and the final snapshot.
+      terminationGracePeriodSeconds: {{ add $pause 60 }}
+      affinity: {{- include "tidings.affinity" . | nindent 8 }}
+      {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "tidings.selector" . | nindent 14 }}
+        {{- range . }}
+        - {{ merge (deepCopy .) (dict "labelSelector" (.labelSelector | default (dict "matchLabels" $selector))) | toJson }}
+        {{- end }}
+      {{- end }}
+      {{- if .Values.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       initContainers:
         - name: bootstrap
           {{- include "tidings.container" . | nindent 10 }}
@@ -50,12 +50,18 @@ spec:
             - '--set=cluster.seeds=[{{ range .Values.extraSeeds }}{{ toJson . }}, {{ end }}$(SEEDS)]'
             - --set=admin.listen=0.0.0.0:7070
             - --set=admin.token_file=/run/secrets/admin/token
+            {{- if ne $port "6969" }}
+            - '--set=announce.udp_listen=["0.0.0.0:{{ $port }}", "[::]:{{ $port }}"]'
+            - '--set=announce.http_listen=["0.0.0.0:{{ $port }}", "[::]:{{ $port }}"]'
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - --set=tls.cert_file=/run/secrets/tls/tls.crt
             - --set=tls.key_file=/run/secrets/tls/tls.key
             {{- end }}
             {{- range $key, $value := .Values.settings }}
+            {{- if not (kindIs "invalid" $value) }}
             - {{ printf "--set=%s=%s" $key (toJson $value) | quote }}
+            {{- end }}
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -69,15 +75,18 @@ spec:
         - name: tidings
           {{- include "tidings.container" . | nindent 10 }}
           env: {{- toYaml .Values.extraEnv | nindent 12 }}
-          ports:
-            - {name: udp, containerPort: 6969, protocol: UDP}
-            - {name: http, containerPort: 6969}
-            - {name: admin, containerPort: 7070}
+          ports: {{- include "tidings.containerPorts" . | nindent 12 }}
+          # Once a pod is terminating, the load balancer needs several checks to notice. kube-proxy delivers traffic only
+          # to a ready pod, so the pod stays ready for that long.
           {{- if not (include "tidings.isPrivate" .) }}
-          # A pod cannot tell a restart from a scale-down, after which the others must not expect it back.
           lifecycle:
             preStop:
-              exec: {command: [/usr/bin/tidings, cluster, leave]}
+              # A pod cannot tell a restart from a scale-down, after which the others must not expect it back.
+              exec: {command: [/usr/bin/tidings, cluster, leave, --after={{ $pause }}s]}
+          {{- else if $pause }}
+          lifecycle:
+            preStop:
+              sleep: {seconds: {{ $pause }}}
           {{- end }}
           # The admin API listens only after the snapshot has been restored.
           startupProbe: {httpGet: {path: /healthz, port: admin}, periodSeconds: 1, failureThreshold: 300}
@@ -103,7 +112,7 @@ spec:
         - name: tls
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
-        {{- range $volume := deepCopy .Values.extraVolumes }}
+        {{- range $volume := deepCopy (.Values.extraVolumes | default list) }}
         {{- /* The node warns of secrets that all users can read, as they can with the default mode. */}}
         {{- with $volume.secret | default $volume.projected }}
         {{- $_ := set . "defaultMode" (.defaultMode | default 0440) }}
