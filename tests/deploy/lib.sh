@@ -7,6 +7,8 @@ TOOLS=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
 export PATH="$TOOLS:$TOOLS/bin:$PATH:/usr/sbin:/sbin:$TOOLS/deploy/bin"
 PREFIX=tidings-deploy-$$
 ROUTER=tidings-$$-0
+# A network behind the router, for scenarios whose clients cannot run on the router itself.
+CLIENTS=tidings-$$-1
 WORK=$(mktemp -d)
 REGIONS=(eu us ap)
 HOST_IMAGE=tidings-test-host
@@ -19,6 +21,7 @@ clean_up() {
     docker ps --all --quiet --filter "name=$PREFIX" | xargs -r docker rm --force --volumes >/dev/null
     docker volume ls --quiet --filter "name=$PREFIX" | xargs -r docker volume rm >/dev/null
     ip netns delete "$ROUTER" 2>/dev/null || true
+    ip netns delete "$CLIENTS" 2>/dev/null || true
     rm -rf "$WORK"
 }
 trap clean_up EXIT
@@ -65,12 +68,16 @@ on() {
     docker exec "$PREFIX-host$1" "${@:2}"
 }
 
-# Starts three Debian hosts with systemd. Host N has the network 10.78.N.0/24 and fd78:N::/64, behind a common router.
-start_hosts() {
-    local number
+start_router() {
     ip netns add "$ROUTER"
     ip netns exec "$ROUTER" sysctl --quiet net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
     ip -n "$ROUTER" link set lo up
+}
+
+# Starts three Debian hosts with systemd. Host N has the network 10.78.N.0/24 and fd78:N::/64, behind a common router.
+start_hosts() {
+    local number
+    start_router
     for number in 1 2 3; do
         start_host "$number"
     done
@@ -88,6 +95,12 @@ start_host() {
 }
 
 connect_host() {
+    plug_in "$1"
+    wait_until "host $1 has booted" on "$1" sh -c 'systemctl is-system-running | grep -E "running|degraded"'
+}
+
+# Connects the container of a host to the router.
+plug_in() {
     ip -n "$ROUTER" link delete "host$1" 2>/dev/null || true
     ip -n "$ROUTER" link add "host$1" type veth peer name eth0 netns "$(docker inspect -f '{{.State.Pid}}' "$PREFIX-host$1")"
     ip -n "$ROUTER" -batch - <<<"addr add 10.78.$1.1/24 dev host$1
@@ -95,7 +108,6 @@ connect_host() {
         link set host$1 up"
     on "$1" sh -c "ip addr add 10.78.$1.2/24 dev eth0 && ip addr add fd78:$1::2/64 dev eth0 nodad && ip link set eth0 up &&
         ip -6 route add default via fd78:$1::1 && ip route add default via 10.78.$1.1"
-    wait_until "host $1 has booted" on "$1" sh -c 'systemctl is-system-running | grep -E "running|degraded"'
 }
 
 # Scenarios define `tidings HOST ARGUMENTS...` for the following functions.
