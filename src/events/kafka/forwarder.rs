@@ -199,15 +199,16 @@ impl Forwarder {
         if delivered > 0 {
             metrics.progress.lock().error = None;
         }
+        let explain = |cause| if metrics.delivered.load(Relaxed) == 0 { with_advice(cause) } else { cause };
         match state.error.take() {
             Some(error) if state.has_failed => return Err(error),
-            Some(error) => report(error, metrics),
+            Some(error) => report(explain(error), metrics),
             None => {}
         }
         if let Some(cause) = state.disconnection.take()
             && metrics.progress.lock().error.is_none()
         {
-            report(if metrics.delivered.load(Relaxed) == 0 { with_advice(cause) } else { cause }, metrics);
+            report(explain(cause), metrics);
         }
         Ok(())
     }
@@ -248,13 +249,20 @@ impl Forwarder {
     }
 }
 
-/// Keeps an error for the health condition, and logs the first of a series. A timeout is only the effect of an earlier one.
-fn report(error: String, metrics: &Metrics) {
+/// Keeps an error for the health condition, and logs the first of a series.
+///
+/// A timeout is only an effect, so it never replaces an earlier error. While a broker refuses records for want of
+/// replicas, librdkafka reports only timeouts, so a first timeout names that cause.
+fn report(mut error: String, metrics: &Metrics) {
     let last = &mut metrics.progress.lock().error;
+    if error.contains("timed out") {
+        if last.is_some() {
+            return;
+        }
+        error += "; the broker is silent, or a replica is missing";
+    }
     if last.is_none() {
         tracing::warn!(event = "kafka_failed", %error, "cannot send announce events to Kafka; they wait on the disk");
     }
-    if last.is_none() || !error.contains("timed out") {
-        *last = Some(error);
-    }
+    *last = Some(error);
 }

@@ -1,8 +1,8 @@
 //! From announces to files and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, Read};
-use std::net::TcpListener;
+use std::io::{self, BufRead, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread::sleep;
 
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
@@ -11,7 +11,7 @@ use tidings_testkit::binary::command;
 use tidings_testkit::broker::{Broker, TOPIC};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::traffic;
-use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED};
+use tidings_testkit::udp_client::{COMPLETED, STARTED, STOPPED, be32};
 
 use super::*;
 use crate::private::{passkey, target};
@@ -223,6 +223,53 @@ fn first_error_is_logged_at_once_although_no_event_waits() {
     assert!(errors.len() == 1 && errors[0].contains("SASL") && !log.contains("hunter2"), "{log}");
 }
 
+/// Returns the address of a listener that requires SASL, as Kafka 4.4 does: it answers requests for the API versions, and
+/// closes the connection at any other.
+fn require_sasl(broker: &Broker) -> SocketAddr {
+    const API_VERSIONS: [u8; 2] = [0, 18];
+    fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+        let mut frame = vec![0; 4];
+        stream.read_exact(&mut frame)?;
+        frame.resize(4 + be32(&frame) as usize, 0);
+        stream.read_exact(&mut frame[4..])?;
+        Ok(frame)
+    }
+    let upstream = broker.address.clone();
+    let serve = move |mut client: TcpStream| -> io::Result<()> {
+        let mut broker = TcpStream::connect(&upstream)?;
+        loop {
+            let request = read_frame(&mut client)?;
+            if request[4..6] != API_VERSIONS {
+                return Ok(());
+            }
+            broker.write_all(&request)?;
+            client.write_all(&read_frame(&mut broker)?)?;
+        }
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let _ = serve(client);
+        }
+    });
+    address
+}
+
+#[test]
+#[ignore = "needs kafka"]
+fn broker_that_requires_sasl_is_named_at_once() {
+    let broker = Broker::mock();
+    let address = require_sasl(&broker).to_string();
+    let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, &format!("events.kafka_brokers=['{address}']")]);
+    sleep(Duration::from_secs(5));
+    let log = cluster.log("eu-1");
+    assert!(log.lines().any(|line| line.contains("kafka_failed") && line.contains("security.protocol")), "{log}");
+
+    let output = command(None).args(["events", "tail", "--brokers", &address]).output().unwrap();
+    assert!(errors(&output).contains("security.protocol"), "{}", errors(&output));
+}
+
 #[test]
 #[ignore = "needs kafka"]
 fn broker_that_has_worked_is_not_blamed_on_the_protocol() {
@@ -253,15 +300,28 @@ fn status_names_a_stalled_export_and_its_cause() {
     refusing
         .as_mock()
         .request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP; 99]);
+    let degraded = Broker::mock();
+    degraded
+        .as_mock()
+        .request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS; 999]);
+    // librdkafka would otherwise give up on a message only after five minutes.
+    let properties = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&properties, "message.timeout.ms=20000").unwrap();
+    let impatient = format!("events.kafka_properties_file={}", properties.path().display());
     let healthy = Broker::mock();
-    let [closed, dead_end, refused, content] =
-        [closing, dead.setting(), refusing.setting(), healthy.setting()].map(|it| {
-            let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, "cluster.seeds=[]", &it]);
+    let [closed, dead_end, refused, lacking, content] =
+        [closing, dead.setting(), refusing.setting(), degraded.setting(), healthy.setting()].map(|it| {
+            let cluster = start(Network::loopback(), &["eu-1"], &[ENABLED, "cluster.seeds=[]", &impatient, &it]);
             announce(&cluster, "eu-1", 1, STARTED);
             cluster
         });
     sleep(Duration::from_mins(1));
-    for (cluster, cause) in [(&closed, "security.protocol"), (&dead_end, "refused"), (&refused, "Invalid timestamp")] {
+    for (cluster, cause) in [
+        (&closed, "security.protocol"),
+        (&dead_end, "refused"),
+        (&refused, "Invalid timestamp"),
+        (&lacking, "a replica is missing"),
+    ] {
         wait_until(cause, || cluster.has_condition("eu-1", "event_export"));
         let status = cluster.try_run("eu-1", "status", "").unwrap();
         assert!(status.contains("event_export") && status.contains(cause), "{status}");
