@@ -23,7 +23,7 @@ const MAX_TEXT_LEN: usize = 240;
 const REPEATED: [&str; 3] = ["comparison_finished", "link_refused", "owner_refilled"];
 
 /// Captured event names with their minimum severity, which excludes debug lines that reuse a name.
-const NAMES: [(&str, Level); 31] = [
+const NAMES: [(&str, Level); 32] = [
     ("certificates_revoked", Level::DEBUG),
     ("clock_refused", Level::DEBUG),
     ("clock_skewed", Level::DEBUG),
@@ -41,6 +41,7 @@ const NAMES: [(&str, Level); 31] = [
     ("member_left", Level::DEBUG),
     ("member_recovered", Level::DEBUG),
     ("member_restarted", Level::DEBUG),
+    ("member_stopped", Level::DEBUG),
     ("network_fault_detected", Level::DEBUG),
     ("network_faults_cleared", Level::DEBUG),
     ("node_reconnected", Level::DEBUG),

@@ -13,8 +13,10 @@ pub enum MemberEvent {
     Joined(Member),
     /// Removed after a long downtime or because of incompatible settings.
     Left(Member),
-    /// Heartbeats stopped.
+    /// Heartbeats stopped without notice.
     Down(Member),
+    /// Exited after it was told to stop or to leave.
+    Stopped(Member),
     /// Heartbeats resumed.
     Recovered(Member),
     /// The incarnation changed.
@@ -39,9 +41,14 @@ pub fn diff(old: &Members, new: &Members) -> Vec<MemberEvent> {
 fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
     let restarted = was.incarnation != now.incarnation;
     if restarted {
+        // A quick restart is over before the heartbeats are missed.
+        if was.alive && was.stopping {
+            events.push(MemberEvent::Stopped(was.clone()));
+        }
         events.push(MemberEvent::Restarted(now.clone()));
     }
     match (was.alive, now.alive) {
+        (true, false) if now.stopping => events.push(MemberEvent::Stopped(now.clone())),
         (true, false) => events.push(MemberEvent::Down(now.clone())),
         (false, true) if !restarted => events.push(MemberEvent::Recovered(now.clone())),
         _ => {}
@@ -54,8 +61,8 @@ fn changed(was: &Member, now: &Member, events: &mut Vec<MemberEvent>) {
 impl MemberEvent {
     /// Returns the member whose state has changed.
     pub fn member(&self) -> &Member {
-        use MemberEvent::{Down, Joined, Leaving, Left, Recovered, Restarted};
-        let (Joined(it) | Left(it) | Down(it) | Recovered(it) | Restarted(it) | Leaving(it)) = self;
+        use MemberEvent::{Down, Joined, Leaving, Left, Recovered, Restarted, Stopped};
+        let (Joined(it) | Left(it) | Down(it) | Stopped(it) | Recovered(it) | Restarted(it) | Leaving(it)) = self;
         it
     }
 
@@ -66,6 +73,7 @@ impl MemberEvent {
             }
             Self::Left(Member { id, .. }) => tracing::info!(event = "member_left", node = %id, "node left"),
             Self::Down(Member { id, .. }) => tracing::info!(event = "member_down", node = %id, "node is down"),
+            Self::Stopped(Member { id, .. }) => tracing::info!(event = "member_stopped", node = %id, "node stopped"),
             Self::Recovered(Member { id, .. }) => {
                 tracing::info!(event = "member_recovered", node = %id, "node recovered")
             }
@@ -93,6 +101,9 @@ mod tests {
         let leaving = || Member { leaving: true, ..up() };
         let restarted = || Member { incarnation: 2, ..up() };
         let restarted_down = || Member { alive: false, ..restarted() };
+        let stopping = || Member { stopping: true, ..up() };
+        let stopped = || Member { alive: false, ..stopping() };
+        let crashed_while_leaving = || Member { alive: false, ..leaving() };
         let holding = || Member { held: [Partition(3)].into_iter().collect(), ..up() };
         let cases = [
             (None, Some(up()), vec![Joined(up())]),
@@ -100,6 +111,11 @@ mod tests {
             (Some(up()), Some(up()), vec![]),
             (Some(up()), Some(holding()), vec![]),
             (Some(up()), Some(down()), vec![Down(down())]),
+            (Some(up()), Some(stopping()), vec![]),
+            (Some(stopping()), Some(stopped()), vec![Stopped(stopped())]),
+            (Some(stopping()), Some(restarted()), vec![Stopped(stopping()), Restarted(restarted())]),
+            (Some(stopped()), Some(restarted()), vec![Restarted(restarted())]),
+            (Some(leaving()), Some(crashed_while_leaving()), vec![Down(crashed_while_leaving())]),
             (Some(down()), Some(up()), vec![Recovered(up())]),
             (Some(up()), Some(leaving()), vec![Leaving(leaving())]),
             (Some(leaving()), Some(leaving()), vec![]),

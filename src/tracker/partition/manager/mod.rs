@@ -26,12 +26,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use itertools::Itertools;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
 use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
-use tidings_cluster::membership::{SEED_PATIENCE, events};
+use tidings_cluster::membership::SEED_PATIENCE;
+use tidings_cluster::membership::events::{self, MemberEvent};
 use tidings_cluster::{Members, NodeId, PartitionSet};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
@@ -40,6 +40,7 @@ use tidings_telemetry::trace::{Traces, names};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use self::comparisons::Comparisons;
 pub use self::handover::HandoverRound;
@@ -215,7 +216,7 @@ impl Actor for PartitionManager {
         match message {
             ManagerMessage::Members(members) => {
                 state.members_changed = state.now();
-                let _span = membership_span(&state.members, &members).entered();
+                let _span = trace_changes(&state.arguments.me, &state.members, &members).entered();
                 state.members = members;
                 state.refresh_routes();
             }
@@ -246,19 +247,27 @@ impl Actor for PartitionManager {
     }
 }
 
-/// Returns the span for a membership change; disabled if only the sets of held partitions changed.
-fn membership_span(before: &Members, after: &Members) -> tracing::Span {
-    let changes = events::diff(before, after);
-    if changes.is_empty() {
-        return tracing::Span::none();
+/// Records one span for each change of a member, because Jaeger searches only whole values. If there is just one, it is
+/// returned as the parent of its effects, such as a takeover.
+fn trace_changes(me: &NodeId, before: &Members, after: &Members) -> Span {
+    let alive = after.0.iter().filter(|member| member.alive).count();
+    let span = |change: &MemberEvent| {
+        tracing::info_span!(
+            target: names::TARGET,
+            names::span::MEMBERSHIP,
+            tidings.members = alive,
+            tidings.changed = %change.member().id,
+            tidings.change = change.into_str(),
+        )
+    };
+    let mut changes = events::diff(before, after);
+    // The first list adds this node itself, at every start.
+    changes.retain(|change| !matches!(change, MemberEvent::Joined(member) if member.id == *me));
+    let spans: Vec<Span> = changes.iter().map(span).collect();
+    match spans.as_slice() {
+        [only] => only.clone(),
+        _ => Span::none(),
     }
-    tracing::info_span!(
-        target: names::TARGET,
-        names::span::MEMBERSHIP,
-        tidings.members = after.0.iter().filter(|member| member.alive).count(),
-        tidings.changed = changes.iter().map(|change| &change.member().id).join(" "),
-        tidings.change = changes.iter().map(|change| change.into_str()).join(" "),
-    )
 }
 
 impl ManagerState {
