@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidings_cluster::NodeId;
 use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
+use tidings_telemetry::trace::ErrorType;
 
 use crate::history::Losses;
 
@@ -61,8 +62,8 @@ pub struct Write {
     pub node: Option<NodeId>,
     /// From the start of the wait to the answer.
     pub during: Range<Uptime>,
-    /// A short label, such as `timeout`; `None` if the batch was stored.
-    pub error: Option<&'static str>,
+    /// `None` if the batch was stored.
+    pub error: Option<ErrorType>,
 }
 
 impl Timeline {

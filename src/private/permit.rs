@@ -95,7 +95,11 @@ impl Permit for UserPermit {
     /// Whether a node that is connected has failed to store the announce. One that is down is reported as such.
     fn has_failed(&self) -> bool {
         let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return false };
-        timeline.writes.iter().filter_map(|write| write.error).any(|error| error != NOT_CONNECTED)
+        timeline
+            .writes
+            .iter()
+            .filter_map(|write| write.error)
+            .any(|error| !error.is_declined() && error.label() != NOT_CONNECTED)
     }
 
     /// Adds the spans of accounting, which ran beside the routing.
@@ -103,12 +107,12 @@ impl Permit for UserPermit {
         let Some(timeline) = self.recorded.as_ref().and_then(Recorded::timeline) else { return };
         let during = dispatched..timeline.sealed;
         trace.waited(Wait { name: span::ACCOUNTING_BATCH, during, node: None, error: None });
-        for write in timeline.writes.iter().filter(|write| write.error != Some(NOT_CONNECTED)) {
+        for write in timeline.writes.iter().filter(|write| write.error.map(ErrorType::label) != Some(NOT_CONNECTED)) {
             trace.waited(Wait {
                 name: if write.node.is_some() { span::ACCOUNTING_REPLICATE } else { span::ACCOUNTING_WRITE },
                 during: write.during.clone(),
                 node: write.node.as_ref().map(ToString::to_string),
-                error: write.error.map(ErrorType::Other),
+                error: write.error,
             });
         }
         trace.steps().restart();

@@ -202,7 +202,7 @@ impl Completion for RemoteCall {
             LinkError::Overloaded | LinkError::Rejected(RejectReason::Overloaded) => {
                 ErrorType::Request(Reason::Overloaded)
             }
-            other => ErrorType::Other(other.kind()),
+            other => self.link.error_type(other),
         };
         if let Some(call) = self.call {
             call.finish(Err(error));

@@ -8,6 +8,7 @@ use tidings_cluster::link::ReplyTo;
 use tidings_cluster::rpc::RejectReason;
 use tidings_common::clock::Uptime;
 use tidings_common::coalescing::{Coalescing, Queue};
+use tidings_telemetry::trace::ErrorType;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -193,7 +194,7 @@ impl Ledger {
             let mut counter = &shared.metrics.replicated;
             if !timeline.is_stored() {
                 let began = shared.clock.uptime();
-                let error = stored.await.err();
+                let error = stored.await.err().map(ErrorType::Other);
                 timeline.writes.push(Write { node: None, during: began..shared.clock.uptime(), error });
                 counter = if error.is_none() { &shared.metrics.local } else { &shared.metrics.unrecorded };
             }

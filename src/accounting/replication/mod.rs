@@ -11,6 +11,7 @@ use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Completion, Link, LinkError, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
 use tidings_common::clock::Clock;
+use tidings_telemetry::trace::ErrorType;
 use tokio::sync::mpsc;
 
 use crate::actor::Message;
@@ -52,8 +53,8 @@ impl Request for AccountingRequest {
 
 /// Reports the answer of one node to a push.
 struct Acknowledgement {
-    node: NodeId,
-    answers: mpsc::Sender<(NodeId, Option<LinkError>)>,
+    link: Arc<Link>,
+    answers: mpsc::Sender<(NodeId, Option<ErrorType>)>,
 }
 
 impl Completion for Acknowledgement {
@@ -61,11 +62,17 @@ impl Completion for Acknowledgement {
 
     fn reply(&mut self, _: AccountingReply, _: bool) {
         // The announces may have been released already.
-        let _ = self.answers.try_send((self.node.clone(), None));
+        let _ = self.answers.try_send((self.link.target().id.clone(), None));
     }
 
     fn failed(self: Box<Self>, error: LinkError) {
-        let _ = self.answers.try_send((self.node, Some(error)));
+        let error = match self.link.error_type(error) {
+            ErrorType::Other(_) if error == LinkError::Rejected(RejectReason::Overloaded) => {
+                ErrorType::Other("not_stored")
+            }
+            error => error,
+        };
+        let _ = self.answers.try_send((self.link.target().id.clone(), Some(error)));
     }
 }
 
@@ -80,16 +87,12 @@ pub(crate) fn push(
     let (answers, mut receiver) = mpsc::channel(links.len().max(1));
     let sent = clock.uptime();
     for link in links {
-        let acknowledgement = Acknowledgement { node: link.target().id.clone(), answers: answers.clone() };
+        let acknowledgement = Acknowledgement { link: link.clone(), answers: answers.clone() };
         link.send(Class::Deltas, &request, link.timeout(DELIVERY_TIME), Box::new(acknowledgement));
     }
     async move {
         let mut writes = Vec::new();
         while let Some((node, error)) = receiver.recv().await {
-            let error = error.map(|error| match error {
-                LinkError::Rejected(RejectReason::Overloaded) => "not_stored",
-                error => error.kind(),
-            });
             let write = Write { node: Some(node), during: sent..clock.uptime(), error };
             if error.is_none() {
                 // The nodes that have failed meanwhile did not hold up the announces.

@@ -254,7 +254,9 @@ impl Links {
     pub async fn stop(&self) {
         let stopped = Workers { stopped: true, ..Workers::default() };
         let Workers { accept, links, .. } = std::mem::replace(&mut *self.workers.lock(), stopped);
-        self.links.store(Arc::default());
+        for link in self.links.swap(Arc::default()).values() {
+            link.expect_close();
+        }
         let mut ended: Vec<_> =
             links.into_values().flat_map(NodeLinks::all).map(|running| running.workers).chain([accept]).collect();
         for tasks in &mut ended {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tidings_telemetry::trace::TraceContext;
+use tidings_telemetry::trace::{ErrorType, TraceContext};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,6 +38,8 @@ pub struct Link {
     refusal: Mutex<Option<String>>,
     connect_failure: Mutex<Option<ConnectFailure>>,
     revoked: AtomicBool,
+    /// One of the two nodes is stopping, so the connections will end.
+    is_closing: AtomicBool,
 }
 
 impl Link {
@@ -54,6 +56,7 @@ impl Link {
             refusal: Mutex::default(),
             connect_failure: Mutex::default(),
             revoked: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
         }
     }
 
@@ -178,6 +181,29 @@ impl Link {
     /// Whether the remote node's certificate is revoked.
     pub fn is_revoked(&self) -> bool {
         self.revoked.load(Relaxed)
+    }
+
+    /// Records that one of the two nodes has been told to stop. That is final, because a restart gets a new link.
+    pub fn expect_close(&self) {
+        self.is_closing.store(true, Relaxed);
+    }
+
+    /// Returns how a span reports that a request on this link has ended with `error`.
+    ///
+    /// All services leave it to this method to tell routine work from a failure. Nodes learn of a start, a stop or a move of
+    /// partitions at slightly different times, so some requests always reach a node that cannot serve them. The sender
+    /// then turns to another node at once. If none serves the request, the client's own span reports that.
+    pub fn error_type(&self, error: LinkError) -> ErrorType {
+        let is_routine = match error {
+            LinkError::Rejected(RejectReason::NotHeld | RejectReason::UnknownService) => true,
+            LinkError::NotConnected
+            | LinkError::Broken
+            | LinkError::Rejected(RejectReason::Incarnation | RejectReason::Overloaded) => {
+                self.is_closing.load(Relaxed)
+            }
+            LinkError::Timeout | LinkError::Overloaded | LinkError::Rejected(RejectReason::Malformed) => false,
+        };
+        if is_routine { ErrorType::Declined(error.kind()) } else { ErrorType::Other(error.kind()) }
     }
 
     /// Queues a request without blocking.

@@ -107,12 +107,14 @@ pub enum Bypass {
     Suspected,
     Behind,
     Overdue,
+    Declined,
     Failed,
 }
 
 impl Bypass {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 5] = [Self::Unreachable, Self::Suspected, Self::Behind, Self::Overdue, Self::Failed];
+    pub const ALL: [Self; 6] =
+        [Self::Unreachable, Self::Suspected, Self::Behind, Self::Overdue, Self::Declined, Self::Failed];
 
     /// Returns the value of the attribute.
     pub const fn label(self) -> &'static str {
@@ -126,6 +128,7 @@ impl Bypass {
             Self::Suspected => "its replies have often been late",
             Self::Behind => "an earlier request to it was overdue",
             Self::Overdue => "its reply was overdue, and another holder was faster",
+            Self::Declined => "it was stopping, or had handed the partition over",
             Self::Failed => "the request to it failed",
         }
     }
@@ -257,8 +260,7 @@ impl RequestTrace {
             child.set(key::SERVER, node);
         }
         if let Some(error) = wait.error {
-            child.fail(error);
-            self.root.raise_verdict(TraceReason::Failed);
+            self.fail_child(&mut child, error);
         }
         child.end_at(wait.during.end);
         self.steps.restart_at(wait.during.end);
@@ -342,10 +344,16 @@ impl RequestTrace {
     fn end(&mut self, mut call: OpenSpan, error: Option<ErrorType>) {
         call.set(key::RPC_STATUS, error.map_or("OK", ErrorType::label));
         if let Some(error) = error {
-            call.fail(error);
-            self.root.raise_verdict(TraceReason::Failed);
+            self.fail_child(&mut call, error);
         }
         call.end_at(self.steps.restart());
+    }
+
+    fn fail_child(&mut self, child: &mut OpenSpan, error: ErrorType) {
+        child.fail(error);
+        if !error.is_declined() {
+            self.root.raise_verdict(TraceReason::Failed);
+        }
     }
 
     /// Marks the request as failed without ending the trace.

@@ -2,19 +2,15 @@
 
 use crate::outcome::{Outcome, Reason};
 
-/// The values of `error.type`.
+/// Why a span has not succeeded. All but [`Declined`](Self::Declined) are values of `error.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorType {
     /// A client request was refused or has failed.
     Request(Reason),
-    /// The remote node does not hold the partition.
-    NotHeld,
     /// No node that holds the partition could be reached.
     NoHolder,
     /// The remote node's response had no reply for this announce.
     MissingReply,
-    /// The holder has a record of the peer with a later time, because clocks differ.
-    Superseded,
     /// The remote node sent the wrong reply type.
     UnexpectedReply,
     /// Changes were dropped because the queue for the other node was full.
@@ -23,19 +19,26 @@ pub enum ErrorType {
     MergeFailed,
     /// The request was dropped before its span ended.
     Lost,
-    /// The remote node is not ready for a request yet, which will be repeated. Holds the label of its reason.
-    Deferred(&'static str),
+    /// An RPC has ended without a result in the course of routine work, as when a node is stopping, and it will be
+    /// repeated or sent to another node. This is no error, so a span has the label only as its `rpc.status_code`.
+    Declined(&'static str),
     /// An RPC or a write failed. Holds the label of its error.
     Other(&'static str),
 }
 
 impl ErrorType {
+    /// Whether this is [`Declined`](Self::Declined), which is part of routine work.
+    pub const fn is_declined(self) -> bool {
+        matches!(self, Self::Declined(_))
+    }
+
     /// Whether the span gets the status `ERROR`. A refused or invalid request is no error of the server, as with the 4xx
     /// statuses in OpenTelemetry's conventions for HTTP.
     pub(super) fn is_server_error(self) -> bool {
         match self {
             Self::Request(reason) => reason.outcome() == Outcome::Failed,
-            other => !matches!(other, Self::Deferred(_)),
+            Self::Declined(_) => false,
+            _ => true,
         }
     }
 
@@ -43,15 +46,13 @@ impl ErrorType {
     pub const fn label(self) -> &'static str {
         match self {
             Self::Request(reason) => reason.label(),
-            Self::NotHeld => "not_held",
             Self::NoHolder => "no_holder",
             Self::MissingReply => "missing_reply",
-            Self::Superseded => "superseded",
             Self::UnexpectedReply => "unexpected_reply",
             Self::QueueFull => "queue_full",
             Self::MergeFailed => "merge_failed",
             Self::Lost => "lost",
-            Self::Deferred(kind) | Self::Other(kind) => kind,
+            Self::Declined(kind) | Self::Other(kind) => kind,
         }
     }
 }

@@ -120,9 +120,13 @@ impl OpenSpan {
         self.links.push(to);
     }
 
-    /// Marks the span as failed. Only the first error is recorded.
+    /// Marks the span as failed, unless its RPC was only [declined](ErrorType::Declined). Only the first error is recorded.
     pub fn fail(&mut self, error: ErrorType) {
-        self.error.get_or_insert(error);
+        if error.is_declined() {
+            self.set_once(key::RPC_STATUS, error.label());
+        } else {
+            self.error.get_or_insert(error);
+        }
     }
 
     /// Ends the span at uptime `end`.

@@ -109,6 +109,12 @@ impl Exchange {
     ) -> Result<Vec<Counts>, Unavailable> {
         let (counts, source) = router.scrape_with_source(info_hashes).await?;
         self.answered_by(source);
+        if source == Source::Stale && !info_hashes.iter().any(|info_hash| router.is_unclaimed(info_hash)) {
+            self.start_trace(SamplingReason::Failed);
+            if let Some(trace) = self.trace.get() {
+                trace.fail(ErrorType::NoHolder);
+            }
+        }
         Ok(counts)
     }
 
@@ -125,12 +131,6 @@ impl Exchange {
         }
         let reason = served_from(self.source());
         self.outcomes.count(self.caller.transport, Family::of(self.caller.ip), self.request.action, reason, 1);
-        if reason == Reason::Stale {
-            self.start_trace(SamplingReason::of(reason));
-            if let Some(trace) = self.trace.get() {
-                trace.fail(ErrorType::NoHolder);
-            }
-        }
         if let Some(mut trace) = self.trace.take() {
             trace.conclude(reason);
             trace.finish_with(span::REPLY);

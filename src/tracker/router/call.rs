@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidings_cluster::NodeId;
-use tidings_cluster::link::{Completion, LinkError};
+use tidings_cluster::link::{Completion, Link, LinkError};
 use tidings_cluster::rpc::TrackerReply;
 use tidings_cluster::rpc::announces::{self, RoutedReply};
 use tidings_common::clock::Uptime;
@@ -22,6 +22,8 @@ pub(super) struct Call {
     pub forwarding: Arc<Forwarding>,
     pub id: AttemptId,
     pub holder: NodeId,
+    /// `None` if the holder is this node.
+    pub link: Option<Arc<Link>>,
     pub sent: Uptime,
     /// The spans of the traced announces, by slot.
     pub spans: Vec<(usize, TraceContext)>,
@@ -67,8 +69,9 @@ impl Call {
             let Some((Entry { slot, source, .. }, verdict)) = verdict else { continue };
             let Some(request) = &mut requests[slot] else { continue };
             let Verdict::Answer { hedge_has_won } = verdict else {
+                // The holder has a later record of the peer, so the announce is repeated with a later time.
                 if let Some((trace, span)) = self.span(slot, request, None) {
-                    trace.fail_call(span, ErrorType::Superseded);
+                    trace.fail_call(span, ErrorType::Declined("superseded"));
                 }
                 continue;
             };
@@ -118,12 +121,13 @@ impl Call {
         if unanswered.is_empty() {
             return;
         }
+        let sampling = (!error.is_declined()).then_some(SamplingReason::Failed);
         for Entry { slot, source, .. } in unanswered {
             let Some(request) = &mut requests[slot] else { continue };
-            if let Some((trace, span)) = self.span(slot, request, Some(SamplingReason::Failed)) {
+            if let Some((trace, span)) = self.span(slot, request, sampling) {
                 trace.fail_call(span, error);
                 if source == Source::Primary {
-                    trace.bypass = Some(Bypass::Failed);
+                    trace.bypass = Some(if error.is_declined() { Bypass::Declined } else { Bypass::Failed });
                 }
             }
         }
@@ -166,7 +170,9 @@ impl Completion for Call {
     }
 
     fn failed(mut self: Box<Self>, error: LinkError) {
-        self.end(ErrorType::Other(error.kind()));
+        // This node fails a call only by declining it.
+        let error = self.link.as_ref().map_or(ErrorType::Declined(error.kind()), |link| link.error_type(error));
+        self.end(error);
     }
 }
 

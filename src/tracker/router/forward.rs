@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_cluster::link::{Class, Completion, VERSIONS};
+use tidings_cluster::link::{Class, VERSIONS};
 use tidings_cluster::rpc::TrackerRequest;
 use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::Uptime;
-use tidings_protocol::{Announce, Audience, Source, is_private_peer};
+use tidings_protocol::{Announce, Audience, InfoHash, Source, is_private_peer};
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, ErrorType, SamplingReason};
 
@@ -99,17 +99,19 @@ impl Forwarding {
                 forwarded.push(Forwarded { announce: request.announce, time: attempts.time(entry.slot), user });
             }
             drop(batch);
-            let mut call = Call { forwarding: self.clone(), id, holder, sent: now, spans: spans_by_slot };
-            if let Some(((node, remote), timeout)) = remote(&call.holder).zip(timeout) {
+            let target = remote(&holder);
+            let link = target.map(|(_, remote)| remote.link.clone());
+            let call = Box::new(Call { forwarding: self.clone(), id, holder, link, sent: now, spans: spans_by_slot });
+            if let Some(((node, remote), timeout)) = target.zip(timeout) {
                 self.cluster.count_forwarded(routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
                 let mut packed = Vec::with_capacity(forwarded.len() * (MIN_ANNOUNCE_BYTES + 1));
                 for announce in &forwarded {
                     announces::push_announce(&mut packed, announce, remote.link.version());
                 }
                 let request = TrackerRequest::Announces(packed.into());
-                remote.link.send_traced(Class::Request, &request, &spans, timeout, Box::new(call));
+                remote.link.send_traced(Class::Request, &request, &spans, timeout, call);
             } else {
-                self.router.apply_forwarded(forwarded, &spans, VERSIONS[1], move |part, last| call.reply(part, last));
+                self.router.apply_forwarded(forwarded, &spans, VERSIONS[1], call);
             }
             batch = self.batch.lock();
         }
@@ -146,7 +148,7 @@ impl Router {
         for mut request in requests {
             cluster.metrics.last_resort.fetch_add(1, Relaxed);
             request.source = Source::Stale;
-            if !self.is_unclaimed(cluster, &request)
+            if !self.is_unclaimed(&request.announce.info_hash)
                 && let Some(trace) = request.trace(SamplingReason::Failed, times, &self.outcomes)
             {
                 trace.fail(ErrorType::NoHolder);
@@ -157,10 +159,11 @@ impl Router {
         self.send_to_owners(here, times);
     }
 
-    /// Whether all nodes run, and none holds the partition yet. That is how a cluster starts, and no failure.
-    fn is_unclaimed(&self, cluster: &ClusterRouting, request: &AnnounceRequest) -> bool {
+    /// Whether all nodes run, and none holds a torrent's partition yet. That is how a cluster starts, and no failure.
+    pub(crate) fn is_unclaimed(&self, info_hash: &InfoHash) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
         let table = &cluster.routes.load().table;
-        table.candidates(self.owners.partition(request.hash)).is_empty()
+        table.candidates(self.owners.partition(self.owners.hash(info_hash))).is_empty()
             && table.nodes().iter().all(|node| node.alive && !node.is_stopping)
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_cluster::NodeId;
-use tidings_cluster::link::{ReplyTo, Service, Services};
+use tidings_cluster::link::{Completion, LinkError, ReplyTo, Service, Services};
 use tidings_cluster::rpc::announces::{self, Forwarded};
 use tidings_cluster::rpc::{RejectReason, TrackerReply, TrackerRequest};
 use tidings_config::Replicate;
@@ -66,14 +66,9 @@ impl TrackerService {
 
     fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
         let Ok(announces) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
-        let parts = reply.clone();
-        let send = move |part, last| parts.send(&part, last);
-        let served = self.router.apply_forwarded(announces, reply.traces(), reply.version(), send);
+        let responder = Box::new(Responder(reply.clone()));
+        let served = self.router.apply_forwarded(announces, reply.traces(), reply.version(), responder);
         cluster.metrics.served.fetch_add(served as u64, Relaxed);
-        if served == 0 {
-            // Does nothing if overloaded owners have replied already.
-            reply.reject(RejectReason::NotHeld);
-        }
     }
 
     fn scrape(&self, packed: &[u8], reply: ReplyTo<TrackerReply>) {
@@ -104,23 +99,44 @@ impl TrackerService {
     }
 }
 
+/// Sends the outcome of forwarded announces to the node that has forwarded them.
+struct Responder(ReplyTo<TrackerReply>);
+
+impl Completion for Responder {
+    type Reply = TrackerReply;
+
+    fn reply(&mut self, part: TrackerReply, last: bool) {
+        self.0.send(&part, last);
+    }
+
+    /// This node fails a request only by declining it.
+    fn failed(self: Box<Self>, _: LinkError) {
+        self.0.reject(RejectReason::NotHeld);
+    }
+}
+
+/// The end of a request with announces for partitions that this node does not hold.
+const NOT_HELD: LinkError = LinkError::Rejected(RejectReason::NotHeld);
+
 impl Router {
     /// Passes forwarded announces to the local owners. Returns how many they took.
     ///
-    /// Each owner calls `send` with its part of the reply, in the protocol `version`. The forwarding router
-    /// retries the announces that are left out.
+    /// Each owner gives `completion` its part of the reply, in the protocol `version`. The forwarding router retries the
+    /// announces that are left out. If this node has declined some, the parts are followed by a rejection, so that the
+    /// router can tell a moved partition from a lost announce.
     pub(super) fn apply_forwarded(
         &self,
         announces: Vec<Forwarded>,
         spans: &[(u16, TraceContext)],
         version: u16,
-        send: impl FnMut(TrackerReply, bool) + Send + 'static,
+        completion: Box<impl Completion<Reply = TrackerReply>>,
     ) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
         let now = cluster.clock.now();
         let oldest = HlcTime::from_millis(now.wall_millis).minus(MAX_FORWARDED_AGE.as_millis() as u64);
         let mut traces = OpenTraces::start(cluster, spans);
         let routes = cluster.routes.load();
+        let mut has_declined = false;
         let requests = announces.into_iter().enumerate().filter_map(|(index, forwarded)| {
             let Forwarded { announce, time, user } = forwarded;
             let index = index as u16;
@@ -128,8 +144,14 @@ impl Router {
             let mut trace = traces.take(index);
             let is_held = routes.table.is_held_here(self.owners.partition(hash));
             if !is_held || time < oldest {
-                if let Some(trace) = trace.get() {
-                    trace.fail(if is_held { ErrorType::Request(Reason::Late) } else { ErrorType::NotHeld });
+                has_declined |= !is_held;
+                if let Some(mut trace) = trace.take() {
+                    trace.fail(if is_held {
+                        ErrorType::Request(Reason::Late)
+                    } else {
+                        ErrorType::Declined(NOT_HELD.kind())
+                    });
+                    trace.finish();
                 }
                 return None;
             }
@@ -148,7 +170,18 @@ impl Router {
         });
         let groups: Vec<_> = self.owners.group_by_owner(requests, |request| request.hash).collect();
 
-        let replies = PartialReplies::new(groups.len(), send);
+        let mut completion = Some(completion);
+        let replies = PartialReplies::new(groups.len(), move |part, last| {
+            if let Some(completion) = &mut completion {
+                completion.reply(part, last && !has_declined);
+            }
+            if let Some(completion) = completion.take_if(|_| last && has_declined) {
+                completion.failed(NOT_HELD);
+            }
+        });
+        if groups.is_empty() {
+            replies.send(TrackerReply::Announces(Default::default()));
+        }
         let times = BatchTimes::at(now.uptime);
         let mut taken = 0;
         for (owner, requests) in groups {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use serde_bytes::ByteBuf;
 use tidings_cluster::NodeIndex;
-use tidings_cluster::link::{Class, ConnectFailure, Link};
+use tidings_cluster::link::{Class, ConnectFailure, Link, LinkError};
 use tidings_cluster::rpc::{
     PullReply, PullRequest, RejectReason, ReplicationReply, ReplicationRequest, Selection, Window,
 };
@@ -198,7 +198,9 @@ async fn push(job: &PullJob, window: Window) -> Result<u64, PullError> {
     let selection = match pull::locate_surplus(job, &job.local, window, job.peer_ttl).await {
         // A node shows its digests only while it holds the partition and replicates it to this one. Without them, there is
         // no telling what it lacks, so it gets the whole window.
-        Err(PullError::Refused(RejectReason::NotHeld)) => Selection { windows: vec![window], ..Selection::all() },
+        Err(PullError::Declined(LinkError::Rejected(RejectReason::NotHeld))) => {
+            Selection { windows: vec![window], ..Selection::all() }
+        }
         selection => selection?,
     };
     if selection.windows.is_empty() && selection.completed.is_none() {

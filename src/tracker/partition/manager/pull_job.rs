@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings_cluster::link::{Class, Link, LinkError};
 use tidings_cluster::rpc::{PullRequest, ReplicationReply, ReplicationRequest};
 use tidings_swarm::Partition;
-use tidings_telemetry::trace::{SpanExt, names};
+use tidings_telemetry::trace::{ErrorType, SpanExt, names};
 use tracing::{Instrument, Span, field};
 
 use super::ManagerArguments;
@@ -71,11 +71,7 @@ impl PullJob {
                 tracing::debug!(event, %partition, %from, is_ahead, merged.changed, bytes, "compared a partition with another copy");
             }
             Err(error) => {
-                // A source refuses until it has learnt the new placement, and the pull is then repeated.
-                match error {
-                    PullError::Refused(reason) => _ = span.record(names::key::REFUSAL, field::display(reason)),
-                    _ => span.fail(error.into_str()),
-                }
+                error.record(&span);
                 let event = if handoff { "pull_failed" } else { "comparison_failed" };
                 tracing::debug!(event, %partition, %from, %error, "a pull failed");
             }
@@ -112,7 +108,12 @@ impl RemoteCopy for PullJob {
     async fn call(&self, request: PullRequest) -> Result<Response, PullError> {
         let request = ReplicationRequest::Pull(self.local.partition, request);
         let trace = Span::current().trace_context().map(|context| (0, context));
-        match self.link.call_traced(Class::Bulk, &request, trace.as_slice(), REQUEST_TIMEOUT).await? {
+        let reply = self.link.call_traced(Class::Bulk, &request, trace.as_slice(), REQUEST_TIMEOUT).await;
+        let declined_or_failed = |error| match self.link.error_type(error) {
+            ErrorType::Declined(_) => PullError::Declined(error),
+            _ => error.into(),
+        };
+        match reply.map_err(declined_or_failed)? {
             ReplicationReply::Pull { reply, backlogged } => {
                 let backlogged = backlogged || self.routes.load().is_backlogged(&self.link.target().id);
                 Ok(Response { reply, backlogged })

@@ -160,6 +160,7 @@ impl Topology {
         self.arguments.links.set_remote_nodes(&targets);
         self.keep_proven(&mut members);
         let remotes_changed = self.update_remotes(&targets);
+        self.expect_stops(&members);
         let mut reconnected = self.update_reachability(now);
         // A newly started node holds no partitions, so it cannot have diverged.
         reconnected.retain(|id| !own.held.is_empty() && members.get(id).is_some_and(|member| !member.held.is_empty()));
@@ -240,6 +241,15 @@ impl Topology {
             changed = true;
         }
         changed
+    }
+
+    /// Tells the links to stopping nodes that their end will be no failure.
+    fn expect_stops(&self, members: &Members) {
+        for member in members.0.iter().filter(|member| member.stopping) {
+            if let Some(remote) = self.remotes.get(&member.id) {
+                remote.link.expect_close();
+            }
+        }
     }
 
     /// Tracks unreachable nodes, and returns the nodes that reconnected after an outage.

@@ -15,12 +15,13 @@ mod tests;
 use std::time::Duration;
 
 use serde_bytes::ByteBuf;
+use tidings_cluster::link::LinkError;
 use tidings_cluster::rpc::{BUCKETS, PullReply, PullRequest, RejectReason, Selection, Window};
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_swarm::{EPOCH_MILLIS, mix};
 use tidings_telemetry::trace::{SpanExt, names};
-use tracing::{Instrument, field};
+use tracing::{Instrument, Span, field};
 
 use self::compare::Comparison;
 use super::digest;
@@ -54,6 +55,9 @@ pub enum PullError {
     Unreachable(String),
     #[error("remote node rejected the request: {0}")]
     Refused(#[from] RejectReason),
+    /// The source has not learnt the new placement yet, or is stopping. The pull will be repeated.
+    #[error("remote node declined the request: {0}")]
+    Declined(LinkError),
     #[error("malformed reply from remote node")]
     Malformed,
     #[error(transparent)]
@@ -64,6 +68,17 @@ pub enum PullError {
     #[error("pull timed out")]
     #[strum(serialize = "timeout")]
     TimedOut,
+}
+
+impl PullError {
+    /// Records the error on the span of a pull, which must declare the fields `tidings.refusal`, `otel.status_code` and
+    /// `error.type`. A pull that is merely put off has not failed.
+    pub(crate) fn record(&self, span: &Span) {
+        match self {
+            Self::Declined(_) | Self::Backlogged => _ = span.record(names::key::REFUSAL, field::display(self)),
+            _ => span.fail(self.into_str()),
+        }
+    }
 }
 
 /// The source of a pull.
@@ -217,12 +232,13 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
             names::span::REPAIR,
             tidings.partition = i64::from(partition.0),
             tidings.records = field::Empty,
+            { names::key::REFUSAL } = field::Empty,
             otel.status_code = field::Empty,
             "error.type" = field::Empty,
         );
         let result = self.transfer(comparison, self.settled).instrument(span.clone()).await;
         span.record("tidings.records", self.report.merged.kept as i64);
-        result.inspect_err(|error| span.fail(error.into_str()))?;
+        result.inspect_err(|error| error.record(&span))?;
         drop(span);
 
         // A difference that survives the transfer means that the remote copy is behind, or that a digest is wrong.

@@ -111,7 +111,26 @@ pub struct QueueStatus {
     pub resent: u64,
 }
 
+/// A queue is dropped when this node stops, which hands its records over in another way. Their spans have not failed.
+impl Drop for QueueState {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
 impl QueueState {
+    /// Discards the waiting batches, and returns the number of their records.
+    fn clear(&mut self) -> u64 {
+        let mut records = 0;
+        while let Some(batch) = self.pop() {
+            records += batch.record_count as u64;
+            for trace in batch.traces {
+                trace.finish();
+            }
+        }
+        records
+    }
+
     fn bytes(&self) -> usize {
         self.queued_bytes + self.in_flight_bytes
     }
@@ -335,15 +354,7 @@ impl DeltaQueue {
 
     /// Discards the queued batches, because the node has left. Returns the number of their records.
     pub(crate) fn clear(&self) -> u64 {
-        let mut state = self.state.lock();
-        let mut records = 0;
-        while let Some(batch) = state.pop() {
-            records += batch.record_count as u64;
-            for trace in batch.traces {
-                trace.finish();
-            }
-        }
-        records
+        self.state.lock().clear()
     }
 
     /// Moves as many cross-region batches as fit to the queue of another node in the same remote region.
@@ -481,11 +492,7 @@ impl Completion for InFlightBatch {
         match error {
             // The request could not be encoded or decoded, so a retry would fail too.
             LinkError::Rejected(RejectReason::Malformed) => self.undeliverable(),
-            // A node that has just started does not know the sender yet.
-            LinkError::Rejected(RejectReason::NotHeld | RejectReason::UnknownService) => {
-                self.requeue(ErrorType::Deferred(error.kind()));
-            }
-            error => self.requeue(ErrorType::Other(error.kind())),
+            error => self.requeue(self.queue.link.error_type(error)),
         }
     }
 }
