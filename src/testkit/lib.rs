@@ -18,6 +18,7 @@ pub mod capture;
 pub mod cleaners;
 pub mod clock;
 pub mod cluster;
+pub mod collector;
 pub mod comparison;
 pub mod database;
 pub mod delay_line;

@@ -1,6 +1,7 @@
 //! A cluster of tracker processes configured from `cluster-configs/`.
 
 pub mod private;
+mod routine;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,6 +17,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::binary;
+use crate::collector::Receiver;
 use crate::http;
 use crate::metrics::Metrics;
 use crate::network::Network;
@@ -50,6 +52,8 @@ pub struct Cluster {
     pub environment: Vec<(&'static str, &'static str)>,
     /// The binary of nodes started from now on.
     pub binary: PathBuf,
+    /// Set if the test does only [routine work](Self::routine).
+    collector: Option<Receiver>,
     pub dir: TempDir,
     /// Dropped last, because that releases the addresses to other clusters.
     pub network: Network,
@@ -75,7 +79,16 @@ impl Cluster {
         let readers = matches!(network, Network::Namespaces(_)).then_some("admin.trusted_readers=[\"10.77.0.0/16\"]");
         let settings = settings.iter().copied().chain(readers).map(str::to_owned).collect();
         let nodes = BTreeMap::new();
-        let cluster = Self { nodes, seeds: None, settings, environment: Vec::new(), binary: binary(), dir, network };
+        let cluster = Self {
+            nodes,
+            seeds: None,
+            settings,
+            environment: Vec::new(),
+            binary: binary(),
+            collector: None,
+            dir,
+            network,
+        };
         cluster.init_keys(&cluster.dir.path().join("keys"));
         cluster
     }
@@ -127,6 +140,7 @@ impl Cluster {
         let log = self.dir.path().join(format!("{node}.log"));
         let mut command = self.network.command(region, &self.binary);
         command.arg("serve").arg("--config").arg(self.config(node)).envs(self.environment.iter().copied());
+        self.export_traces(&mut command);
         command.settings(&self.settings).settings(settings);
         self.nodes.insert(node.to_owned(), Process::logging_to(command, &log));
     }
@@ -426,6 +440,8 @@ impl Drop for Cluster {
             for name in self.nodes.keys() {
                 println!("{name}: {}", self.get(name, "/api/v1/cluster").unwrap_or_else(|| "unreachable".into()));
             }
+        } else {
+            self.assert_routine();
         }
     }
 }

@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tidings_testkit::binary::binary;
 use tidings_testkit::cluster::{Cluster, NO_HEDGING};
+use tidings_testkit::collector::{ExportedSpan, Receiver, text};
 use tidings_testkit::http;
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::FAST_EXPORT;
-use super::receiver::{ExportedSpan, Receiver, text};
 use super::tree::{self, check_private_text};
 
 const PROBES: &str = "telemetry.trusted_probes=[\"127.0.0.0/8\"]";

@@ -7,13 +7,13 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind::{Client as ClientSpan
 use rustix::process::Signal;
 use tidings_testkit::cluster::private::info_hash;
 use tidings_testkit::cluster::{Cluster, NO_HEDGING, SIX_NODES};
+use tidings_testkit::collector::{ExportedSpan, Receiver};
 use tidings_testkit::network::Network;
 use tidings_testkit::promtool;
 use tidings_testkit::udp_client::{Announce, Client, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::probe::{self, Caller};
-use super::receiver::{ExportedSpan, Receiver};
 use super::{FAST_EXPORT, tree};
 
 const ANNOUNCES: &str = "tidings.Rpc/Announces";

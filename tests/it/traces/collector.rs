@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::{io, thread};
 
 use tidings_testkit::binary::command;
+use tidings_testkit::collector::Receiver;
 use tidings_testkit::http;
 use tidings_testkit::process::Run;
 use tidings_testkit::route::free_tcp_addr;
@@ -12,7 +13,6 @@ use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::wait::wait_until;
 
 use super::FAST_EXPORT;
-use super::receiver::Receiver;
 
 /// An hour, so that an announce or a shutdown that waits for an export hangs.
 const EXPORT_TIMEOUT: (&str, &str) = ("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000");

@@ -3,10 +3,10 @@
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use rustix::process::Signal;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::collector::{Receiver, text};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_for;
 
-use super::receiver::{Receiver, text};
 use super::{FAST_EXPORT, tree};
 
 #[test]

@@ -6,7 +6,6 @@ mod collector;
 mod control;
 mod operations;
 mod probe;
-mod receiver;
 mod searches;
 mod single;
 mod tree;

@@ -3,17 +3,16 @@
 use std::fs;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::{Internal, Server};
-use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use serde_json::json;
 use tempfile::TempDir;
 use tidings_testkit::cluster::Cluster;
+use tidings_testkit::collector::Receiver;
 use tidings_testkit::http::{self, Reply};
 use tidings_testkit::network::Network;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::probe::Caller;
-use super::receiver::{ExportedSpan, Receiver};
 use super::{FAST_EXPORT, tree};
 
 const PASSKEY: &str = "canary0passkey0must0not0leak0000";
@@ -68,10 +67,6 @@ fn traceparent(caller: &Caller) -> String {
     format!("traceparent: {}\r\n", caller.traceparent())
 }
 
-fn has_failed(seen: &ExportedSpan) -> bool {
-    seen.span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error)
-}
-
 #[test]
 fn change_is_traced_by_route_without_credentials() {
     const NAME: &str = "DELETE /api/v1/private/torrents/{info_hash}";
@@ -84,7 +79,7 @@ fn change_is_traced_by_route_without_credentials() {
     assert_eq!(seen.attribute("http.request.method").unwrap(), "DELETE");
     assert_eq!(seen.attribute("http.route").unwrap(), "/api/v1/private/torrents/{info_hash}");
     assert_eq!(seen.attribute("http.response.status_code").unwrap(), "200");
-    assert!(!has_failed(&seen), "{seen:?}");
+    assert!(!seen.has_failed(), "{seen:?}");
     node.receiver.wait_for_span("POST /api/v1/private/users");
     let text = format!("{:?}", node.receiver.spans());
     assert!(!text.contains(PASSKEY) && !text.contains(&node.token), "{text}");
@@ -111,7 +106,7 @@ fn polled_and_unauthenticated_requests_are_not_traced() {
     assert_eq!(node.send("GET /api/v1/private/users/nobody", &traceparent(&caller), "").status, 404);
     let read = wait_for("the traced read", || node.receiver.trace(&caller.trace).pop());
     assert_eq!(read.span.parent_span_id, caller.span);
-    assert!(!has_failed(&read), "a client error is not the server's failure");
+    assert!(!read.has_failed(), "a client error is not the server's failure");
 
     let mut requests = node.receiver.spans();
     requests.retain(|seen| seen.span.kind() == Server);
@@ -131,7 +126,7 @@ fn backup_is_a_child_of_its_request() {
     tree::check(&spans, &[]);
     let backup = tree::find(&spans, "backup", Internal);
     assert_eq!(backup.attribute("tidings.bytes").unwrap(), reply.body.len().to_string());
-    assert!(backup.attribute("tidings.records").is_some() && !has_failed(backup), "{backup:?}");
+    assert!(backup.attribute("tidings.records").is_some() && !backup.has_failed(), "{backup:?}");
 }
 
 #[test]
@@ -148,7 +143,7 @@ fn failed_backup_has_an_error_status() {
 
     for (name, error_type) in [(BACKUP, "503"), ("backup", "incomplete")] {
         let seen = receiver.wait_for_span(name);
-        assert!(has_failed(&seen), "{seen:?}");
+        assert!(seen.has_failed(), "{seen:?}");
         assert_eq!(seen.attribute("error.type").unwrap(), error_type);
     }
     let list = http::get(admin, "/api/v1/traces?cluster").json();

@@ -4,13 +4,13 @@ use std::net::UdpSocket;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind::Server;
 use rustix::process::Signal;
+use tidings_testkit::collector::Receiver;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
 use tidings_testkit::udp_proxy::{PROXY_IP, forwarder};
 use tidings_testkit::wait::wait_for;
 
 use super::probe::{self, Caller};
-use super::receiver::Receiver;
 use super::{FAST_EXPORT, tree};
 
 /// The spans of an announce, by name.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
-
-use super::receiver::ExportedSpan;
+use tidings_testkit::collector::ExportedSpan;
 
 /// Tolerated offset between the span times of two processes, which anchor to the wall clock independently.
 const MAX_SKEW: Duration = Duration::from_millis(100);

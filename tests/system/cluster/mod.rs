@@ -28,6 +28,7 @@ mod rebalancing;
 mod regions;
 mod restarts;
 mod revocation;
+mod routine;
 mod sick_nodes;
 mod small_hosts;
 mod snapshots;

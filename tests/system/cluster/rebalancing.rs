@@ -7,6 +7,7 @@ use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::load::Load;
 use tidings_testkit::load_report::MAX_LOAD_SECS;
+use tidings_testkit::network::Network;
 
 /// No request may wait for a node that is starting or has left, which would take a timeout of this length.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
@@ -28,7 +29,8 @@ fn wait_for_population(cluster: &Cluster) {
 #[test]
 #[ignore = "slow"]
 fn node_replacement_loses_no_peers() {
-    let mut cluster = Cluster::start(&SIX_NODES, &[]);
+    let mut cluster = Cluster::new(Network::loopback(), &[]).routine();
+    cluster.start_nodes(&SIX_NODES);
     let staying = &["eu-2", "us-2", "ap-2"];
     let seconds = choose(MAX_LOAD_SECS, 90);
     let load = Load::start(&cluster, "eu", staying, &["eu-2", "eu-3", "us-3", "ap-2", "ap-3"], &population(seconds));
@@ -59,7 +61,8 @@ fn node_replacement_loses_no_peers() {
 #[test]
 #[ignore = "slow"]
 fn rolling_restart_loses_no_peers() {
-    let mut cluster = Cluster::start(&SIX_NODES, &[]);
+    let mut cluster = Cluster::new(Network::loopback(), &[]).routine();
+    cluster.start_nodes(&SIX_NODES);
     let seconds = choose(MAX_LOAD_SECS, 150);
     let load = Load::start(&cluster, "eu", &SIX_NODES, &SIX_NODES, &format!("{} --failover", population(seconds)));
     wait_for_population(&cluster);

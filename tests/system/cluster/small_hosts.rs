@@ -63,7 +63,7 @@ fn nothing_is_lost_without_a_crash() {
 }
 
 fn rolling_restart_without_seeds() {
-    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT);
+    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT).routine();
     let seeds = [("eu-1", "[]".to_owned()), ("eu-2", format!("[\"{}\"]", cluster.gossip("eu-1")))];
     let settings = seeds.map(|(node, seeds)| (node, [format!("cluster.seeds={seeds}")]));
     for (node, settings) in &settings {
@@ -80,7 +80,7 @@ fn rolling_restart_without_seeds() {
 }
 
 fn staggered_stop() {
-    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT);
+    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT).routine();
     cluster.launch_nodes(&ONE_REGION);
     announce(&cluster, "eu-1", 0..600);
     stop(&mut cluster, "eu-1");
@@ -94,7 +94,8 @@ fn staggered_stop() {
 fn rolling_restart_of_regions() {
     let wan = Wan::round_trip_millis(150);
     let network = Network::wan(&[("eu", "us", wan), ("eu", "ap", wan), ("us", "ap", wan)]);
-    let mut cluster = start(network, &THREE_REGIONS, &[]);
+    let mut cluster = Cluster::new(network, &ONE_CLIENT).routine();
+    cluster.start_nodes(&THREE_REGIONS);
     announce(&cluster, "eu-1", 0..3_000);
     for node in THREE_REGIONS {
         stop(&mut cluster, node);

@@ -36,7 +36,8 @@ struct Rollout {
 
 impl Rollout {
     /// Starts the nodes with the release, which also creates their keys.
-    fn start(mut cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
+    fn start(cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
+        let mut cluster = cluster.routine();
         let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
         figures.note("release", previous.display());
         let release = cluster.dir.path().join("release");

@@ -1,6 +1,6 @@
 //! An in-process OTLP/gRPC collector.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,12 +12,14 @@ use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use parking_lot::Mutex;
-use tidings_testkit::wait::wait_for;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
+
+use crate::wait::wait_for;
 
 /// A span and the node that has exported it.
 #[derive(Clone, Debug)]
@@ -32,6 +34,11 @@ impl ExportedSpan {
     /// The text of an attribute.
     pub fn attribute(&self, key: &str) -> Option<String> {
         text(&self.span.attributes, key)
+    }
+
+    /// Whether the span has the status `ERROR`.
+    pub fn has_failed(&self) -> bool {
+        self.span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error)
     }
 
     pub fn duration(&self) -> Duration {
@@ -66,10 +73,15 @@ pub struct Receiver {
 impl Receiver {
     /// Stores all spans.
     pub fn start() -> Self {
+        Self::start_at(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Like [`start`](Self::start), at an address in the network namespace of this thread.
+    pub fn start_at(ip: Ipv4Addr) -> Self {
         let stored = Stored::default();
         let service = TraceServiceServer::new(stored.clone());
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind((ip, 0))).unwrap();
         let addr = listener.local_addr().unwrap();
         runtime.spawn(async move {
             let incoming = TcpIncoming::from(listener);
@@ -99,9 +111,11 @@ impl Receiver {
         wait_for(name, || self.spans().into_iter().find(|seen| seen.span.name == name))
     }
 
-    /// Waits until [`super::tree::names`] finds at least `count` spans in a trace, and returns the trace.
+    /// Waits until a trace has at least `count` spans besides the optional `queue`, and returns the trace.
     pub fn wait_for_trace(&self, id: &[u8], count: usize) -> Vec<ExportedSpan> {
-        wait_for("the whole trace", || Some(self.trace(id)).filter(|spans| super::tree::names(spans).len() >= count))
+        let is_whole =
+            |spans: &Vec<ExportedSpan>| spans.iter().filter(|seen| seen.span.name != "queue").count() >= count;
+        wait_for("the whole trace", || Some(self.trace(id)).filter(is_whole))
     }
 
     pub fn trace(&self, id: &[u8]) -> Vec<ExportedSpan> {
