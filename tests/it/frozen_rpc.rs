@@ -7,7 +7,7 @@ use tidings_cluster::link::testing::{freeze, rpc_format};
 use tidings_cluster::rpc::{Opening, RejectReason, Request, ServiceId, Welcome};
 use tidings_private::Unregistered;
 use tidings_tracker::metadata::MetadataService;
-use tidings_tracker::partition::ReplicationService;
+use tidings_tracker::router::ReplicationService;
 use tidings_tracker::router::TrackerService;
 use tidings_webtorrent::WebTorrentService;
 

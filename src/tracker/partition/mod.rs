@@ -32,8 +32,8 @@ pub use owner::{
     HiddenSeeder, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
     SupervisorArguments, SupervisorMessage, UdpClient,
 };
-pub(crate) use replication::DeltaQueue;
-pub use replication::{Replication, ReplicationService};
+pub use replication::Replication;
+pub(crate) use replication::{DeltaQueue, routes};
 pub use sink::{AnnounceSink, ExportedAnnounce};
 
 #[cfg(test)]

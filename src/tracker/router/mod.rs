@@ -11,7 +11,7 @@ mod forward;
 mod full_scrape;
 mod hedge;
 mod replay;
-pub(crate) mod routes;
+mod replication_service;
 mod scrape;
 mod service;
 mod stale;
@@ -27,7 +27,7 @@ pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
 pub(crate) use full_scrape::MAX_FULL_SCRAPES;
 pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
 pub use hedge::HedgeBudget;
-pub use routes::{Route, Routes, SharedRoutes};
+pub use replication_service::ReplicationService;
 pub use service::TrackerService;
 pub use stale::StaleCache;
 use tidings_cluster::{NodeId, NodeIndex};
@@ -42,6 +42,7 @@ use tokio::time::timeout;
 use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
+pub use crate::partition::routes::{Route, Routes, SharedRoutes};
 use crate::partition::{
     AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, backdate,
 };

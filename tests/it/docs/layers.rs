@@ -18,8 +18,6 @@ fn node_modules_import_only_lower_layers() {
         if module == "lib" || file.ends_with("tests.rs") || file.ends_with("tests/mod.rs") {
             continue;
         }
-        // The two exceptions that the page names.
-        let module = if file.ends_with("replication/service.rs") { "router" } else { module };
         let own = level(module).unwrap_or_else(|| panic!("docs/architecture.md does not list the layer {module}"));
         let text = read(&file);
         let lines =
@@ -27,7 +25,6 @@ fn node_modules_import_only_lower_layers() {
         for path in lines.flat_map(|line| line.split("crate::").skip(1)) {
             let target = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
             checked += 1;
-            let target = if path.starts_with("router::routes::") { "partition" } else { target };
             if level(target).is_none_or(|target| target > own) {
                 upward.push(format!("{}: crate::{path}", relative.display()));
             }

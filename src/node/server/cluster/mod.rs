@@ -194,7 +194,7 @@ impl Cluster {
         let status = Arc::<SharedStatus>::default();
         let arguments = manager_arguments(settings, core, &identity, &routes, &links, gossip, &status);
         let (manager, task) = PartitionManager::start(arguments).await?;
-        tidings_tracker::partition::ReplicationService::register(&services, core.router.clone(), manager.clone());
+        router::ReplicationService::register(&services, core.router.clone(), manager.clone());
         let manager_exited = CancellationToken::new();
         let exit_guard = manager_exited.clone().drop_guard();
         workers.monitor("partition-manager", async move {

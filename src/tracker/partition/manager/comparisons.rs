@@ -20,7 +20,7 @@ use tidings_common::clock::Uptime;
 use tidings_swarm::Partition;
 
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
-use crate::router::routes::Routes;
+use crate::partition::routes::Routes;
 
 /// Interval at which each partition is compared with one other copy. Partners rotate over the holders in this region
 /// and, if this node is the primary in its region, the primaries of other regions.

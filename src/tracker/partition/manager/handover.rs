@@ -30,7 +30,7 @@ use crate::partition::anti_entropy::pull::{self, PullError, PullKind};
 use crate::partition::anti_entropy::{digest, source};
 use crate::partition::map_stores;
 use crate::partition::owner::Owners;
-use crate::router::routes::Routes;
+use crate::partition::routes::Routes;
 
 /// Maximum partitions that are handed over at a time.
 pub(super) const MAX_HANDOVERS: usize = 32;

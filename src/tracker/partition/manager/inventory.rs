@@ -26,8 +26,8 @@ use tidings_swarm::{Partition, PartitionCount};
 
 use super::handover::{self, MAX_HANDOVERS};
 use crate::partition::anti_entropy::pull::PullReport;
+use crate::partition::routes::Routes;
 use crate::partition::unconfirmed::Unconfirmed;
-use crate::router::routes::Routes;
 
 /// Maximum concurrent pulls.
 const MAX_PULLS: usize = 16;

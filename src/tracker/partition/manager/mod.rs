@@ -52,7 +52,7 @@ use self::topology::{OwnState, Topology};
 use crate::access::Emergency;
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::owner::{OwnerIndex, Owners};
-use crate::router::routes::SharedRoutes;
+use crate::partition::routes::SharedRoutes;
 
 /// The manager's interface to gossip.
 pub trait Gossip: Send + Sync + 'static {

@@ -15,8 +15,8 @@ use tracing::{Instrument, Span, field};
 
 use super::ManagerArguments;
 use crate::partition::anti_entropy::pull::{self, PullError, PullKind, PullReport, RemoteCopy, Response};
+use crate::partition::routes::SharedRoutes;
 use crate::partition::serving::OwnedCopy;
-use crate::router::routes::SharedRoutes;
 
 /// Timeout for one request. Generous, because concurrent pulls share a link that may be slow; the link detects a dead
 /// node much sooner.

@@ -11,7 +11,7 @@ use tidings_api::{ManagerStatus, MemberState, MemberStatus};
 use tidings_cluster::Members;
 
 use crate::partition::anti_entropy::pull::PullReport;
-use crate::router::routes::Routes;
+use crate::partition::routes::Routes;
 
 /// The manager's latest status, and counters since node startup.
 #[derive(Default)]

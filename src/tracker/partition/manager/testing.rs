@@ -19,7 +19,7 @@ use super::topology::{OwnState, Topology, TopologyChanges};
 use super::{Gossip, ManagerArguments};
 use crate::access::Emergency;
 use crate::partition::owner::Owners;
-use crate::router::routes::Routes;
+use crate::partition::routes::Routes;
 
 pub(crate) const PARTITIONS: PartitionCount = PartitionCount::new(64);
 

@@ -25,7 +25,7 @@ use tidings_telemetry::trace::names;
 
 use super::ManagerArguments;
 use crate::partition::replication::DeltaQueue;
-use crate::router::routes::{RemoteHandle, Routes};
+use crate::partition::routes::{RemoteHandle, Routes};
 
 /// Shorter link outages need no repair, because all deltas are still queued.
 const MIN_OUTAGE: Duration = Duration::from_secs(1);

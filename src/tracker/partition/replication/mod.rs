@@ -3,7 +3,7 @@
 
 mod coalesce;
 mod queue;
-mod service;
+pub(crate) mod routes;
 mod window;
 
 use std::collections::BTreeMap;
@@ -18,10 +18,9 @@ use tidings_swarm::{AddressFamily, Layout, PartitionCount, Record, Second, UserV
 use tidings_telemetry::trace::TraceContext;
 
 pub(crate) use self::queue::DeltaQueue;
-pub use self::service::ReplicationService;
+use self::routes::{RemoteHandle, Routes, SharedRoutes};
 use crate::partition::record_codec::RecordBatch;
 use crate::partition::{StoredFamily, with_layout};
-use crate::router::routes::{RemoteHandle, Routes, SharedRoutes};
 
 /// One changed record.
 #[derive(Clone, Copy, Debug)]

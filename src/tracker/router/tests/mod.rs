@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 use super::stale::SwarmReply;
 use super::*;
 use crate::net::outbox::Outbox;
+use crate::partition::routes::RemoteHandle;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, OwnerStatus};
-use crate::router::routes::RemoteHandle;
 
 const PARTITIONS: PartitionCount = PartitionCount::new(1);
 /// Long enough never to expire in a passing test.
