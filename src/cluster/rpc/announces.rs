@@ -322,9 +322,13 @@ mod tests {
         for sample in rpc_format().samples("announces.bin") {
             let list = if sample.version < 3 { &list[..without_needs] } else { &list };
             assert_eq!(announces(&sample.bytes).unwrap(), list);
-            let encoded = encode(list, sample.version as u16);
-            assert_eq!(encoded.len(), sample.bytes.len());
-            assert!(encoded.into_iter().zip(sample.bytes).all(|(new, old)| new == old || new == old | MAY_LAG));
+            // Each announce starts with its flags, in which `MAY_LAG` is now always set.
+            let version = sample.version as u16;
+            let mut expected = sample.bytes;
+            for count in 0..list.len() {
+                expected[encode(&list[..count], version).len()] |= MAY_LAG;
+            }
+            assert_eq!(encode(list, version), expected);
         }
         assert_eq!(encode(&[plain], 2).len(), MIN_ANNOUNCE_BYTES);
     }

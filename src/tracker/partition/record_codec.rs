@@ -84,12 +84,12 @@ impl RecordBatch {
         self.records += swarm.len();
     }
 
-    /// Returns the batch without its prefix. Locally encoded, so it needs no validation.
+    /// Returns the batch for reading. This node has encoded it, so it needs no validation.
     pub fn checked(&self) -> CheckedBatch<'_> {
         CheckedBatch(&self.bytes)
     }
 
-    /// Returns the encoded batch, including its prefix.
+    /// Returns the encoded batch.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

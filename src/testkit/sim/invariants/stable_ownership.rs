@@ -1,4 +1,4 @@
-//! Stable primarieship: a sick node is avoided, and nothing else changes.
+//! Stable ownership: a sick node is avoided, and nothing else changes.
 //!
 //! - Before the first fault, nobody is suspected, and at the end nobody is any more.
 //! - A clearly sick node in a region of three is suspected by its neighbours.
@@ -18,7 +18,7 @@ use crate::sim::plan::{Event, Plan, Profile, name};
 use crate::sim::sickness::{Flow, Scope, Symptom};
 use crate::sim::{Running, World};
 
-pub const NAME: &str = "stable primarieship";
+pub const NAME: &str = "stable ownership";
 /// Name under which suspicions are counted among the checks.
 pub const SUSPICIONS: &str = "suspicions";
 /// Name under which the suspicions that had to occur are counted among the checks.

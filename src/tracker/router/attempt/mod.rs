@@ -282,6 +282,12 @@ impl Attempt {
     ///
     /// Its client is still waiting, so the record normally stems from an earlier announce. But a client that does not
     /// wait may have sent a later one, and then `known` lies between the arrival of this one and now.
+    ///
+    /// For example, this node stamps an announce 10.000 s, and the holder's prompt reply arrives at 10.004 s:
+    ///
+    /// * A record of 10.300 s cannot have been written yet, so it comes from a node whose clock is ahead. The announce is
+    ///   the later one, and is sent again with a time just after the record's.
+    /// * A record of 10.002 s may come from a later announce at another node, so that record stays.
     fn should_rewrite(&self, announce: &Progress, known: HlcTime, clock: &AnnounceClock, now: Now) -> bool {
         let Progress { event, time, .. } = *announce;
         let may_be_overtaken = if now.uptime >= self.overdue_at {
