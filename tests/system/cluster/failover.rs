@@ -1,7 +1,7 @@
 //! Failover from a killed or paused owner under load.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tidings_common::faults;
@@ -9,9 +9,11 @@ use tidings_testkit::clock::now_millis;
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::load::Load;
-use tidings_testkit::load_report::{Report, excused_losses};
+use tidings_testkit::load_report::{Report, check_safety, excused_losses};
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
+
+use super::witness::Witness;
 
 /// Two request timeouts of 250 ms, plus processing time.
 const MAX_LATENCY: Duration = Duration::from_millis(600);
@@ -21,12 +23,17 @@ fn rate() -> u64 {
     choose(1500, 20_000)
 }
 
+/// The time within which an owner replicates an announce: four of its ticks, or more on a machine that other tests share.
+fn replication_delay() -> Duration {
+    Duration::from_millis(choose(500, 80))
+}
+
 /// Swarms fit into one reply. Peers outnumber announces, because a second announce would hide the loss of the first.
-fn population(stops: f64) -> String {
+fn population() -> String {
     let (peers, swarms, seconds) = choose((60_000, 1000, 12), (1_000_000, 20_000, 30));
     format!(
         "--mode open --rate {} --duration {seconds}s --peers {peers} --swarms {swarms} --sources 100 \
-         --distribution uniform --stops {stops} --scrapes 0",
+         --distribution uniform --stops 0.3 --scrapes 0",
         rate()
     )
 }
@@ -54,16 +61,24 @@ fn kill(mut cluster: Cluster) {
     let survivors = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
     // The replicas of other regions get the last announces of eu-1 up to twelve seconds after its death. They answer
     // hedged announces, but the load's wait for the right counts sees only the owners.
-    // No peer stops, because a stop that is not replicated yet is lost too.
-    let args = format!("{} --verify-after 7s", population(0.0));
-    let load = Load::start(&cluster, "eu", survivors, &["eu-2", "us-1", "ap-2"], &args);
-    run_baseline(&cluster);
-    cluster.signal("eu-1", Signal::KILL);
-    let failed = now_millis();
+    let args = format!("{} --verify-after 7s", population());
+    let verify_at = &["eu-2", "us-1", "ap-2"];
+    let load = Load::start(&cluster, "eu", survivors, verify_at, &args);
+    let (witness, (failed, killing)) = Witness::during(&mut cluster, "eu-2", |cluster| {
+        run_baseline(cluster);
+        let began = Instant::now();
+        cluster.signal("eu-1", Signal::KILL);
+        let killing = began..Instant::now();
+        let failed = now_millis();
+        sleep(Duration::from_secs(1));
+        (failed, killing)
+    });
     let report = load.finish();
     let mut figures = Figures::default();
-    // eu-1 stores a tenth of the load.
-    report.check(&mut figures, excused_losses(rate() / 10));
+    // eu-1 stores a tenth of the load. A stop that it has not replicated leaves a surplus peer.
+    let excused = excused_losses(rate() / 10);
+    check_safety(&mut figures, std::slice::from_ref(&report), excused, excused);
+    witness.check(&mut figures, &cluster, verify_at, killing.start - replication_delay()..killing.end);
     check_latency(&mut figures, &report, failed);
     wait_until("the failover is logged", || cluster.log("eu-2").contains("its partitions failed over"));
     figures.assert_passed();
@@ -90,7 +105,7 @@ fn detects_injected_peer_loss() {
 fn paused_owner_loses_no_peers() {
     let mut cluster = Cluster::start(&SIX_NODES, &[]);
     let others = &["eu-2", "us-1", "us-2", "ap-1", "ap-2"];
-    let load = Load::start(&cluster, "eu", others, &["eu-1", "eu-2", "us-1", "ap-2"], &population(0.3));
+    let load = Load::start(&cluster, "eu", others, &["eu-1", "eu-2", "us-1", "ap-2"], &population());
     run_baseline(&cluster);
     cluster.signal("eu-1", Signal::STOP);
     let failed = now_millis();

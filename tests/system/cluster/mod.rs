@@ -35,3 +35,4 @@ mod snapshots;
 mod under_attack;
 mod upgrade;
 mod whole_cluster;
+mod witness;
