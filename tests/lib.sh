@@ -27,7 +27,6 @@ has() {
         docker) docker info && has keepalived && has wget && { docker-compose version || has compose-v2; } ;;
         compose-v2) docker compose version || docker --config "$TARGET/tools/docker" compose version ;;
         fault-injection | kafka) [[ ,$FEATURES, == *,$1,* ]] ;;
-        kvm) [[ -w /dev/kvm ]] ;;
         libtorrent) /usr/bin/python3 -c 'import libtorrent' ;;
         jsonschema) /usr/bin/python3 -c 'import jsonschema' ;;
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' ;;
@@ -35,9 +34,9 @@ has() {
     esac &>/dev/null
 }
 
-# Prints the rows of a table, without comments, blank lines, groups and their paths.
+# Prints the rows of a table, without comments, blank lines, groups and lists of paths or scenarios.
 rows() {
-    grep -vE '^($|[#[@])' "$1"
+    grep -vE '^($|[#[@!=])' "$1"
 }
 
 # Prints "NAME REASON" for each ignored test. libtest prints a reason only when asked to run the test.

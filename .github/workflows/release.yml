@@ -27,6 +27,9 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The verdicts belong to the last commit that has changed the product.
+          fetch-depth: 0
       - run: sudo apt-get update && sudo apt-get install -y lintian
       - uses: mamba-org/setup-micromamba@v2
         with:
