@@ -196,6 +196,8 @@ impl Link {
     pub fn error_type(&self, error: LinkError) -> ErrorType {
         let is_routine = match error {
             LinkError::Rejected(RejectReason::NotHeld | RejectReason::UnknownService) => true,
+            // The connections of a new link open one by one.
+            LinkError::NotConnected if self.is_routable() => true,
             LinkError::NotConnected
             | LinkError::Broken
             | LinkError::Rejected(RejectReason::Incarnation | RejectReason::Overloaded) => {

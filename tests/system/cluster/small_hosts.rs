@@ -80,7 +80,7 @@ fn rolling_restart_without_seeds() {
 }
 
 fn staggered_stop() {
-    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT).routine();
+    let mut cluster = Cluster::new(Network::loopback(), &ONE_CLIENT);
     cluster.launch_nodes(&ONE_REGION);
     announce(&cluster, "eu-1", 0..600);
     stop(&mut cluster, "eu-1");
