@@ -53,8 +53,10 @@ pub fn summary(report: &Report) -> String {
         text += &format!("| {subject} | {} |\n", cells.join(" | "));
     }
     text += &format!(
-        "\nLive peers: in a reply of {}, about 40 minutes after {} of {} vanished. UDP: {} clients per second.\n\
-         HTTP: a connection each. Memory: growth with {} peers. Bytes: sent per announce.\n{}.\n",
+        "\n*Live peers* is how many of the {} peers in a reply were still online, about 40 minutes after {} of the torrent's\n\
+         {} peers had vanished. UDP was measured with {} clients per second. HTTP was measured at full speed, with a new\n\
+         connection for each announce. *Memory* is how much the server grew when it stored {} peers. The last two\n\
+         columns show the bytes sent per announce.\n\n{}.\n",
         vanished::LIVE_PEERS,
         vanished::PEERS - vanished::LIVE_PEERS,
         thousands(vanished::PEERS),
