@@ -155,8 +155,12 @@ async fn nodes_that_have_both_settled_merge_their_accounts() {
     // One run spans both nodes, and each has another of its own.
     a.announce(1, Event::Started, 0).await;
     a.announce(1, Event::None, 1).await;
+    // The nodes have not met, so only their clocks put their announces in order.
+    let let_clocks_advance = || tokio::time::sleep(Duration::from_millis(100));
+    let_clocks_advance().await;
     b.announce(1, Event::Stopped, 3).await;
     for (node, bytes) in [(&a, 10), (&b, 100)] {
+        let_clocks_advance().await;
         node.announce(1, Event::Started, 0).await;
         node.announce(1, Event::Stopped, bytes).await;
     }
