@@ -19,6 +19,7 @@ fn start(dir: &TempDir) -> TrackerProcess {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the command waits in real time")]
 fn selects_node_by_flag_config_or_environment() {
     let dir = TempDir::new().unwrap();
     let tracker = start(&dir);
