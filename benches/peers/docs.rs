@@ -16,11 +16,13 @@ const CHART: &str = "docs/results/performance.svg";
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
 /// The columns of the README's table, and the groups of the chart.
-pub const HEADLINES: [(&str, Workload, Metric); 7] = [
+pub const HEADLINES: [(&str, Workload, Metric); 9] = [
     ("Live peers", Workload::Vanished, Metric::LivePeers),
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
-    ("HTTP announce, µs", Workload::Http, Metric::CpuPerAnnounce),
+    ("Busy HTTP, µs", Workload::Http, Metric::CpuPerAnnounce),
+    ("Light HTTP, µs", Workload::HttpSlow, Metric::CpuPerAnnounce),
+    ("Light HTTP, kept open, µs", Workload::HttpKept, Metric::CpuPerAnnounce),
     ("Memory, MB", Workload::Memory, Metric::Memory),
     ("UDP, bytes", Workload::Traffic, Metric::UdpBytes),
     ("HTTP, bytes", Workload::Traffic, Metric::HttpBytes),
@@ -54,13 +56,15 @@ pub fn summary(report: &Report) -> String {
     }
     text += &format!(
         "\n*Live peers* is how many of the {} peers in a reply were still online, about 40 minutes after {} of the torrent's\n\
-         {} peers had vanished. UDP was measured with {} clients per second. HTTP was measured at full speed, with a new\n\
-         connection for each announce. *Memory* is how much the server grew when it stored {} peers. The last two\n\
-         columns show the bytes sent per announce.\n\n{}.\n",
+         {} peers had vanished. UDP was measured with {} clients per second. *Busy HTTP* is full speed, with a new\n\
+         connection for each announce. *Light HTTP* is {} clients per second, which close their connections or keep them open.\n\
+         *Memory* is how much the server grew when it stored {} peers. The last two columns show the bytes sent per\n\
+         announce.\n\n{}.\n",
         vanished::LIVE_PEERS,
         vanished::PEERS - vanished::LIVE_PEERS,
         thousands(vanished::PEERS),
         thousands(paced::HIGH_RATE),
+        crate::kept::RATE,
         thousands(memory::PEERS),
         report.environment.summary()
     );
