@@ -37,7 +37,7 @@ fn operate_public(nodes: &[&str]) {
     cluster.wait_for_peers("eu-1", 100);
     operate(&mut cluster, nodes);
     let mut figures = Figures::default();
-    load.end().check(&mut figures, 0);
+    load.interrupt().check(&mut figures, 0);
     figures.assert_passed();
 }
 
