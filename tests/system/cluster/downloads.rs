@@ -56,6 +56,8 @@ fn seeder_that_says_completed_adds_no_download() {
         // This download ends before its start has reached the other region.
         for (node, step) in nodes.into_iter().zip(download([number; 20], 7002)) {
             announce(&cluster, node, &step);
+            // Only the nodes' clocks put the two steps in order, and they count milliseconds.
+            sleep(Duration::from_millis(10));
         }
     }
     let expected = [f64::from(TORRENTS); 2];
