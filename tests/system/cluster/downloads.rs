@@ -57,7 +57,7 @@ fn seeder_that_says_completed_adds_no_download() {
         for (node, step) in nodes.into_iter().zip(download([number; 20], 7002)) {
             announce(&cluster, node, &step);
             // Only the nodes' clocks put the two steps in order, and they count milliseconds.
-            sleep(Duration::from_millis(10));
+            sleep(Duration::from_millis(2));
         }
     }
     let expected = [f64::from(TORRENTS); 2];

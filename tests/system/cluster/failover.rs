@@ -75,9 +75,10 @@ fn kill(mut cluster: Cluster) {
     });
     let report = load.finish();
     let mut figures = Figures::default();
-    // eu-1 stores a tenth of the load. A stop that it has not replicated leaves a surplus peer.
+    // eu-1 stores a tenth of the load. A stop that it has not replicated leaves a surplus peer, and less than a third
+    // of the announces are stops.
     let excused = excused_losses(rate() / 10);
-    check_safety(&mut figures, std::slice::from_ref(&report), excused, excused);
+    check_safety(&mut figures, std::slice::from_ref(&report), excused, excused / 3);
     witness.check(&mut figures, &cluster, verify_at, killing.start - replication_delay()..killing.end);
     check_latency(&mut figures, &report, failed);
     wait_until("the failover is logged", || cluster.log("eu-2").contains("its partitions failed over"));

@@ -1,10 +1,12 @@
 //! Routine work leaves no error in the traces, even if every announce is traced. [`Cluster::routine`] checks that.
 
+use std::thread::sleep;
+
 use tidings_testkit::cluster::Cluster;
 use tidings_testkit::figures::Figures;
 use tidings_testkit::http;
 use tidings_testkit::load::Load;
-use tidings_testkit::load_report::MAX_LOAD_SECS;
+use tidings_testkit::load_report::{COOLDOWN, MAX_LOAD_SECS};
 use tidings_testkit::network::Network;
 use tidings_testkit::udp_client::{Announce, leecher};
 use tidings_testkit::wait::wait_until;
@@ -36,6 +38,7 @@ fn operate_public(nodes: &[&str]) {
     let load = Load::start(&cluster, "eu", nodes, nodes, &format!("{args} --distribution uniform"));
     cluster.wait_for_peers("eu-1", 100);
     operate(&mut cluster, nodes);
+    sleep(COOLDOWN);
     let mut figures = Figures::default();
     load.interrupt().check(&mut figures, 0);
     figures.assert_passed();
