@@ -17,7 +17,7 @@ pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
 /// The columns of the README's table, and the groups of the chart.
 pub const HEADLINES: [(&str, Workload, Metric); 9] = [
-    ("Live peers", Workload::Vanished, Metric::LivePeers),
+    ("Live peers per reply", Workload::Vanished, Metric::LivePeers),
     ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
     ("UDP p99, ms", Workload::Paced, Metric::P99),
     ("Busy HTTP, µs", Workload::Http, Metric::CpuPerAnnounce),
