@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::allowance::Allowance;
 use crate::entry::{Counters, Factors, LedgerTime};
+use crate::gain::Gain;
 use crate::observation::Observation;
 use crate::seeding::Period;
 use crate::stream::{Placement, Run, Stream};
@@ -112,6 +113,10 @@ pub struct Account {
     pub(crate) refunded: u64,
     /// The stamp of the latest announce of any client that [`Self::forget_replaced`] has dropped.
     pub(crate) forgotten: LedgerTime,
+    /// The effects of the announces that are not archived, in order. They are not stored.
+    pub gains: Vec<Gain>,
+    /// The periods of seeding that are not archived. They are not stored either.
+    pub(crate) periods: Vec<Period>,
 }
 
 /// The effect of applying one announce. The account's history uses it to decide whether it must keep the announce.
@@ -126,6 +131,7 @@ pub(crate) struct Step {
     pub depends_on: Option<LedgerTime>,
     /// The time since the previous announce, if the client has spent it seeding.
     pub seeded: Option<Period>,
+    pub gain: Gain,
 }
 
 /// Returns true if the counters are small enough to come from a real client.
@@ -155,10 +161,12 @@ impl Account {
             return None;
         }
         let allowance = self.allowance.get_or_insert(Allowance::new(new.moment()));
+        let gain =
+            Gain { stream: id, stamp: new.stamp, counters: new.counters, factors: new.factors, ..Gain::default() };
         let Some(stream) = self.streams.iter_mut().rfind(|stream| stream.id == id) else {
             self.totals.flagged = self.totals.flagged.saturating_add(is_mostly_corrupt(new.counters).into());
             self.streams.push(Stream::open(id, new));
-            return Some(Step { is_milestone: true, ..Step::default() });
+            return Some(Step { is_milestone: true, gain, ..Step::default() });
         };
         if stream.has_overtaken(&new) {
             let baseline = stream.baseline.counters;
@@ -167,6 +175,7 @@ impl Account {
         }
 
         let previous = stream.latest();
+        let new = stream.align(new);
         let Placement { run: old, is_milestone, depends_on } = stream.place(&new);
         let is_downloading = previous.left > 0 && !stream.is_completed;
         let run = old.raised(&new, if is_downloading { MAX_REFUND.saturating_sub(self.refunded) } else { 0 });
@@ -179,7 +188,9 @@ impl Account {
             || (increase.corrupt > 0 && is_mostly_corrupt(new.counters));
         // A download is charged in any case, or else it would pay to exhaust the allowance.
         let uploaded = allowance.take(increase.uploaded);
+        let downloaded_before = self.totals.raw_downloaded;
         self.totals.credit(&old, &run, uploaded, new.factors);
+        let bytes = Counters::new(uploaded, self.totals.raw_downloaded.saturating_sub(downloaded_before), 0);
         self.totals.flagged = self.totals.flagged.saturating_add(is_flagged.into());
         self.refunded = self.refunded.saturating_sub(old.refunded).saturating_add(run.refunded);
         self.volume = self.volume.saturating_add(uploaded + increase.received);
@@ -199,6 +210,7 @@ impl Account {
             is_milestone: is_milestone || is_completion || is_flagged,
             depends_on,
             seeded: Period::between(previous.moment(), new.moment()).filter(|_| has_seeded),
+            gain: Gain { previous: Some(previous.moment()), counters: new.counters, bytes, ..gain },
         })
     }
 

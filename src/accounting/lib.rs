@@ -23,6 +23,7 @@ mod batch;
 mod codec;
 mod completeness;
 mod entry;
+mod gain;
 mod history;
 mod intake;
 mod metrics;
@@ -35,15 +36,17 @@ mod storage;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod tiers;
 mod timing;
 
 pub use account::{Account, Totals};
 pub use agreement::{Profile, Replica};
 pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report, UploadRate};
+pub use gain::Gain;
 pub use history::{AccountHistory, Losses};
 pub use metrics::{Metrics, Timeline, Write};
-pub use observation::Observation;
+pub use observation::{Moment, Observation};
 pub use replication::{AccountingRequest, AccountingService};
 pub use service::{Accounting, LedgerParts, Observer, Options, Recorded, Unrecorded};
 pub use storage::accounts::{Page, Subscription};

@@ -41,7 +41,8 @@ pub struct Observation {
 
 /// A reading of both clocks. Stamps can jump forward, and a wall clock can be wrong in either direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment {
+pub struct Moment {
+    /// The reading of the ledger's clock.
     pub stamp: LedgerTime,
     /// In seconds since the Unix epoch.
     pub time: u32,

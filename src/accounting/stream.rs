@@ -15,6 +15,7 @@ use tidings_protocol::Event;
 
 use crate::entry::{Client, Counters, LedgerTime};
 use crate::observation::Observation;
+use crate::tiers::Tiers;
 
 /// Maximum number of announces that a stream remembers.
 const MAX_RECENT: usize = 16;
@@ -39,6 +40,7 @@ pub struct Stream {
     /// The runs to which the announces in `recent` belong.
     pub(crate) runs: Vec<Run>,
     pub(crate) dip: Option<Dip>,
+    pub(crate) tiers: Tiers,
 }
 
 /// The first announce of a stream. Its counters may have been counted elsewhere, so they earn no credit.
@@ -94,6 +96,7 @@ impl Stream {
             recent: vec![(first, 0)],
             runs: vec![Run::new(0, first.counters, first.left)],
             dip: None,
+            tiers: Tiers::default(),
         }
     }
 
@@ -119,6 +122,14 @@ impl Stream {
         previous.overtakes(new) && (is_late || !self.remembers(echo))
     }
 
+    /// Returns the next announce with the counters that it would have if the client had only one URL.
+    pub(crate) fn align(&mut self, new: Observation) -> Observation {
+        let peak = self.run(self.last().1).map(|run| run.peak).unwrap_or_default();
+        let new = Observation { counters: self.tiers.align(&new, peak), ..new };
+        self.tiers.learn(&new, self.recent.iter().map(|(seen, _)| seen));
+        new
+    }
+
     /// Finds the run of the next announce. [`Self::push`] must follow.
     pub(crate) fn place(&mut self, new: &Observation) -> Placement {
         let (number, parent) = self.run_of(new);
@@ -127,6 +138,9 @@ impl Stream {
             return self.follow_dip(new, run);
         }
         self.dip = None;
+        if let (None, Some(ended)) = (known, self.run(number.wrapping_sub(1))) {
+            self.tiers.carry(new.url, ended.peak);
+        }
         let run = known.unwrap_or(Run::new(number, Counters::default(), new.left));
         Placement { run, is_milestone: known.is_none(), depends_on: Some(parent) }
     }
@@ -183,7 +197,10 @@ impl Stream {
             && self.run(number).is_some_and(|run| run.peak == parent.counters);
         let is_proven = echoed.is_some() || new.echo > Some(previous.stamp) || exceeds_stop;
         let is_planted = faults::DOUBLE_COUNT.is_on() && new.counters.uploaded % 64 == 1;
-        let is_reset = follows_reset(new, &parent, is_proven) || is_planted;
+        // Each tier reports the end of a run, and one that was reset in the middle of it reports less.
+        let is_same_stop =
+            self.tiers.are_parallel() && parent.url != new.url && [parent.event, new.event] == [Event::Stopped; 2];
+        let is_reset = (follows_reset(new, &parent, is_proven) && (is_proven || !is_same_stop)) || is_planted;
         (number.wrapping_add(is_reset.into()), parent.stamp)
     }
 

@@ -13,6 +13,10 @@ use crate::entry::{Client, Counters, LedgerTime};
 use crate::observation::{Moment, Observation};
 use crate::seeding::Period;
 use crate::stream::{Baseline, Dip, Run, Stream};
+use crate::tiers::{Tier, Tiers};
+
+/// A tier is written as a run whose number is this plus its URL. No client resets its counters that often.
+const FIRST_TIER: u32 = 0xffff_0000;
 
 impl AccountHistory {
     /// Encodes it. Equal histories give equal bytes.
@@ -106,7 +110,8 @@ impl Encoder {
     }
 
     fn archive(&mut self, Archive { through, account, seeding }: &Archive) {
-        let Account { totals, completed_at, streams, volume, allowance, refunded, forgotten } = account;
+        let Account { totals, completed_at, streams, volume, allowance, refunded, forgotten, gains: _, periods: _ } =
+            account;
         let Totals { uploaded, downloaded, raw_uploaded, raw_downloaded, seed_millis, completed, flagged } = *totals;
         let completed_at = completed_at.map_or(0, |time| u64::from(time) + 1);
         self.output.record(
@@ -132,7 +137,7 @@ impl Encoder {
     }
 
     fn stream(&mut self, stream: &Stream) {
-        let Stream { id, baseline, client, started, is_completed, recent, runs, dip } = stream;
+        let Stream { id, baseline, client, started, is_completed, recent, runs, dip, tiers } = stream;
         let index = self.stream_id(*id);
         self.flags([baseline.is_complete, *is_completed, started.is_some(), client.is_some(), dip.is_some()]);
         self.list(recent, |this, (observation, run)| {
@@ -140,7 +145,9 @@ impl Encoder {
             this.output.number((*run).into());
         });
         let latest = stream.latest();
-        self.list(runs, |this, run| this.output.record(run_fields(run), run_base(&latest)));
+        let tiers = tiers.0.iter().map(|tier| Run::new(FIRST_TIER + u32::from(tier.url), tier.offset, latest.left));
+        let runs: Vec<_> = runs.iter().copied().chain(tiers).collect();
+        self.list(&runs, |this, run| this.output.record(run_fields(run), run_base(&latest)));
         let first = Moment { stamp: started.unwrap_or(latest.stamp), time: baseline.time };
         self.output.record(first.fields(), latest.moment().fields());
         self.output.record(counter_fields(baseline.counters), [0; 3]);
@@ -246,6 +253,7 @@ impl Decoder<'_> {
             allowance: None,
             refunded,
             forgotten: LedgerTime(forgotten),
+            ..Account::default()
         };
         let [has_allowance, has_seeded] = self.flags()?;
         if has_allowance {
@@ -265,7 +273,9 @@ impl Decoder<'_> {
         let [is_complete, is_completed, has_started, has_client, has_dip] = self.flags()?;
         let recent = self.list(|this| Some((this.observation(index)?, this.input.number()?.try_into().ok()?)))?;
         let (latest, _) = *recent.last()?;
-        let runs = self.list(|this| this.run(&latest))?;
+        let mut runs = self.list(|this| this.run(&latest))?;
+        let tiers = runs.extract_if(.., |run| run.number >= FIRST_TIER);
+        let tiers = Tiers(tiers.map(|run| Tier { url: (run.number - FIRST_TIER) as u16, offset: run.peak }).collect());
         let first = self.moment(latest.moment().fields())?;
         Some(Stream {
             id: self.context.streams[index].0,
@@ -276,6 +286,7 @@ impl Decoder<'_> {
             recent,
             runs,
             dip: if has_dip { Some(self.dip()?) } else { None },
+            tiers,
         })
     }
 

@@ -9,6 +9,7 @@ use crate::entry::{Client, Counters, Factors, LedgerTime, UploadRate};
 use crate::observation::Observation;
 use crate::seeding::Period;
 use crate::stream::{Baseline, Dip, Run, Stream};
+use crate::tiers::Tiers;
 
 pub(crate) const EVENTS: [Event; 5] = [Event::Started, Event::None, Event::Paused, Event::Completed, Event::Stopped];
 
@@ -50,6 +51,7 @@ fn archive() -> Archive {
         recent: vec![(first, 2), (latest, 2)],
         runs: vec![Run { number: 2, peak, left: 24, charged_from: 5, charged_to: 26, refunded: 4, refund_factor: 28 }],
         dip: Some(Dip { counted: Counters::new(11, 12, 13), last: Counters::new(14, 15, 16), len: 2 }),
+        tiers: Tiers::default(),
     };
     let totals = Totals {
         uploaded: 31,
@@ -68,6 +70,7 @@ fn archive() -> Archive {
         allowance: Some(Allowance { bytes: 1 << 30, at: latest.moment() }),
         refunded: 43,
         forgotten: LedgerTime(44),
+        ..Account::default()
     };
     let seeding = Period { start: first.moment(), end: latest.moment(), longest: 60 };
     Archive { through: latest.stamp, account, seeding: Some(seeding) }

@@ -147,7 +147,8 @@ impl AccountHistory {
 
     /// Returns the totals and the most recent clients.
     pub fn account(&self) -> Account {
-        let mut account = self.fold().account;
+        let Fold { account, steps, periods } = self.fold();
+        let mut account = Account { gains: steps.iter().map(|(_, step)| step.gain).collect(), periods, ..account };
         if account.streams.len() > MAX_LISTED_STREAMS {
             account.streams.sort_by_key(|stream| Reverse(stream.latest().stamp));
             account.streams.truncate(MAX_LISTED_STREAMS);

@@ -14,6 +14,7 @@ mod own_files;
 mod paths;
 mod private;
 mod seedbox;
+mod tiers;
 mod tracker;
 mod verdicts;
 

@@ -2,6 +2,7 @@ mod clocks;
 mod losses;
 mod recordings;
 mod size;
+mod tiers;
 
 use std::time::Duration;
 
