@@ -3,6 +3,7 @@
 
 mod handover;
 pub(crate) mod markers;
+mod recovery;
 mod rows;
 mod sql;
 mod statements;

@@ -98,27 +98,22 @@ const fn upload(bytes: i128, seed_seconds: i128) -> Sums {
 
 #[test]
 fn site_gets_the_difference_from_what_it_was_given() {
-    let announces =
-        [Announce { left: 900, ..seeding(0, 0) }, Announce { downloaded: 400, left: 500, ..seeding(INTERVAL, 100) }];
+    let leeching = |number, uploaded| Announce { downloaded: 400, left: 500, ..seeding(number * INTERVAL, uploaded) };
+    let announces = [Announce { left: 900, ..seeding(0, 0) }, leeching(1, 75), leeching(2, 100)];
     let all = Sums { uploaded: 200, downloaded: 200, raw_uploaded: 100, raw_downloaded: 400, ..NOTHING };
-    let given = |announces: u64, uploaded| Given {
+    let given = |announces: u64, uploaded, raw_uploaded| Given {
         latest: LedgerTime((FIRST + (announces - 1) * INTERVAL) * 1_000_000),
         announced: FIRST + (announces - 1) * INTERVAL,
-        sums: Sums { uploaded, volume: 500, ..all },
+        sums: Sums { uploaded, raw_uploaded, volume: 400 + raw_uploaded, ..all },
         ..Given::default()
     };
     let cases = [
         ("first write", Given::default(), Some(all)),
-        ("repeated write", given(2, 200), None),
-        ("new announce", given(1, 150), Some(Sums { uploaded: 50, ..NOTHING })),
-        ("new announce without transfers", given(1, 200), Some(NOTHING)),
-        ("corrected total", given(2, 260), Some(Sums { uploaded: -60, ..NOTHING })),
-        ("an earlier writer had more announces", given(3, 260), None),
-        (
-            "an earlier writer had older ones that this node lacks",
-            Given { sums: Sums { uploaded: 260, volume: 530, ..all }, ..given(1, 260) },
-            Some(NOTHING),
-        ),
+        ("repeated write", given(3, 200, 100), None),
+        ("new announce", given(2, 150, 75), Some(upload(25, 0))),
+        ("corrected total", given(3, 260, 100), Some(Sums { uploaded: -60, ..NOTHING })),
+        ("an earlier writer had more announces", given(4, 260, 130), None),
+        ("an earlier writer had older ones that this node lacks", given(2, 260, 130), Some(upload(25, 0))),
     ];
     for (name, given, expected) in cases {
         let history = Some(HistoryRow { markers: HISTORY.markers_of(given.credit()), ..HistoryRow::default() });
@@ -321,4 +316,21 @@ fn seed_time_of_a_deleted_row_survives_older_accounts() {
     rows = AccountRows { given: older, peers: Vec::new(), ..rows };
     write(&all, &mut rows);
     assert_eq!(rows.given.credit().seed_seconds, 3 * i128::from(INTERVAL));
+}
+
+#[test]
+fn lost_announces_cost_no_credit_and_count_once_if_they_return() {
+    let at = |number: u64, uploaded| seeding(number * INTERVAL, uploaded);
+    let backup = [Announce { event: Started, ..at(0, 0) }, at(1, 300)];
+    let lost = [Announce { event: Stopped, ..at(2, 800) }, Announce { event: Started, ..at(4, 0) }, at(5, 200)];
+    let later = [at(6, 1000), at(7, 1100)];
+    let mut rows = AccountRows::default();
+    assert_eq!(write(&[&backup[..], &lost].concat(), &mut rows).unwrap().raw_uploaded, 1000);
+
+    assert_eq!(write(&backup, &mut rows), None);
+    assert_eq!(write(&[&backup, &later[..1]].concat(), &mut rows), Some(upload(800, INTERVAL.into())));
+    assert_eq!(write(&[backup, later].concat(), &mut rows), Some(upload(100, INTERVAL.into())));
+    let returned = write(&[&backup[..], &lost, &later].concat(), &mut rows);
+    assert_eq!(returned.unwrap_or_default().raw_uploaded, 0);
+    assert_eq!(rows.given.sums.raw_uploaded, 1900);
 }

@@ -7,7 +7,7 @@ use tidings_protocol::Event;
 
 use super::rows::{AccountRows, Given, PeerRow};
 use super::sums::Sums;
-use super::{ACTIVE_SECONDS, handover};
+use super::{ACTIVE_SECONDS, handover, recovery};
 
 /// Number of an account's rows in `peers` from which a new client takes over the oldest. Tidings may not delete rows.
 pub(super) const MAX_PEER_ROWS: usize = 8;
@@ -73,9 +73,7 @@ impl<'a> Update<'a> {
         let newest = account.streams.iter().max_by_key(|stream| stream.latest().stamp)?;
         let latest = newest.latest();
         let before = &rows.given;
-        // An earlier writer had announces that this node lacks, so a lower sum is no reason to take credit away.
-        let lacks_announces = latest.stamp < before.latest || i128::from(account.volume) < before.sums.volume;
-        let given = given(account, rows, latest, lacks_announces);
+        let given = given(account, rows, latest);
         let lacks_history = rows.is_listed() && !rows.has_history_of(&given);
         if given == *before && !lacks_history {
             return None;
@@ -89,7 +87,7 @@ impl<'a> Update<'a> {
         for row in rows.peers.iter().filter(|row| is_listed(row)) {
             let is_known = peers.iter().any(|peer| peer.client.peer_id == row.peer_id);
             // Transmission 3 changes its peer ID within a stream. Another tracker's client may not have moved here yet.
-            match (is_known, row.is_own && !lacks_announces) {
+            match (is_known, row.is_own && latest.stamp >= before.latest) {
                 (true, _) => {}
                 (false, true) => replaced.push(row.peer_id),
                 (false, false) => is_active = true,
@@ -120,12 +118,15 @@ impl<'a> Update<'a> {
 }
 
 /// Returns the new row of `tidings_accounts`.
-fn given(account: &Account, rows: &AccountRows, latest: Observation, lacks_announces: bool) -> Given {
+fn given(account: &Account, rows: &AccountRows, latest: Observation) -> Given {
     let before = &rows.given;
     let mut totals = Sums::from(account);
     // Otherwise a member could raise a torrent's count with each new peer ID.
     totals.completed = totals.completed.min(1);
-    let mut sums = totals.max(before.sums);
+    let least = before.sums + recovery::earned_since_given(account, rows);
+    // An earlier writer had announces that this node lacks, so a lower sum is no reason to take credit away.
+    let lacks_announces = latest.stamp < before.latest || totals.volume < least.volume;
+    let mut sums = totals.max(least);
     if !lacks_announces {
         // Only the bytes can fall, when corrupt data is refunded.
         sums = Sums { seed_seconds: sums.seed_seconds, completed: sums.completed, ..totals };

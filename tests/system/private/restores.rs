@@ -529,3 +529,55 @@ fn times_in_the_future_hold_the_writer_until_the_zone_is_named() {
     it.reconcile();
     it.wait_until_exact();
 }
+
+#[test]
+#[ignore = "needs curl, mariadbd, mariadb, mariadb-dump, mariadb-install-db"]
+fn members_go_on_earning_after_the_cluster_is_restored() {
+    const GB: u64 = 1_000_000_000;
+    let network = Network::loopback();
+    let db = Database::create(&network, USERS, TORRENTS);
+    let node = NODES[0];
+    let mut cluster = start_cluster(network, &db, &[node]);
+    let announce = |cluster: &Cluster, user: u32, client: u8, event: &str, gigabytes: u64| {
+        let rest = format!("&peer_id=-qB5000-00000000000{client}&event={event}&uploaded={}", gigabytes * GB);
+        assert_eq!(cluster.failure(node, &target(&passkey(user), 1, &rest)), None);
+    };
+    let wait_for_totals = |gigabytes: u64| {
+        db.wait_for(
+            "SELECT MIN(uploaded), MAX(uploaded) FROM users WHERE id <= 3",
+            &format!("{0} {0}", gigabytes * GB),
+        );
+    };
+    for user in 1..=3 {
+        announce(&cluster, user, 1, "started", 0);
+        announce(&cluster, user, 1, "", 3);
+    }
+    wait_for_totals(3);
+    let backup = cluster.dir.path().join("tidings.backup");
+    cluster.try_run(node, &format!("cluster backup {}", backup.display()), "").unwrap();
+
+    // The first client stops before the loss, the second runs through it, and the third is replaced by another.
+    announce(&cluster, 1, 1, "stopped", 10);
+    announce(&cluster, 2, 1, "", 10);
+    announce(&cluster, 3, 1, "stopped", 8);
+    announce(&cluster, 3, 2, "started", 0);
+    announce(&cluster, 3, 2, "", 2);
+    wait_for_totals(10);
+    cluster.signal(node, Signal::KILL);
+    std::fs::remove_dir_all(cluster.data_dir(node)).unwrap();
+    let mut restore = tidings_testkit::binary::command(None);
+    restore.env("TIDINGS_NODE__DATA_DIR", cluster.data_dir(node)).env("TIDINGS_PRIVATE__ENABLED", "true");
+    assert!(restore.args(["cluster", "restore"]).arg(&backup).output().unwrap().status.success());
+    cluster.launch_nodes(&[node]);
+
+    announce(&cluster, 1, 2, "started", 0);
+    announce(&cluster, 1, 2, "", 8);
+    announce(&cluster, 2, 1, "", 18);
+    announce(&cluster, 3, 2, "", 10);
+    wait_for_totals(18);
+    assert_eq!(try_reconcile(&cluster, node).unwrap(), r#"{"corrected_torrents":0,"corrected_users":0}"#);
+    announce(&cluster, 1, 2, "", 9);
+    announce(&cluster, 2, 1, "", 19);
+    announce(&cluster, 3, 2, "", 11);
+    wait_for_totals(19);
+}
