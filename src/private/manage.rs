@@ -145,11 +145,15 @@ impl Private {
                     return Err(ManageError::Withdrawn(Withdrawal::Access(id)));
                 }
             }
-            if is_new && spec.name.is_none() {
-                return Err(ManageError::NoName);
-            }
             let needs_passkey = is_new || spec.rotate_passkey;
             let mut user = before.clone().unwrap_or_default();
+            match &spec.name {
+                None if is_new => return Err(ManageError::NoName),
+                Some(name) if user.is_removed() => {
+                    user.reassign(name, spec.passkey.as_ref().map(|passkey| passkey_digest(passkey.as_bytes())));
+                }
+                _ => {}
+            }
             if let Some(access) = spec.access.or(is_new.then_some(UserAccess::Full)) {
                 user.set_access(access, self.directory.writer);
             }

@@ -31,7 +31,7 @@ pub struct User {
     pub adjustment: Adjustment,
     /// What merging needs to know about earlier writes.
     pub lineage: Lineage,
-    /// Tells apart the users to whom a site has given the same ID, as it does after a restore. Zero without a site.
+    /// Tells apart the users who have had the same ID, so that none inherits the accounts of another.
     pub incarnation: u32,
 }
 
@@ -116,6 +116,15 @@ impl User {
         self.normalize();
     }
 
+    /// Gives the row of a removed user to a new one, unless the name or a passkey shows that it is the same person.
+    pub(crate) fn reassign(&mut self, name: &str, passkey: Option<PasskeyDigest>) {
+        let has_own_passkey = self.lineage.revoked.iter().any(|(_, digest)| Some(*digest) == passkey);
+        if self.lineage.former_name != Some(name_hash(name)) && !has_own_passkey {
+            self.incarnation = self.incarnation.wrapping_add(1);
+            self.adjustment = Adjustment::default();
+        }
+    }
+
     /// Whether this passkey is the latest, and has not been replaced.
     pub(crate) fn has_current_passkey(&self, digest: PasskeyDigest) -> bool {
         self.passkeys.first().is_some_and(|current| current.digest == digest && current.grace.is_none())
@@ -142,7 +151,7 @@ impl User {
             return None;
         }
         // A removal erases the name, so it has none to contribute if the user was also added again.
-        let rank = |user: &Self| (!user.name.is_empty(), user.lineage.revision);
+        let rank = |user: &Self| (user.incarnation, !user.name.is_empty(), user.lineage.revision);
         let (newer, older) = if rank(other) > rank(self) { (other, self) } else { (self, other) };
         let mut merged = newer.clone();
         merged.passkeys.extend(&older.passkeys);
