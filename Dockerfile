@@ -28,6 +28,8 @@ COPY --from=build /image/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=65532:65532 /image/owned/ /
 # An unprivileged UID that is normally unused on hosts.
 USER 65532:65532
+# The default data directory outlives the container, and is writable even if its root is not.
+VOLUME /var/lib/tidings
 EXPOSE 6969/tcp 6969/udp
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \

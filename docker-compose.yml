@@ -25,7 +25,7 @@ x-container: &container
 
 # The host reaches the nodes through the network's gateway, so it can read the consoles and use `tidings trace announce`.
 x-settings: &settings
-  TIDINGS_ADMIN__TRUSTED_READERS: '["${CLUSTER_NET:-10.83}.0.0/24"]'
+  TIDINGS_ADMIN__TRUSTED_READERS: '["127.0.0.1", "${CLUSTER_NET:-10.83}.0.0/24"]'
   TIDINGS_TELEMETRY__TRUSTED_PROBES: '["127.0.0.1", "${CLUSTER_NET:-10.83}.0.0/24"]'
 
 x-node: &node

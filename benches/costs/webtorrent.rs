@@ -74,7 +74,7 @@ impl Workspace {
         let mut settings: Vec<String> = fixed.iter().chain(&ONE_HOST).map(ToString::to_string).collect();
         settings.extend(tls::settings(self.0.path()));
         settings.push(format!("announce.http_listen=[\"{addr}\"]"));
-        let mut arguments = vec!["serve".to_owned()];
+        let mut arguments = vec!["serve".to_owned(), "--set=node.data_dir=off".to_owned()];
         arguments.extend(settings.iter().map(|setting| format!("--set={setting}")));
         self.serve(&binary(), &arguments, addr)
     }

@@ -145,6 +145,7 @@ fn tidings(tools: &Tools, name: &str, setup: Setup, overrides: &[String]) -> Res
         format!("announce.udp_listen=[\"{address}\"]"),
         format!("announce.http_listen=[\"{address}\"]"),
         "admin.listen=127.0.0.1:0".to_owned(),
+        "node.data_dir=off".to_owned(),
         limit.to_owned(),
     ];
     let mut args = vec!["serve".to_owned()];

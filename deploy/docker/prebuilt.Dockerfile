@@ -7,6 +7,8 @@ COPY ca-certificates.crt /etc/ssl/certs/
 COPY --chown=65532:65532 owned/ /
 # An unprivileged UID that is normally unused on hosts.
 USER 65532:65532
+# The default data directory outlives the container, and is writable even if its root is not.
+VOLUME /var/lib/tidings
 EXPOSE 6969/tcp 6969/udp
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \

@@ -1,7 +1,7 @@
 //! Authentication and browser protections for the admin API.
 //!
-//! Remote hosts need the token unless their network is trusted. Cross-site requests and DNS rebinding through an
-//! operator's browser are rejected.
+//! Remote hosts need a token unless their network is trusted. So do the users of this host, for whatever a closed tracker
+//! does not tell strangers. Cross-site requests and DNS rebinding through an operator's browser are rejected.
 
 use std::net::IpAddr;
 
@@ -19,19 +19,35 @@ use super::{response, runbook};
 /// Suffixes that cannot be publicly registered: RFC 2606, 6761, 6762, 8375, ICANN's `.internal`, Kubernetes' `.svc`.
 const PRIVATE_SUFFIXES: [&str; 6] = [".localhost", ".local", ".internal", ".home.arpa", ".test", ".svc"];
 
+/// The paths that describe only the nodes, and name no member or torrent. Monitoring and the edge agents read them.
+const NODE_PATHS: [&str; 9] = [
+    "/metrics",
+    "/api/v1/cluster",
+    "/api/v1/emergency",
+    "/api/v1/history",
+    "/api/v1/node",
+    "/api/v1/nodes",
+    "/api/v1/openapi.json",
+    "/api/v1/partitions",
+    "/api/v1/workers",
+];
+
 pub(crate) struct Auth {
     /// Accepted host names, in lower case.
     hosts: Vec<String>,
     /// Networks that may read without a token.
     readers: Vec<IpNet>,
-    tokens: Tokens,
+    /// Whether this host may read only the [`NODE_PATHS`] without a token.
+    is_closed: bool,
+    admin_token: Option<Token>,
+    read_tokens: Vec<Token>,
 }
 
 /// Without a token, all requests that require it are rejected.
 #[derive(Default)]
 pub struct Tokens {
     pub admin: Option<Token>,
-    /// Grants only read access.
+    /// The cluster's token for read access. The one that is derived from `admin` grants the same.
     pub read: Option<Token>,
 }
 
@@ -42,8 +58,9 @@ pub(crate) enum AuthError {
     #[error("cross-site request rejected")]
     CrossSite,
     #[error(
-        "missing or invalid token: send the content of admin.token_file as \"Authorization: Bearer TOKEN\" or as the \
-         password of any user. Networks in admin.trusted_readers may read without it"
+        "missing or invalid token: send the content of admin.token_file or, for reading, the output of `tidings cluster \
+         read-token` as \"Authorization: Bearer TOKEN\" or as the password of any user. Networks in \
+         admin.trusted_readers may read without it"
     )]
     InvalidToken,
     #[error("this node has no token: set admin.token_file or node.data_dir, and restart it")]
@@ -74,7 +91,13 @@ impl Auth {
     pub(crate) fn new(settings: &Settings, tokens: Tokens) -> Self {
         let own = [Some(&settings.node.id), settings.cluster.advertise_host.as_ref()].into_iter().flatten();
         let hosts = settings.admin.allowed_hosts.iter().chain(own).map(|host| host.to_ascii_lowercase()).collect();
-        Self { hosts, readers: settings.admin.trusted_readers.clone(), tokens }
+        Self {
+            hosts,
+            readers: settings.admin.trusted_readers.clone(),
+            is_closed: settings.is_closed(),
+            read_tokens: tokens.admin.iter().map(Token::to_read_token).chain(tokens.read).collect(),
+            admin_token: tokens.admin,
+        }
     }
 
     /// Applies the checks that every request must pass before it is routed.
@@ -93,27 +116,28 @@ impl Auth {
         }
         match host {
             Some(host) if !self.is_allowed_host(host.host()) => Err(AuthError::Host),
-            _ if self.is_trusted(addrs) || self.has_read_token(headers) => Ok(()),
+            _ if self.is_trusted(addrs, request.uri().path()) || self.has_read_token(headers) => Ok(()),
             _ => self.check_token(headers),
         }
     }
 
-    /// Whether the client may read without a token.
-    fn is_trusted(&self, addrs: ConnectionAddrs) -> bool {
+    /// Whether the client may read `path` without a token.
+    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str) -> bool {
         let remote = addrs.remote.ip().to_canonical();
         let is_this_host = remote.is_loopback() || remote == addrs.local.ip().to_canonical();
+        let is_open_here = is_this_host && (!self.is_closed || NODE_PATHS.contains(&path));
         // A load balancer in a trusted network may be relaying for anyone.
-        !addrs.is_proxied && (is_this_host || self.readers.iter().any(|net| net.contains(&remote)))
+        !addrs.is_proxied && (is_open_here || self.readers.iter().any(|net| net.contains(&remote)))
     }
 
     fn has_read_token(&self, headers: &HeaderMap) -> bool {
         let header = headers.get(AUTHORIZATION);
-        self.tokens.read.as_ref().zip(header).is_some_and(|(token, header)| token.verify(header.as_bytes()))
+        header.is_some_and(|header| self.read_tokens.iter().any(|token| token.verify(header.as_bytes())))
     }
 
     /// Checks for the admin token, which writes require.
     pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), AuthError> {
-        let token = self.tokens.admin.as_ref().ok_or(AuthError::NoTokenFile)?;
+        let token = self.admin_token.as_ref().ok_or(AuthError::NoTokenFile)?;
         let header = headers.get(AUTHORIZATION).ok_or(AuthError::InvalidToken)?;
         if token.verify(header.as_bytes()) { Ok(()) } else { Err(AuthError::InvalidToken) }
     }

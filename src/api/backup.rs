@@ -23,7 +23,7 @@ pub struct AccountId {
     pub user: u32,
     /// The torrent's ID, which the two info hashes of a hybrid torrent share.
     pub torrent: u64,
-    /// Tells apart the users to whom a site has given the same ID. Zero without a site.
+    /// Tells apart the users who have had the same ID.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incarnation: u32,
 }

@@ -1,12 +1,14 @@
 //! HTTP client for the admin API.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, HOST};
 use reqwest::{Client, Method, RequestBuilder, StatusCode, Url, redirect};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidings_common::task::run_blocking;
 use tidings_common::text::root_cause;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -15,7 +17,7 @@ use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
     Condition, EmergencyReport, EmergencyRequest, LookupReport, MESSAGE_PACK, NodeReport, NodesReport, PlanRequest,
     PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TraceReport, TracesReport, WatchReport,
-    WatchRequest,
+    WatchRequest, recipient,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +26,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// Client for the admin API of one node.
 ///
 /// The token is sent only to the given address: redirects are not followed, and proxy environment variables are
-/// ignored. Requests need a Tokio runtime, are not retried, and fail with a [`ClientError`].
+/// ignored. On this host, it is sent only to a user who may have it. Requests need a Tokio runtime, are not retried,
+/// and fail with a [`ClientError`].
 #[derive(Clone)]
 pub struct ApiClient {
     address: String,
@@ -51,6 +54,15 @@ pub enum ClientError {
     /// Name resolution, the connection, the TLS handshake or the HTTP exchange failed.
     #[error("{}", root_cause(.0))]
     Transport(reqwest::Error),
+    /// Nobody listens at an address of this host, or it is unknown who does. Nothing was sent.
+    #[error("{0}")]
+    Recipient(io::Error),
+    /// The address is on this host, and belongs to a user who must not get the token. Nothing was sent.
+    #[error("user {user} listens there, and owns neither the token's file nor the node's data, so nothing was sent")]
+    Stranger {
+        /// The user's ID.
+        user: u32,
+    },
     /// The response body exceeds 64 MiB.
     #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
     ResponseTooLarge,
@@ -236,12 +248,11 @@ impl ApiClient {
     async fn request(&self, method: Method, path: &str) -> Result<RequestBuilder, ClientError> {
         let base = base_url(&self.address).ok_or(ClientError::InvalidAddress)?;
         let http = self.http.get_or_try_init(|| async { http_client(&base) }).await?;
-        let url = format!("{}/{}", base.as_str().trim_end_matches('/'), path.trim_start_matches('/'));
-        let request = http.request(method, url);
-        Ok(match &self.token {
-            Some(token) => request.bearer_auth(token.secret()),
-            None => request,
-        })
+        let url = |base: &Url| format!("{}/{}", base.as_str().trim_end_matches('/'), path.trim_start_matches('/'));
+        let Some(token) = &self.token else { return Ok(http.request(method, url(&base))) };
+        let recipient = timeout(self.timeout, recipient(base.clone(), token.clone()));
+        let recipient = recipient.await.map_err(|_| ClientError::Timeout(self.timeout))??;
+        Ok(http.request(method, url(&recipient)).header(HOST, base.authority()).bearer_auth(token.secret()))
     }
 
     async fn fetch<T: DeserializeOwned>(&self, request: RequestBuilder) -> Result<T, ClientError> {
@@ -258,6 +269,21 @@ impl ApiClient {
         let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
         Err(ClientError::Rejected { status, detail })
     }
+}
+
+/// Returns the URL to which `token` may be sent. For plain HTTP to this host, it has the address that was checked.
+async fn recipient(mut url: Url, token: Token) -> Result<Url, ClientError> {
+    if url.scheme() == "https" {
+        return Ok(url);
+    }
+    run_blocking(move || {
+        let addrs = url.socket_addrs(|| None).map_err(ClientError::Recipient)?;
+        if let Some(addr) = recipient::choose(&addrs, token.users())? {
+            url.set_ip_host(addr.ip()).map_err(|()| ClientError::InvalidAddress)?;
+        }
+        Ok(url)
+    })
+    .await
 }
 
 async fn exchange(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {

@@ -50,6 +50,7 @@ mod nodes;
 mod note;
 mod private;
 mod problem;
+mod recipient;
 mod replay;
 mod swarms;
 mod token;

@@ -1,18 +1,25 @@
 //! The admin API's bearer token.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA256, digest};
+use rustix::process::geteuid;
 use tidings_common::files;
-use tidings_config::Settings;
+use tidings_config::{SYSTEM_DATA_DIR, Settings};
 
 const MIN_TOKEN_BYTES: usize = 16;
 
 /// Secret that authorizes admin API requests: at least 16 printable ASCII characters, without whitespace.
 #[derive(Clone)]
-pub struct Token(String);
+pub struct Token {
+    secret: String,
+    /// The users of this host to whom it may be sent: those who can read it anyway, and those who run nodes.
+    users: Vec<u32>,
+}
 
 /// Error from loading a [`Token`].
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +54,7 @@ impl Token {
         Self::read_or_create(&path, random).map(Some)
     }
 
-    /// Loads the token that grants read access. Returns `None` if `cluster.keys_dir` has none.
+    /// Loads the token that grants read access to all nodes. Returns `None` if `cluster.keys_dir` has none.
     ///
     /// # Errors
     /// Fails if the file is unusable.
@@ -65,7 +72,21 @@ impl Token {
         if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(TokenError::Malformed { path: path.to_owned() });
         }
-        Ok(Self(token.to_owned()))
+        let token = Self { secret: token.to_owned(), users: vec![0, geteuid().as_raw()] };
+        Ok(token.for_owner_of(path).for_owner_of(Path::new(SYSTEM_DATA_DIR)))
+    }
+
+    /// Allows the token to be sent to a node that runs as the owner of `path`, if that exists.
+    #[must_use]
+    pub fn for_owner_of(mut self, path: &Path) -> Self {
+        self.users.extend(fs::metadata(path).map(|metadata| metadata.uid()));
+        self
+    }
+
+    /// Derives the token that grants read access to the nodes with this admin token. The Helm chart computes the same.
+    pub fn to_read_token(&self) -> Self {
+        let hash = digest(&SHA256, format!("tidings read token {}", self.secret).as_bytes());
+        Self { secret: hex::encode(hash), users: self.users.clone() }
     }
 
     fn read_or_create(path: &Path, random: [u8; 32]) -> Result<Self, TokenError> {
@@ -80,13 +101,18 @@ impl Token {
         }
     }
 
-    pub(crate) fn secret(&self) -> &str {
-        &self.0
+    /// Returns the text of the token.
+    pub fn secret(&self) -> &str {
+        &self.secret
+    }
+
+    pub(crate) fn users(&self) -> &[u32] {
+        &self.users
     }
 
     /// Returns the value for an `Authorization` header: `Bearer TOKEN`.
     pub fn authorization(&self) -> String {
-        format!("Bearer {}", self.0)
+        format!("Bearer {}", self.secret)
     }
 
     /// Checks whether an `Authorization` header value carries this token, as a bearer token or as a Basic password.
@@ -106,8 +132,8 @@ impl Token {
     }
 
     fn equals(&self, token: &[u8]) -> bool {
-        let differences = token.iter().zip(self.0.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
-        token.len() == self.0.len() && differences == 0
+        let differences = token.iter().zip(self.secret.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+        token.len() == self.secret.len() && differences == 0
     }
 }
 
@@ -115,12 +141,14 @@ impl Token {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use tidings_config::DataDir;
+
     use super::*;
 
     fn settings(file: Option<PathBuf>, data_dir: Option<&Path>) -> Settings {
         let mut settings = Settings::default();
         settings.admin.token_file = file;
-        settings.node.data_dir = data_dir.map(Path::to_owned);
+        settings.node.data_dir = data_dir.map_or(DataDir::Off, |dir| DataDir::Named(dir.to_owned()));
         settings
     }
 
@@ -138,7 +166,7 @@ mod tests {
 
     #[test]
     fn accepts_only_the_exact_token() {
-        let token = Token("0123456789abcdef".into());
+        let token = Token { secret: "0123456789abcdef".into(), users: Vec::new() };
         assert!(token.verify(b"Bearer 0123456789abcdef") && token.verify(b"bearer 0123456789abcdef"));
         for wrong in [
             "",

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
 
-use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE, NodeReport};
+use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE};
 use tidings_common::text::printable;
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
@@ -332,10 +332,6 @@ fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
         && let Ok(AclReport { ignores_allow_list: true, .. }) = node.call(async |client| client.acls().await)
     {
         eprintln!("warning: {list} has no effect until you set acl.mode = \"allow\" and restart the nodes");
-    }
-    let report = node.call(async |client| client.get::<NodeReport>("/api/v1/node").await);
-    if let Ok(NodeReport { id, snapshots: None, .. }) = report {
-        eprintln!("warning: {id} has no node.data_dir; the lists are lost if all nodes without one restart together");
     }
 }
 

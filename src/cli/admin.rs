@@ -11,6 +11,8 @@ use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tracker::net::families;
 
+const MISMATCH: &str = "the token does not match";
+
 // Not a doc comment, which clap would use as the description of every command that flattens this.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct AdminArgs {
@@ -20,7 +22,7 @@ pub(super) struct AdminArgs {
     /// Read the admin address and the token path from this settings file [default: /etc/tidings/tidings.toml]
     #[arg(long, value_name = "FILE", global = true)]
     pub config: Option<PathBuf>,
-    /// File with the API token, required for changes and remote access (a copy of admin.token_file)
+    /// File with the API token, which is a copy of admin.token_file or, only for reading, the read token
     #[arg(long, value_name = "FILE", global = true)]
     pub token_file: Option<PathBuf>,
 }
@@ -47,9 +49,7 @@ impl AdminArgs {
                 return Err(Failure::Settings(anyhow!("--admin cannot be used with --config")));
             }
             let hint = "check that the node is running and that this is its admin.listen".to_owned();
-            let token_hint =
-                if explicit.is_some() { "the token does not match" } else { "pass that file with --token-file" }
-                    .to_owned();
+            let token_hint = if explicit.is_some() { MISMATCH } else { "pass that file with --token-file" }.to_owned();
             return Ok(AdminTarget {
                 client: ApiClient::new(admin, explicit),
                 address: admin.clone(),
@@ -61,12 +61,22 @@ impl AdminArgs {
         let (address, hint) = self.address(&settings)?;
         // In a container without capabilities, root cannot read the files of another user.
         let reader = if rustix::process::geteuid().is_root() { "the node's user" } else { "root" };
-        // A token from the settings is only sent to that node. An unreadable one is not fatal: most reads need none.
-        let (token, token_hint) = match (explicit, settings.admin_token_file().map(|file| Token::read(&file))) {
-            (Some(token), _) | (None, Some(Ok(token))) => (Some(token), "the token does not match".to_owned()),
-            (None, Some(Err(error))) => (None, format!("{error}, run this as {reader}, or pass --token-file")),
+        let data_dir = &settings.node.data_dir;
+        // While the node does not run, whatever listens on its port is another program.
+        let is_orphaned = |file: &PathBuf| file.parent() == data_dir.path() && data_dir.is_idle();
+        // A token from the settings is only sent to that node. An unreadable one is not fatal: some reads need none.
+        let (token, token_hint) = match (explicit, settings.admin_token_file()) {
+            (Some(token), _) => (Some(token), MISMATCH.to_owned()),
+            (None, Some(file)) if is_orphaned(&file) => {
+                (None, format!("{} belongs to a node that is not running, so it was not sent", file.display()))
+            }
+            (None, Some(file)) => match Token::read(&file) {
+                Ok(token) => (Some(token), MISMATCH.to_owned()),
+                Err(error) => (None, format!("{error}, run this as {reader}, or pass --token-file")),
+            },
             (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
         };
+        let token = token.map(|token| data_dir.path().into_iter().fold(token, Token::for_owner_of));
         Ok(AdminTarget { client: ApiClient::new(&address, token), address, hint, token_hint })
     }
 

@@ -21,6 +21,7 @@ mod private;
 mod probe;
 mod serve;
 mod status;
+mod storage;
 mod torrent_folder;
 mod trace;
 

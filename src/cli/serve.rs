@@ -1,18 +1,15 @@
 //! `tidings serve`: runs a node. Also the default without a subcommand.
 
-use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::geteuid;
 use tidings_admin::setup::{SettingsFile, Warnings};
 use tidings_common::clock::SystemClock;
 use tidings_common::identity::ClusterId;
@@ -34,12 +31,16 @@ use tokio::signal::{self};
 use tokio_util::sync::CancellationToken;
 
 use crate::features::{FEATURES, Unit3d};
+use crate::storage::Storage;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Precedence: flags, environment (TIDINGS_SECTION__KEY), file, defaults.
 `tidings config --all` lists every setting. Logs go to standard error. TIDINGS_LOG sets the level (default: info), and
 TIDINGS_LOG_FORMAT=json selects JSON output.
+
+The node keeps its state in node.data_dir, which its first log line names. The default is /var/lib/tidings, or
+~/.local/state/tidings for a user who cannot write there.
 
 Startup is retried for up to node.startup_timeout on transient errors: an unresolvable name, an address that is not
 assigned yet, a port or data directory still in use, or an unset clock.
@@ -52,7 +53,7 @@ Exit codes:
 Examples:
   tidings serve --config tidings.toml
   tidings serve --set 'announce.udp_listen=[\"0.0.0.0:7000\"]' --set limits.max_peers=1000000
-  TIDINGS_NODE__DATA_DIR=/var/lib/tidings tidings serve")]
+  TIDINGS_NODE__DATA_DIR=off tidings serve")]
 pub(crate) struct Args {
     /// Settings file (TOML) [default: /etc/tidings/tidings.toml, if it exists]
     #[arg(long, value_name = "FILE")]
@@ -65,32 +66,18 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
-        let settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
-        if let Some(dir) = &settings.node.data_dir {
-            refuse_root_in(dir)?;
-        }
+        let mut settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
+        let storage = Storage::prepare(&mut settings, config::file(self.config.as_deref()).as_deref())?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
         let traces = TraceOptions::new(&settings, variable).map(TraceExport::start).transpose();
         let traces = traces.context("cannot start the thread for traces")?;
         logs.install(traces.as_ref());
+        let mut warnings = Warnings::default();
+        storage.report(&mut warnings);
         let file = config::file_to_watch(self.config.as_deref())
             .and_then(|path| SettingsFile::new(path, self.set, settings.clone()));
-        serve(settings, file, traces)
+        serve(settings, file, traces, storage, warnings)
     }
-}
-
-/// Fails if root would leave its files in the data directory of another user, whose node could then no longer start.
-fn refuse_root_in(dir: &Path) -> Result<(), Failure> {
-    let owner = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.uid());
-    let has_run_as_root = owner(&dir.join("lock")) == Some(0);
-    if geteuid().is_root() && owner(dir).is_some_and(|user| user != 0) && !has_run_as_root {
-        return Err(Failure::Settings(anyhow::anyhow!(
-            "{} belongs to another user, so root must not run a node in it; start the service with `systemctl start \
-             tidings`, or see `tidings --help` for the other commands",
-            dir.display()
-        )));
-    }
-    Ok(())
 }
 
 /// Status text reported to systemd.
@@ -104,6 +91,8 @@ fn serve(
     mut settings: Settings,
     settings_file: Option<SettingsFile>,
     traces: Option<TraceExport>,
+    mut storage: Storage,
+    mut warnings: Warnings,
 ) -> Result<(), Failure> {
     let site = Unit3d::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
     let stop = CancellationToken::new();
@@ -117,7 +106,6 @@ fn serve(
             tracing::warn!("{warning}");
         }
         let lowered = fit_connections(&mut settings, raise_descriptor_limit());
-        let mut warnings = Warnings::default();
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             warnings.add(advice.clone());
         }
@@ -130,6 +118,7 @@ fn serve(
             () = signals.stop() => return Ok(()),
             node = Node::launch(launch, settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
+        storage.occupy();
         let workers = node.context().workers.group();
         if let Some(site) = site { site.start(&node, &workers); }
         // A broken standard output must not stop the tracker.

@@ -17,7 +17,8 @@ use crate::task::{BoxFuture, run_blocking};
 
 /// Name of the file that holds reserved space.
 pub const RESERVE_FILE: &str = "reserve";
-const LOCK_FILE: &str = "lock";
+/// Name of the file that the user of a directory keeps locked.
+pub const LOCK_FILE: &str = "lock";
 
 /// Blocking work that accesses a [`Volume`].
 pub type Work = Box<dyn FnOnce() + Send>;

@@ -24,7 +24,10 @@ pub fn file_to_watch(explicit: Option<&Path>) -> Option<PathBuf> {
     file(explicit).or_else(|| std::env::var_os(VARIABLE).is_none().then(|| DEFAULT_FILE.into()))
 }
 
-/// Loads the settings from [`file()`], the environment and `flags`.
+/// Loads the settings from [`file()`], the environment and `flags`, and finds the node's default data directory.
 pub fn load_node(explicit: Option<&Path>, flags: &[String]) -> Result<Settings, Error> {
-    crate::load(file(explicit).as_deref(), std::env::vars_os(), flags)
+    let file = file(explicit);
+    let mut settings = crate::load(file.as_deref(), std::env::vars_os(), flags)?;
+    crate::data_dir::resolve(&mut settings, file.as_deref());
+    Ok(settings)
 }

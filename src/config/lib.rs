@@ -3,6 +3,7 @@
 #![warn(unreachable_pub)]
 
 mod capacity;
+mod data_dir;
 mod error;
 mod events;
 mod file;
@@ -20,6 +21,7 @@ mod suggest;
 mod validate;
 
 pub use capacity::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
+pub use data_dir::{AUTHORITY_DIR, DataDir, DefaultDir, KEYS_DIR, OCCUPANT_FILE, SYSTEM_DATA_DIR, has_cluster_keys};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, file_to_watch, load_node};

@@ -236,7 +236,7 @@ mod tests {
         issuer.cluster.keys_dir = issuer.cluster.authority_dir.as_ref().map(|dir| dir.join(&issuer.node.id));
         (issuer.cluster.issuer, member.cluster.authority_dir, member.cluster.join_listen) = (None, None, None);
         assert_eq!([issuer.validate(), member.validate()], [Ok(()), Ok(())]);
-        assert!(settings.node.data_dir.is_some() && settings.cluster.gossip_listen.is_some());
+        assert!(settings.cluster.gossip_listen.is_some());
         assert!(
             !Table::try_from(settings).unwrap()["tls"].as_table().unwrap().values().any(|v| v.as_str() == Some("off"))
         );

@@ -13,6 +13,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use utoipa::ToSchema;
 
+use super::data_dir::DataDir;
 use super::events::Events;
 use super::private::{Private, Unit3d};
 use super::sample_ratio::SampleRatio;
@@ -47,18 +48,33 @@ pub struct Settings {
 impl Settings {
     /// Returns the path of the admin API token: `admin.token_file`, or `admin-token` in the data or keys directory.
     pub fn admin_token_file(&self) -> Option<PathBuf> {
-        let dir = self.node.data_dir.as_ref().or(self.cluster.keys_dir.as_ref());
-        self.admin.token_file.clone().or_else(|| dir.map(|dir| dir.join("admin-token")))
+        self.admin.token_file.clone().or_else(|| self.own_file("admin-token"))
     }
 
-    /// Returns the path of the read-only token: `read-token` in the keys directory.
+    /// Returns the path of a small file that belongs in the data directory, or without one in the keys directory. A
+    /// default data directory does not displace a file that the node has written while it had none.
+    pub fn own_file(&self, name: &str) -> Option<PathBuf> {
+        let with_data = self.node.data_dir.path().map(|dir| dir.join(name));
+        let with_keys = self.cluster.keys_dir.as_ref().map(|dir| dir.join(name));
+        match (&self.node.data_dir, with_keys) {
+            (DataDir::Auto(_), Some(file)) if file.exists() => Some(file),
+            (_, with_keys) => with_data.or(with_keys),
+        }
+    }
+
+    /// Whether the tracker serves only the torrents that its operator has listed or registered.
+    pub fn is_closed(&self) -> bool {
+        self.private.enabled || self.acl.mode == AccessMode::Allow
+    }
+
+    /// Returns the path of the read token that all nodes share: `read-token` in the keys directory.
     pub fn read_token_file(&self) -> Option<PathBuf> {
         self.cluster.keys_dir.as_ref().map(|dir| dir.join("read-token"))
     }
 
     /// Returns the directory of the event files: `events.dir`, or `events` in the data directory.
     pub fn events_dir(&self) -> Option<PathBuf> {
-        self.events.dir.clone().or_else(|| Some(self.node.data_dir.as_ref()?.join("events")))
+        self.events.dir.clone().or_else(|| Some(self.node.data_dir.path()?.join("events")))
     }
 
     /// Returns the value of `section.key` as it would be written in a file, or `None` if there is no such setting.
@@ -87,11 +103,12 @@ pub struct Node {
     pub id: String,
     /// Region (data centre or zone), in the same format as `id`. Each region keeps its own replicas.
     pub region: String,
-    /// Directory for persistent state. If unset, peers and completed counts are lost on restart.
+    /// Directory for the node's peers, counts, lists and tokens. `"auto"` means `$STATE_DIRECTORY` or
+    /// `$XDG_STATE_HOME/tidings` if such a variable is set, and otherwise `/var/lib/tidings` or, for a user who cannot
+    /// write there, `~/.local/state/tidings`. With `"off"`, the node keeps everything only in memory.
     ///
     /// Example: `"/var/lib/tidings"`
-    #[serde(with = "off")]
-    pub data_dir: Option<PathBuf>,
+    pub data_dir: DataDir,
     /// Converts `data_dir` to this mode at the next start, if `private.enabled` agrees: `"public"`, `"private"` or
     /// `"off"`. Otherwise, a node refuses a directory of the other mode. Remove it after that start.
     pub convert_to: Conversion,
@@ -120,7 +137,7 @@ impl Default for Node {
         Self {
             id: "tidings".into(),
             region: "local".into(),
-            data_dir: None,
+            data_dir: DataDir::Auto(None),
             convert_to: Conversion::Off,
             snapshot_interval: Duration::from_secs(30),
             snapshot_key_file: None,
@@ -328,14 +345,15 @@ pub struct Admin {
     ///
     /// Example: `["tracker-admin.example.org"]`
     pub allowed_hosts: Vec<String>,
-    /// Networks with read access without a token, for example for Prometheus. Loopback and the listen address itself
-    /// always have read access. `/healthz` and `/readyz` need no authentication.
+    /// Networks with read access without a token, for example for Prometheus. The node's own host has it too,
+    /// except that a private tracker, or one with an allow list, shows it only metrics and the state of the nodes.
+    /// `/healthz` and `/readyz` need no authentication.
     ///
     /// Example: `["10.0.0.0/8"]`
     #[serde(deserialize_with = "networks")]
     pub trusted_readers: Vec<IpNet>,
     /// File with the API token, which is required for remote access and for all writes. Created on first start.
-    /// Defaults to `admin-token` in `node.data_dir` or, if that is unset, in `cluster.keys_dir`.
+    /// Defaults to `admin-token` in `node.data_dir` or, if that is off, in `cluster.keys_dir`.
     ///
     /// Example: `"/etc/tidings/admin-token"`
     #[serde(with = "off")]

@@ -106,6 +106,18 @@ impl Log {
         Ok(Self { dir: dir.into(), max_bytes, retention_millis, segments, active: None, end, lock })
     }
 
+    /// Deletes the events in `dir` that exceed the retention, unless a node is writing there and does that itself.
+    pub(crate) fn expire(dir: &Path, retention: Duration, now: u64) -> io::Result<()> {
+        let expire = || {
+            let has_events = Segment::list(dir)?.iter().any(|segment| segment.bytes > 0);
+            if has_events { Self::open(dir, u64::MAX, retention)?.trim(0, now) } else { Ok(()) }
+        };
+        match expire() {
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::NotFound) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Returns the offset of the oldest event.
     pub(crate) fn start(&self) -> u64 {
         self.segments.front().map_or(self.end, |segment| segment.first)

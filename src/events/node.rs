@@ -1,14 +1,17 @@
 //! The event stream in a node: its thread, its metrics and its health.
 
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tidings_admin::Context;
 use tidings_admin::features::Feature;
 use tidings_admin::health::{Kind, Raised};
 use tidings_common::clock::Clock;
+use tidings_common::task::run_blocking;
 use tidings_config::Settings;
 use tidings_node::server::StartError;
 use tidings_node::server::features::EventStream;
@@ -17,10 +20,16 @@ use tidings_telemetry::metrics as metric;
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::workers::Workers;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
+use crate::log::Log;
 use crate::{ExportError, Exporter, Queue};
 
-/// Starts the export. It ends once `workers` are stopped, after writing the queued events.
+/// Maximum time by which an event outlives the retention while the stream is off.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Starts the export. It ends once `workers` are stopped, after writing the queued events. If the stream is off, this
+/// returns `None`, and only lets the files of earlier events expire.
 ///
 /// # Errors
 /// If the directory is unusable, or the Kafka settings are invalid.
@@ -29,7 +38,15 @@ pub fn start(
     clock: Arc<dyn Clock>,
     connection_ids: Arc<ArcSwap<ConnectionIds>>,
     workers: &Workers,
-) -> Result<Arc<dyn EventStream>, StartError> {
+) -> Result<Option<Arc<dyn EventStream>>, StartError> {
+    if !settings.events.enabled {
+        if let Some(dir) = settings.events_dir().filter(|dir| dir.exists()) {
+            workers.spawn("events-expiry", (dir, settings.events.retention, clock), |(dir, retention, clock)| {
+                expire(dir, retention, clock)
+            });
+        }
+        return Ok(None);
+    }
     let queue = Arc::<Queue>::default();
     let key = Box::new(move || derive_key(&connection_ids.load()));
     let exporter = Exporter::open(settings, queue.clone(), clock, key)?;
@@ -45,7 +62,24 @@ pub fn start(
             let _ = exited.await;
         }
     });
-    Ok(queue)
+    Ok(Some(queue))
+}
+
+/// Deletes the expired files of a log that is no longer written. Never returns.
+async fn expire(dir: PathBuf, retention: Duration, clock: Arc<dyn Clock>) {
+    let mut is_failing = false;
+    loop {
+        let dir = dir.clone();
+        let now = clock.now().wall_millis;
+        match run_blocking(move || Log::expire(&dir, retention, now)).await {
+            Err(error) if !is_failing => {
+                tracing::warn!(event = "event_log_failed", %error, "cannot delete expired announce events");
+                is_failing = true;
+            }
+            result => is_failing = result.is_err(),
+        }
+        sleep(EXPIRY_INTERVAL).await;
+    }
 }
 
 impl From<ExportError> for StartError {

@@ -18,8 +18,8 @@ pub(crate) const fn mode_settings(settings: &Settings) -> ModeSettings {
 
 /// Checks that the node may use its data directory, if it has one, without changing it.
 pub(crate) fn check_data(settings: &Settings) -> Result<Option<DataLabel>, IdentityError> {
-    let Some(dir) = &settings.node.data_dir else { return Ok(None) };
-    let data = DataLabel::read(Arc::new(Directory(dir.clone())))?;
+    let Some(dir) = settings.node.data_dir.path() else { return Ok(None) };
+    let data = DataLabel::read(Arc::new(Directory(dir.to_owned())))?;
     data.check(mode_settings(settings))?;
     Ok(Some(data))
 }

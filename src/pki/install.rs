@@ -15,6 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::authority::{Authority, CA_KEY, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, make_dir, publish, read, remove, stage};
+use super::generation::GENERATION;
 use super::issuer::{Credentials, refresh};
 use super::node_dirs::{SharedFiles, check_id, stage_node};
 use super::pin;
@@ -24,19 +25,25 @@ const MIN_SECRET_LEN: usize = 32;
 
 impl Credentials {
     /// The certificate comes last, because it marks a directory as complete.
-    fn files(&self) -> Vec<(&str, &str)> {
-        let certificate = self.certificate.as_deref().map(|certificate| (CERT, certificate));
-        [(CA, &*self.ca)].into_iter().chain(self.shared.files()).chain(certificate).collect()
+    fn files(&self) -> Vec<(&str, String)> {
+        let mut files = vec![(CA, self.ca.clone())];
+        files.extend(self.shared.files().map(|(name, text)| (name, text.to_owned())));
+        files.extend(self.generation.as_ref().map(|generation| (GENERATION, generation.to_string())));
+        files.extend(self.certificate.clone().map(|certificate| (CERT, certificate)));
+        files
     }
 
     /// Writes the key directory of node `id`, after checking that the node can load it. `key` is PEM-encoded.
     pub fn install(&self, dir: &Path, id: &str, key: &str) -> Result<(), PkiError> {
-        let files = [vec![(KEY, key)], self.files()].concat();
+        let others = self.files();
+        let files: Vec<_> =
+            [(KEY, key)].into_iter().chain(others.iter().map(|(name, text)| (*name, &**text))).collect();
         let mut staged = Staged::default();
         let made = staged.dir(dir, &files).map_err(io_error("write", dir))?;
         KeyDir::load(&made, &NodeId::from(id), &SystemClock::start())?;
         // They may be left over from another cluster.
-        let mut absent = [CRL, READ_TOKEN].into_iter().filter(|name| files.iter().all(|(other, _)| other != name));
+        let mut absent =
+            [CRL, READ_TOKEN, GENERATION].into_iter().filter(|name| files.iter().all(|(other, _)| other != name));
         absent.try_for_each(|name| remove(&dir.join(name)))?;
         publish(staged, dir)
     }
@@ -44,7 +51,7 @@ impl Credentials {
     /// Updates a key directory, keeping its private key. Returns the names of the changed files, separated by commas.
     pub fn update(mut self, dir: &Path, id: &str) -> Result<String, PkiError> {
         let is_changed =
-            |(name, text): &(&str, &str)| fs::read(dir.join(name)).map_or(true, |old| old != text.as_bytes());
+            |(name, text): &(&str, String)| fs::read(dir.join(name)).map_or(true, |old| old != text.as_bytes());
         let changed = self.files().into_iter().filter(is_changed).map(|(name, _)| name).collect::<Vec<_>>().join(", ");
         if !changed.is_empty() {
             self.certificate = Some(self.certificate.map_or_else(|| read(&dir.join(CERT)), Ok)?);
@@ -66,7 +73,9 @@ pub fn renew_own(dir: &Path, id: &str, validity: Duration) -> Result<String, Pki
         return Ok(String::new());
     }
     let certificate = pin::certificates(&read(&own.join(CERT))?).into_iter().next();
-    refresh(dir, id, &certificate.ok_or_else(|| PkiError::NoCertificate(own.clone()))?, validity)?.update(&own, id)
+    let certificate = certificate.ok_or_else(|| PkiError::NoCertificate(own.clone()))?;
+    // This node's directory is the source of the shared keys, so it is never ahead of them.
+    Credentials { generation: None, ..refresh(dir, id, &certificate, validity)? }.update(&own, id)
 }
 
 /// Derives the CA and the shared keys from `secret`, and issues a certificate for node `id`. Replaces existing keys.

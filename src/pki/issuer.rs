@@ -13,6 +13,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::authority::{Authority, CA_KEY, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{make_dir, read, replace};
+use super::generation::Generation;
 use super::ledger::{ISSUED, LedgerEntry, REVOKED, append, read_ledger, record_issued};
 use super::node_dirs::SharedFiles;
 use super::pin::{self, Pin};
@@ -35,6 +36,18 @@ pub struct Credentials {
     pub(super) shared: SharedFiles,
     /// `None` if the node's certificate is not due for renewal.
     pub(super) certificate: Option<String>,
+    /// That of `shared`. `None` from an issuer with version 1 of the protocol.
+    #[serde(default)]
+    pub(super) generation: Option<Generation>,
+}
+
+impl Credentials {
+    /// Returns the current files of the CA in `dir`.
+    fn new(dir: &Path, authority: Authority, certificate: Option<String>) -> Result<Self, PkiError> {
+        let shared = SharedFiles::load(dir)?;
+        let generation = Some(Generation::current(dir, &shared)?);
+        Ok(Self { ca: authority.certificate, shared, certificate, generation })
+    }
 }
 
 /// The reason for refusing a node.
@@ -57,6 +70,8 @@ pub enum Refusal {
     Invalid,
     #[error("the node's certificate is revoked or belongs to another node")]
     NotMember,
+    #[error("the node's shared keys are later than the issuer's, but its CA has not made them; join the node again")]
+    ForeignKeys,
 }
 
 /// An uncompressed point on P-256 (SEC 1, section 2.3.3).
@@ -126,7 +141,7 @@ pub fn enroll(
     write_tokens(dir, &tokens)?;
     let authority = Authority::load(dir, CA_KEY)?;
     let certificate = issue(dir, &authority, id, &public_key, validity)?;
-    Ok(Credentials { ca: authority.certificate, shared: SharedFiles::load(dir)?, certificate: Some(certificate) })
+    Credentials::new(dir, authority, Some(certificate))
 }
 
 /// Returns the expiry, in Unix seconds, of each certificate of a node that is neither expired nor revoked.
@@ -186,7 +201,7 @@ pub fn refresh(
             replace(&path, certificate.insert(issue(dir, &authority, id, &key, validity)?))?;
         }
     }
-    Ok(Credentials { ca: authority.certificate, shared: SharedFiles::load(dir)?, certificate })
+    Credentials::new(dir, authority, certificate)
 }
 
 /// Also records a certificate that the ledger lacks because it was restored from a backup, and revokes that
@@ -222,6 +237,7 @@ mod tests {
     use tidings_common::clock::{Clock, SystemClock};
 
     use super::*;
+    use crate::generation::GENERATION;
     use crate::{DAY, certified_nodes, create_token, ensure, revoke_node, revoke_token, rotate_authority};
 
     const VALIDITY: Duration = Duration::from_hours(365 * 24);
@@ -371,6 +387,37 @@ mod tests {
             assert_eq!(verifier.verify(&issue(id), &id.into(), clock.now()).is_ok(), is_valid, "{id}");
             assert_eq!(refresh(dir, id, &issue(id), VALIDITY).is_ok(), is_valid, "{id}");
         }
+    }
+
+    #[test]
+    fn issuer_adopts_only_later_keys_of_its_own() {
+        let (dir, secret) = cluster();
+        let dir = dir.path();
+        let member = tempfile::tempdir().unwrap();
+        let key = KeyPair::generate().unwrap();
+        let joined = enroll(dir, &secret, ("b", key.public_key_raw(), HOST), false, VALIDITY).unwrap();
+        joined.install(member.path(), "b", &key.serialize_pem()).unwrap();
+        let certificate = pin::certificates(joined.certificate.as_ref().unwrap()).remove(0);
+        let fetch = || refresh(dir, "b", &certificate, VALIDITY).unwrap();
+        let backup = [GENERATION, "a/secret"].map(|name| (dir.join(name), read(&dir.join(name)).unwrap()));
+
+        crate::replace_placement_key(dir).unwrap();
+        assert!(fetch().newer_keys(member.path()).unwrap().is_none());
+        fetch().update(member.path(), "b").unwrap();
+        let current = read(&dir.join("a/secret")).unwrap();
+        for (path, text) in &backup {
+            replace(path, text).unwrap();
+        }
+        let newer = fetch().newer_keys(member.path()).unwrap().unwrap();
+
+        replace(&member.path().join("secret"), &"5a".repeat(32)).unwrap();
+        let edited = fetch().newer_keys(member.path()).unwrap().unwrap();
+        assert!(matches!(crate::adopt_keys(dir, &edited), Err(PkiError::Refused(Refusal::ForeignKeys))));
+        assert!(crate::adopt_keys(dir, &newer).unwrap());
+        assert_eq!(read(&dir.join("a/secret")).unwrap(), current);
+
+        crate::replace_placement_key(dir).unwrap();
+        assert!(!crate::adopt_keys(dir, &newer).unwrap(), "they are retired now");
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod error;
 mod files;
 #[cfg(test)]
 mod frozen;
+mod generation;
 mod install;
 mod issuer;
 mod ledger;
@@ -29,6 +30,7 @@ pub use self::authority::DAY;
 use self::authority::{Authority, CA_KEY, now};
 pub use self::error::PkiError;
 pub use self::files::with_dir;
+pub use self::generation::{NewerKeys, adopt_keys};
 pub use self::install::{bootstrap, renew_own};
 pub use self::issuer::{Credentials, ISSUER_NAME, Refusal, current_pin, enroll, issuer_identity, refresh};
 use self::node_dirs::SharedFiles;

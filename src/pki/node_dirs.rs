@@ -50,6 +50,21 @@ impl SharedFiles {
         Ok(Self { gossip: shared(dir, GOSSIP_KEYS)?, secret: shared(dir, SECRET)?, read_token, revoked: revoked(dir)? })
     }
 
+    /// Loads the keys in the directory of one node, without its revocation lists.
+    pub(super) fn of_node(dir: &Path) -> Result<Self, PkiError> {
+        Ok(Self {
+            gossip: read(&dir.join(GOSSIP_KEYS))?,
+            secret: read(&dir.join(SECRET))?,
+            read_token: read_if_present(&dir.join(READ_TOKEN))?,
+            revoked: String::new(),
+        })
+    }
+
+    /// Like [`Self::files`], without the revocation lists.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.files().filter(|(name, _)| *name != CRL)
+    }
+
     /// Returns the name and contents of each file that exists.
     pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let Self { gossip, secret, read_token, revoked } = self;
@@ -70,8 +85,11 @@ impl SharedFiles {
 
 /// Returns the CRL file's contents, or an empty string if there is none.
 fn revoked(dir: &Path) -> Result<String, PkiError> {
-    let path = dir.join(CRL);
-    if path.exists() { read(&path) } else { Ok(String::new()) }
+    read_if_present(&dir.join(CRL))
+}
+
+fn read_if_present(path: &Path) -> Result<String, PkiError> {
+    if path.exists() { read(path) } else { Ok(String::new()) }
 }
 
 /// Rejects an ID that cannot be part of a certificate's DNS name.

@@ -34,10 +34,16 @@ pub fn edge_command() -> Command {
 
 fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    clear_environment(&mut command);
     // Ignores the settings of a node that is installed on this host.
     command.env("TIDINGS_CONFIG", "").stdin(std::process::Stdio::null());
     command
+}
+
+/// Leaves only `PATH`, and keeps a node from writing to the default data directory of the user who runs the tests.
+pub fn clear_environment(command: &mut Command) {
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.env("XDG_STATE_HOME", "/dev/null");
 }
 
 /// Parses an environment variable as an integer, or returns `default` if it is unset.

@@ -72,7 +72,7 @@ impl Network {
             }
             Self::Namespaces(namespaces) => namespaces.regions[region].command(program),
         };
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        crate::binary::clear_environment(&mut command);
         command
     }
 

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use tidings_common::clock::{Clock, SystemClock};
-use tidings_config::Settings;
+use tidings_config::{DataDir, Settings};
 use tidings_node::server::{self, Launch, StartError};
 use tidings_protocol::Announce;
 use tidings_telemetry::trace::TraceExport;
@@ -18,6 +18,7 @@ use crate::udp_client::Client;
 pub fn local_settings(threads: usize) -> Settings {
     let free: Vec<SocketAddr> = vec!["127.0.0.1:0".parse().unwrap(), "[::1]:0".parse().unwrap()];
     let mut settings = Settings::default();
+    settings.node.data_dir = DataDir::Off;
     settings.admin.listen = Some(free[0]);
     settings.announce.udp_listen = free.clone();
     settings.announce.http_listen = free;

@@ -8,6 +8,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
+use tempfile::TempDir;
 
 use crate::binary::command;
 use crate::http;
@@ -23,6 +24,8 @@ pub struct TrackerProcess {
     pub http: Vec<SocketAddr>,
     /// Admin API address.
     pub admin: SocketAddr,
+    /// Holds the default data directory. Declared after `process`, so that the tracker is killed first.
+    _state: TempDir,
 }
 
 impl TrackerProcess {
@@ -35,7 +38,8 @@ impl TrackerProcess {
     pub fn start_with(core: Option<u64>, settings: &[String], variables: &[(&str, &str)]) -> Self {
         let log = tempfile::tempfile().unwrap();
         let mut command = command(core);
-        command.arg("serve").envs(variables.iter().copied());
+        let state = TempDir::new().unwrap();
+        command.arg("serve").env("XDG_STATE_HOME", state.path()).envs(variables.iter().copied());
         for key in ["announce.udp_listen", "announce.http_listen"] {
             command.args(["--set", &format!("{key}=[\"127.0.0.1:0\", \"[::1]:0\"]")]);
         }
@@ -55,7 +59,7 @@ impl TrackerProcess {
         let admin = banner.lines().find_map(|line| line.strip_prefix("Admin API at http://")?.split_once('/'));
         let admin = admin.unwrap_or_else(|| panic!("no banner: {banner}"));
         let admin = admin.0.parse().unwrap();
-        Self { process, udp, http, admin }
+        Self { process, udp, http, admin, _state: state }
     }
 
     pub fn metrics(&self) -> Metrics {

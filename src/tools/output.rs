@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use comfy_table::{CellAlignment, Table, presets};
+use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use super::failure::Failure;
 
@@ -28,6 +29,19 @@ pub fn print_part(text: &str) -> Result<Reader, Failure> {
         Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
         Err(error) => Err(anyhow::Error::new(error).context("cannot write to standard output").into()),
+    }
+}
+
+/// Makes a file to which standard output is redirected private, if all users can read it. Call it before printing a secret.
+pub fn protect_output() {
+    let output = io::stdout();
+    let is_exposed =
+        |mode: u32| FileType::from_raw_mode(mode).is_file() && Mode::from_raw_mode(mode).contains(Mode::ROTH);
+    if fstat(&output).is_ok_and(|stat| is_exposed(stat.st_mode))
+        && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR)
+    {
+        let _ =
+            writeln!(io::stderr(), "warning: the output file is readable by all users, and cannot be changed: {error}");
     }
 }
 

@@ -27,7 +27,10 @@ impl AdminTarget {
             ClientError::Rejected { status, detail } => {
                 anyhow!("the node at {address} rejected the request ({status}): {detail}")
             }
-            ClientError::Timeout(_) | ClientError::Transport(_) => {
+            ClientError::Timeout(_)
+            | ClientError::Transport(_)
+            | ClientError::Recipient(_)
+            | ClientError::Stranger { .. } => {
                 anyhow!("cannot reach the node at {address} ({error}): {hint}")
             }
             error => anyhow!(error),

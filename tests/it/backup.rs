@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::thread;
@@ -191,7 +191,7 @@ fn empty_tracker_does_not_displace_a_series() {
         left.sort();
         assert_eq!(left, [&*good, &*newer, &*truncated]);
     };
-    assert_refused("has no accounts");
+    assert_refused("is of another cluster");
 
     // Unlike a file without permissions, a dangling link cannot be opened by root either.
     fs::remove_file(&good).unwrap();
@@ -223,4 +223,125 @@ fn backup_fails_if_a_load_balancer_changes_the_node() {
     let output = host.admin(addr, "cluster backup -").output().unwrap();
     assert_fails(&output, 1, "another node has answered");
     assert_fails(&Host::new().restore("-", &output.stdout), 2, "incomplete");
+}
+
+/// A public node whose identity outlives its disk, like that of a node in Kubernetes or on AWS.
+fn public_host() -> Host {
+    let host = Host::new();
+    fs::write(host.path("secret"), "5a".repeat(32)).unwrap();
+    let settings =
+        format!("[node]\ndata_dir = {:?}\n[cluster]\nsecret_file = {:?}\n", host.path("data"), host.path("secret"));
+    fs::write(host.path("tidings.toml"), settings).unwrap();
+    fs::create_dir(host.path("backups")).unwrap();
+    host
+}
+
+fn start_public(host: &Host) -> TrackerProcess {
+    TrackerProcess::start_with(None, &[], &[("TIDINGS_CONFIG", host.path("tidings.toml").to_str().unwrap())])
+}
+
+#[test]
+fn node_that_has_lost_its_lists_displaces_no_backup() {
+    const GOOD: &str = "backups/tidings-20200101T000000Z.backup";
+    let host = public_host();
+    let deny = |node: &TrackerProcess, byte: &str| {
+        succeed(host.admin(node.admin, &format!("acl add denied-torrents {}", byte.repeat(20))));
+    };
+    let node = start_public(&host);
+    deny(&node, "aa");
+    succeed(host.admin(node.admin, &format!("cluster backup {GOOD}")));
+    let good = fs::read(host.path(GOOD)).unwrap();
+    node.kill();
+    fs::remove_dir_all(host.path("data")).unwrap();
+
+    let node = start_public(&host);
+    // A later takedown does not make up for the lost one.
+    for later in [None, Some("bb")] {
+        if let Some(byte) = later {
+            deny(&node, byte);
+        }
+        for target in [GOOD, "backups --keep 1"] {
+            let output = host.admin(node.admin, &format!("cluster backup {target}")).output().unwrap();
+            assert_fails(&output, 1, "has denied-torrents, which this node has lost");
+            assert_fails(&output, 1, &format!("`tidings cluster restore {GOOD}`"));
+            assert_eq!(fs::read(host.path(GOOD)).unwrap(), good);
+            assert_eq!(fs::read_dir(host.path("backups")).unwrap().count(), 1);
+        }
+    }
+
+    node.kill();
+    assert!(host.restore("backups", &[]).status.success());
+    let node = start_public(&host);
+    succeed(host.admin(node.admin, "cluster backup backups --keep 1"));
+    assert_eq!(text(&succeed(host.admin(node.admin, "acl export denied-torrents"))).lines().count(), 2);
+}
+
+#[test]
+fn list_that_was_emptied_by_command_is_backed_up() {
+    let host = public_host();
+    let hash = "aa".repeat(20);
+    fs::write(host.path("other.txt"), "bb".repeat(20)).unwrap();
+    for change in [
+        format!("acl add denied-torrents {hash}"),
+        format!("acl remove denied-torrents {hash}"),
+        "acl import denied-torrents other.txt --replace".into(),
+        format!("acl remove denied-torrents {}", "bb".repeat(20)),
+    ] {
+        let node = start_public(&host);
+        succeed(host.admin(node.admin, &change));
+        succeed(host.admin(node.admin, "cluster backup tidings.backup"));
+        node.terminate();
+    }
+}
+
+#[test]
+fn empty_tracker_does_not_replace_a_single_backup() {
+    let (host, node) = Host::with_user();
+    let file = host.path("tidings.backup");
+    let command = format!("cluster backup {}", file.display());
+    succeed(host.admin(node.admin, &command));
+    let empty = Host::new();
+    let node = empty.start(&[]);
+    assert_fails(&empty.admin(node.admin, &command).output().unwrap(), 1, "is of another cluster");
+    let new = Host::new();
+    assert!(new.restore(file.to_str().unwrap(), &[]).status.success());
+    assert!(new.has_user());
+}
+
+#[test]
+fn redirected_secrets_are_private() {
+    let (host, node) = Host::with_user();
+    let commands = [
+        host.admin(node.admin, "cluster backup -"),
+        host.admin(node.admin, "private user rotate ann"),
+        host.admin(node.admin, "private token key"),
+        host.command("cluster read-token --config tidings.toml"),
+    ];
+    for mut command in commands {
+        let file = File::create(host.path("output")).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(command.stdout(file.try_clone().unwrap()).output().unwrap().status.success(), "{command:?}");
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{command:?}");
+    }
+}
+
+#[test]
+fn restore_does_not_open_a_closed_tracker() {
+    let host = Host::new();
+    let configure = |host: &Host, rest: &str| {
+        let settings = format!("[node]\ndata_dir = {:?}\n{rest}\n", host.path("data"));
+        fs::write(host.path("tidings.toml"), settings).unwrap();
+    };
+    configure(&host, "[acl]\nmode = \"allow\"");
+    let config = host.path("tidings.toml");
+    let node = TrackerProcess::start_with(None, &[], &[("TIDINGS_CONFIG", config.to_str().unwrap())]);
+    let mut backup = host.command("cluster backup - --config tidings.toml");
+    backup.env("TIDINGS_ADMIN__LISTEN", node.admin.to_string());
+    let backup = succeed(backup);
+
+    let new = Host::new();
+    configure(&new, "[announce]\ninterval = \"20m\"");
+    assert_fails(&new.restore("-", &backup), 2, "would open to everyone");
+    configure(&new, "[acl]\nmode = \"allow\"");
+    assert!(new.restore("-", &backup).status.success());
 }

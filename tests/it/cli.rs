@@ -12,7 +12,8 @@ use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::wait::wait_until;
 
 /// Disables startup retries, and avoids a warning on hosts with a low open file limit.
-const FAIL_FAST: [&str; 4] = ["--set", "node.startup_timeout=0s", "--set", "limits.max_http_connections=256"];
+const FAIL_FAST: [&str; 3] =
+    ["--set=node.startup_timeout=0s", "--set=limits.max_http_connections=256", "--set=node.data_dir=off"];
 
 /// Runs the binary with only the given environment. Returns the exit code, standard output and standard error.
 pub fn run(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
@@ -36,7 +37,7 @@ fn default_settings_file_is_valid() {
         let (code, printed, errors) = run(arguments, &[]);
         assert_eq!((code, errors.as_str()), (0, ""));
         assert!(printed.contains("[announce]\n") && printed.contains("\ninterval = \"30m\"\n"), "{printed}");
-        assert!(printed.contains("\n#data_dir = \"/var/lib/tidings\"\n"), "{printed}");
+        assert!(printed.contains("\ndata_dir = \"auto\"\n"), "{printed}");
         assert_eq!(printed.contains("\n[limits]\n"), arguments.contains(&"--all"), "{printed}");
         let (_dir, path) = file(&printed);
         assert_eq!(run(&["config", "check", &path], &[]), (0, format!("{path} is valid\n"), String::new()));
@@ -101,7 +102,7 @@ fn port_conflict_names_the_setting() {
     let addr = taken.local_addr().unwrap();
     let free = ["--set", "announce.udp_listen=[\"127.0.0.1:0\"]", "--set", "announce.http_listen=[\"127.0.0.1:0\"]"];
     let (code, output, errors) =
-        run(&[&free[..], &FAIL_FAST, &["--set", &format!("admin.listen={addr}")]].concat(), &[]);
+        run(&[&free[..], &FAIL_FAST, &["--set", &format!("admin.listen={addr}")]].concat(), &[("TIDINGS_LOG", "warn")]);
     assert_eq!(
         (code, output.as_str(), errors.as_str()),
         (
@@ -134,7 +135,10 @@ fn detects_port_conflict_despite_reuseport() {
             "error: cannot listen on {transport} {addr}: the port is in use; \
              stop the other program or choose another port in {key}\n"
         );
-        assert_eq!(run(&[&free[..], &FAIL_FAST, &["--set", &taken]].concat(), &[]), (1, String::new(), message));
+        assert_eq!(
+            run(&[&free[..], &FAIL_FAST, &["--set", &taken]].concat(), &[("TIDINGS_LOG", "warn")]),
+            (1, String::new(), message)
+        );
     }
 }
 

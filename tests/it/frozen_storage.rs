@@ -67,7 +67,7 @@ impl Host {
 
     fn start(&self, is_private: bool, later: Duration) -> Node {
         let mut settings = local_settings(1);
-        settings.node.data_dir = Some(self.path("data"));
+        settings.node.data_dir = tidings_config::DataDir::Named(self.path("data"));
         settings.private.enabled = is_private;
         let launch = Launch { features: tidings::FEATURES, ..Launch::default() };
         Node::launch(launch, settings, self.clock(later), None).unwrap()

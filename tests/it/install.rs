@@ -14,13 +14,13 @@ fn run(settings: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn admin_commands_use_the_settings_file_and_warn_without_data_dir() {
+fn admin_commands_use_the_settings_file() {
     let dir = TempDir::new().unwrap();
     let [token, file] = ["token", "tidings.toml"].map(|name| dir.path().join(name).display().to_string());
     let tracker = TrackerProcess::start(&[format!("admin.token_file={token}")]);
     fs::write(&file, format!("[admin]\nlisten = '{}'\ntoken_file = '{token}'\n", tracker.admin)).unwrap();
     let text = run(&file, &["acl", "add", "blocked-networks", "192.0.2.0/24", "--reason", "a test"]);
-    assert!(text.contains("1 entry added") && text.contains("warning: tidings has no node.data_dir"), "{text}");
+    assert!(text.contains("1 entry added") && !text.contains("warning"), "{text}");
     // Loopback may request traces by default.
     run(&file, &["trace", "announce", &"ab".repeat(20), "--at", &format!("udp://{}", tracker.udp[0])]);
 }

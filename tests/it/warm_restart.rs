@@ -30,7 +30,7 @@ fn info_hash(swarm: u8) -> InfoHash {
 fn settings(data_dir: &Path) -> Settings {
     let mut settings = local_settings(2);
     settings.admin.listen = None;
-    settings.node.data_dir = Some(data_dir.to_owned());
+    settings.node.data_dir = tidings_config::DataDir::Named(data_dir.to_owned());
     settings.node.snapshot_interval = Duration::from_secs(1);
     settings
 }
@@ -452,7 +452,7 @@ fn unusable_data_dir_gives_one_line_error() {
         // Avoids a warning on hosts with a low open file limit.
         command.args(["--set", "limits.max_http_connections=256"]);
         command.args(["--set", &format!("node.data_dir=\"{}\"", path.display())]);
-        let output = command.output().unwrap();
+        let output = command.env("TIDINGS_LOG", "warn").output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{errors}");
         assert!(errors.contains(problem) && errors.contains("node.data_dir"), "{errors}");

@@ -112,6 +112,7 @@ pub(super) async fn update_acl(
         let name = name.parse()?;
         let request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
+        super::check_durable(&state.context)?;
         // An operator must be able to block an attacker during any outage.
         if request.action != AclAction::Add {
             check_complete(&state.context)?;

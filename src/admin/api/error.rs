@@ -43,6 +43,11 @@ pub enum ApiError {
     Loading,
     #[error("this node lacks the access lists of its cluster, so its answer would be incomplete: {0}")]
     MissingLists(MissingCause),
+    #[error(
+        "no node can write a data directory, so the change would be lost at a restart; set node.data_dir to a \
+         writable directory, or to \"off\" to accept that"
+    )]
+    NoDataDir,
     #[error("invalid query: expected cursor=NEXT from the previous part")]
     Cursor,
     #[error("the cluster has no such node")]
@@ -86,9 +91,12 @@ impl ApiError {
                 StatusCode::NOT_FOUND
             }
             Self::Feature(status, _) => *status,
-            Self::CatchingUp | Self::Loading | Self::MissingLists(_) | Self::Owner(_) | Self::Stopping => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Self::CatchingUp
+            | Self::Loading
+            | Self::MissingLists(_)
+            | Self::NoDataDir
+            | Self::Owner(_)
+            | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) | Self::MemberRejected(_) => {
                 StatusCode::CONFLICT
             }

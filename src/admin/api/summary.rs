@@ -9,7 +9,6 @@ use tidings_api::{
     UnservedRequests,
 };
 use tidings_cluster::link::{LinkState, LinkStatus};
-use tidings_config::AccessMode;
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::{process, slo};
 use tidings_tracker::net::families;
@@ -96,7 +95,7 @@ fn listeners(context: &Context) -> Listeners {
         webtorrent: settings.announce.webtorrent,
         indirect: indirect.into_iter().filter(|(_, is_open)| *is_open).map(|(setting, _)| setting.into()).collect(),
         trusted_proxies: settings.announce.trusted_proxies.clone(),
-        only_known_torrents: settings.private.enabled || settings.acl.mode == AccessMode::Allow,
+        only_known_torrents: settings.is_closed(),
         host_addresses: wildcards.into_iter().filter_map(families::default_source_ip).collect(),
     }
 }

@@ -10,7 +10,7 @@ use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
-use tidings_config::Settings;
+use tidings_config::{DataDir, Settings};
 use tidings_protocol::client::socket_to;
 use toml::Value;
 
@@ -18,6 +18,9 @@ use super::rules::{Rule, STORAGE, Scope};
 
 /// The name of the fact about the keys with which nodes accept each other's connection IDs.
 pub const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
+
+/// The text of a setting of which only the presence is compared.
+const SET: &str = "set";
 
 /// Keeps anyone without the cluster's secret from testing guesses against a fingerprint. Fingerprints are only sent to
 /// other nodes, and never shown.
@@ -67,6 +70,9 @@ impl Facts {
         // A derived value agrees with the same one written out.
         let mut settings = settings.clone();
         settings.announce.min_interval = Duration::from_secs(settings.announce.min_interval_secs().into());
+        if settings.node.data_dir.path().is_none() {
+            settings.node.data_dir = DataDir::Off;
+        }
         for (name, value) in settings.entries() {
             let is_unused_adapter = name.starts_with("unit3d.") && settings.unit3d.database_url_file.is_none();
             let is_unused_storage = STORAGE.contains(&name.as_str()) && settings.cluster.weight == 0;
@@ -94,6 +100,11 @@ impl Facts {
     pub fn add_fingerprint(&mut self, name: &str, summary: &str, fingerprint: u64) {
         self.values.insert(name.into(), Fact { text: summary.into(), fingerprint: Some(fingerprint) });
         self.scopes.insert(name.into(), Scope::Cluster);
+    }
+
+    /// Whether the node keeps its tables across a restart.
+    pub(crate) fn has_data_dir(&self) -> bool {
+        self.values.get("node.data_dir").is_some_and(|fact| fact.text == SET)
     }
 
     pub fn extend(&mut self, other: &Self) {
@@ -142,7 +153,7 @@ pub(super) fn is_set(value: &Value) -> bool {
 }
 
 fn presence(value: &Value) -> &'static str {
-    if is_set(value) { "set" } else { "not set" }
+    if is_set(value) { SET } else { "not set" }
 }
 
 /// Formats a value without quotes. The order of a list has no meaning.

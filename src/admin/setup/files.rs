@@ -136,8 +136,8 @@ fn paths(settings: &Settings, applied: Applied) -> Vec<(String, PathBuf)> {
     }
     let secret_dir = match (applied, &settings.cluster.keys_dir) {
         _ if settings.cluster.secret_file.is_some() => None,
-        (Applied::OnReload, dir) => dir.as_ref(),
-        (Applied::OnRestart, None) => settings.node.data_dir.as_ref(),
+        (Applied::OnReload, dir) => dir.as_deref(),
+        (Applied::OnRestart, None) => settings.node.data_dir.path(),
         (Applied::OnRestart, Some(_)) => None,
     };
     paths.extend(secret_dir.map(|dir| ("the secret with the connection ID keys".into(), dir.join(SECRET))));

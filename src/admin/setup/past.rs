@@ -53,7 +53,7 @@ impl Past {
     ///
     /// `settings` are as the operator has given them. `secret` is the cluster's placement key.
     pub fn read(settings: &Settings, secret: &[u8; 16]) -> Self {
-        let file = settings.node.data_dir.as_ref().map(|dir| dir.join(FILE));
+        let file = settings.node.data_dir.path().map(|dir| dir.join(FILE));
         let content = file.as_ref().and_then(|file| fs::read(file).ok());
         let record = content.and_then(|content| serde_json::from_slice(&content).ok());
         let mut configured = Facts::of_settings(settings, secret);
@@ -167,7 +167,7 @@ mod tests {
         fs::write(dir.path().join(FILE), "damaged").unwrap();
         let start = |rate: u32, now: u64| {
             let mut settings = Settings::default();
-            settings.node.data_dir = Some(dir.path().to_owned());
+            settings.node.data_dir = tidings_config::DataDir::Named(dir.path().to_owned());
             settings.rate_limit.requests_per_second = rate;
             let mut fitted = Facts::default();
             fitted.add("limits.max_peers", Scope::Cluster, now);

@@ -43,7 +43,7 @@ mod tests {
     fn numbers_are_quoted_but_not_paths_or_networks() {
         let mut settings = Settings::default();
         settings.rate_limit.requests_per_second = 2;
-        settings.node.data_dir = Some("1data".into());
+        settings.node.data_dir = tidings_config::DataDir::Named("1data".into());
         let text = "it is over rate_limit.requests_per_second.";
         assert_eq!(with_values(text, &settings), format!("{text} (rate_limit.requests_per_second = 2)"));
         let text = "see node.data_dir, rate_limit.exempt_networks and net.core.rmem_max";

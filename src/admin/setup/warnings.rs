@@ -34,7 +34,7 @@ impl Warnings {
 /// These are only warnings, because container runtimes mount secrets world-readable. Exposed files in
 /// `cluster.keys_dir` are an error, since `tidings cluster keys` creates them private.
 pub fn exposed_secrets(settings: &Settings) -> Vec<String> {
-    let own = settings.node.data_dir.as_ref().map(|dir| dir.join(SECRET));
+    let own = settings.node.data_dir.path().map(|dir| dir.join(SECRET));
     let secrets = [
         &settings.tls.key_file,
         &settings.cluster.secret_file,

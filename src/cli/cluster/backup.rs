@@ -16,7 +16,7 @@ use tidings_config::{self as config, Settings};
 use tidings_node::backup::{self, Backup, BackupError, Kept, LocalNode, Source, Summary, series};
 use tidings_pki::PkiError;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{counted, print};
+use tidings_tools::output::{counted, print, protect_output};
 use tidings_tools::runtime::block_on;
 
 use super::node::make_data_dir;
@@ -32,12 +32,14 @@ The node keeps serving. The backup has its settings and keys, the access lists a
 and totals. On the issuer, it has the cluster's CA. With --admin, it has no settings and keys.
 
 The file is not encrypted, and only its owner can read it. An existing backup is replaced once the new one is complete.
+The command fails and leaves the old backups alone if one of them is of another cluster, or has a CA, lists, users or
+totals that this node has lost.
 If the command fails while it writes to standard output, no restore accepts what it has written.
 
 Examples:
   tidings cluster backup /var/backups/tidings.backup
   tidings cluster backup /var/backups/tidings --keep 14
-  kubectl exec tidings-0 -c tidings -- tidings cluster backup - > new && mv new tidings.backup
+  (umask 077; kubectl exec tidings-0 -c tidings -- tidings cluster backup - >new && mv new tidings.backup)
   tidings cluster backup tidings.backup --admin 10.0.0.1:7070 --token-file admin-token")]
 pub(crate) struct BackupArgs {
     /// The file to write, or - for standard output
@@ -89,12 +91,15 @@ impl BackupArgs {
         let progress = |summary: &Summary| spinner.set_message(describe(summary));
         let source = Source { client: &target.client, local, progress: &progress };
         let check = |summary: &Summary| match self.keep {
-            Some(_) => series::reject_emptied(&self.file, summary),
+            Some(_) => series::check_successor(&self.file, summary),
             None => Ok(()),
         };
         let result = match &path {
             Some(path) => block_on(source.save(path, check))?,
-            None => block_on(source.stream(io::stdout(), Path::new("standard output")))?,
+            None => {
+                protect_output();
+                block_on(source.stream(io::stdout(), Path::new("standard output")))?
+            }
         };
         spinner.finish_and_clear();
         let summary = result.map_err(|error| match error {
@@ -118,6 +123,7 @@ impl BackupArgs {
         match self.keep {
             Some(_) if self.file.is_dir() => Ok(Some(series::path_at(&self.file, SystemClock::start().now()))),
             Some(_) => refuse("--keep needs a directory that exists"),
+            None if self.file.is_dir() => refuse("that is a directory; add --keep, or name a file"),
             None if !is_stdout => Ok(Some(self.file.clone())),
             None if io::stdout().is_terminal() => refuse(TERMINAL),
             None => Ok(None),
@@ -146,6 +152,14 @@ impl RestoreArgs {
             Some(text) => config::load_text(&file, text)?,
             None => config::load_node(config, &[])?,
         };
+        let was_closed = |text| config::load_text(&file, text).is_ok_and(|saved| saved.is_closed());
+        if !self.force && !settings.is_closed() && backup.settings().is_some_and(was_closed) {
+            return Err(Failure::Settings(anyhow!(
+                "the backup is of a closed tracker, which the settings in {} would open to everyone. Move that file away \
+                 to restore the backup's settings, or set acl.mode or private.enabled in it",
+                file.display()
+            )));
+        }
         let dir = prepare_data_dir(&settings)?;
         let origin = if self.force { Origin::Any } else { Origin::SameCluster };
         let restore = backup.begin(&settings, FEATURES, origin).map_err(failure)?;
@@ -159,14 +173,18 @@ impl RestoreArgs {
                 );
             }
         }
-        let summary = restore.summary;
+        let mut summary = restore.summary.clone();
         let restored = restore.finish().map_err(anyhow::Error::from)?;
         if restored.key_files > 0 {
             report += &format!("Restored {}.\n", counted(restored.key_files, "key file", "key files"));
         }
         if let Some(other) = backup.node().filter(|node| *node != settings.node.id) {
-            report +=
-                &format!("The backup has the keys of {other}, which were not restored to {}.\n", settings.node.id);
+            report += &format!(
+                "The backup has the keys of {other}, which were not restored to {}. To make this host {other}, move {} \
+                 away and restore again.\n",
+                settings.node.id,
+                file.display()
+            );
         }
         if restored.is_issuer {
             report += "Revoked all join tokens. Unless another node is running, repeat the revocations of nodes made after \
@@ -182,7 +200,9 @@ impl RestoreArgs {
             report += "Warning: the node had started a new ledger. An account with two days of history in both keeps only \
                        the larger of the two older parts.\n";
         }
-        let data = describe(&Summary { has_authority: false, has_settings: false, ..summary });
+        summary.has_authority = false;
+        summary.has_settings = false;
+        let data = describe(&summary);
         report += &format!("Merged {data} into {}. Start the node.\n", dir.display());
         if settings.private.enabled {
             report +=
@@ -257,7 +277,7 @@ fn write_settings(file: &Path, text: &str) -> io::Result<()> {
 /// Returns the data directory that a restore may write to, and creates it if it is missing.
 fn prepare_data_dir(settings: &Settings) -> Result<&Path, Failure> {
     refuse_newer_node(settings)?;
-    let dir = settings.node.data_dir.as_deref().ok_or(Failure::Settings(BackupError::NoDataDir.into()))?;
+    let dir = settings.node.data_dir.path().ok_or(Failure::Settings(BackupError::NoDataDir.into()))?;
     make_data_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     Ok(dir)
 }

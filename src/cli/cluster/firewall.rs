@@ -1,6 +1,6 @@
 //! The firewall rules that a new node needs, in the syntax of ufw and with the profiles of the Debian package.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 
 use tidings_config::Settings;
@@ -21,6 +21,7 @@ pub(super) fn hint(settings: &Settings) -> String {
     text
 }
 
-fn admit(node: IpAddr) -> String {
+/// Returns the rule that opens the cluster's ports to a node.
+pub(super) fn admit(node: impl Display) -> String {
     format!("ufw allow from {node} to any app TidingsCluster")
 }

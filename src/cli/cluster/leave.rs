@@ -23,7 +23,7 @@ In private mode, the command first waits until another node has all users and to
 Keep the disk until `tidings status` on another node lists this one as left.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
-admin-token in node.data_dir or, if that is unset, in cluster.keys_dir. Without --token-file, the path comes from the
+admin-token in node.data_dir or, if that is off, in cluster.keys_dir. Without --token-file, the path comes from the
 settings file or the environment.
 
 Examples:

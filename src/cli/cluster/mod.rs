@@ -8,6 +8,7 @@ mod leave;
 mod node;
 mod token;
 
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,26 +17,25 @@ use std::{fs, thread};
 
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
+use console::Term;
 use rcgen::KeyPair;
 use serde_json::json;
 use tidings_admin::setup::Inheritance;
-use tidings_cluster::key_dir::{CA, READ_TOKEN};
+use tidings_api::{Token, TokenError};
+use tidings_cluster::key_dir::CA;
 use tidings_common::format::{self, FormatError};
 use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::volume::Directory;
-use tidings_config::Settings;
+use tidings_config::{AUTHORITY_DIR, KEYS_DIR, Settings};
 use tidings_node::enrollment::{self, ClientError, JoinToken};
 use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, print, print_json, utc};
+use tidings_tools::output::{columns, print, print_json, protect_output, utc};
 use tidings_tools::runtime::block_on;
 
 use self::node::{NodeArgs, assignment};
 use crate::admin::AdminArgs;
 
-/// Subdirectories of the data directory.
-const AUTHORITY_DIR: &str = "authority";
-const KEYS_DIR: &str = "keys";
 /// The value that unsets a setting.
 const OFF: &str = "off";
 const JOIN_ATTEMPTS: u32 = 4;
@@ -55,8 +55,8 @@ Examples:
     tidings cluster init --region eu
     systemctl enable --now tidings
 
-  On every other host, with the token that init printed:
-    tidings cluster join --region us --token tidings1-…
+  On every other host, where join asks for the token that init printed:
+    tidings cluster join --region us
     systemctl enable --now tidings
 
 Nodes must reach each other on UDP 7071 and TCP 7072, and the first host on TCP 7073.")]
@@ -87,7 +87,7 @@ impl ConfigArg {
 
 /// Refuses a node if any of its versioned directories is from a newer release.
 fn refuse_newer_node(settings: &Settings) -> Result<(), Failure> {
-    for dir in [&settings.node.data_dir, &settings.cluster.authority_dir].into_iter().flatten() {
+    for dir in [settings.node.data_dir.path(), settings.cluster.authority_dir.as_deref()].into_iter().flatten() {
         refuse_newer(dir)?;
     }
     Ok(())
@@ -119,16 +119,18 @@ enum Command {
     },
     /// Join this host to a cluster
     ///
-    /// Obtains a certificate from the issuer and writes the settings file. The private key never leaves this host.
+    /// Asks for the token from `tidings cluster init` or `tidings cluster token create`, or reads it from standard
+    /// input. Then obtains a certificate from the issuer and writes the settings file. The private key never leaves this
+    /// host. A host that has joined needs no token for --set.
     Join {
         #[command(flatten)]
         node: NodeArgs,
         #[command(flatten)]
         config: ConfigArg,
-        /// Token from `tidings cluster init` or `tidings cluster token create`. A host that has joined needs none for --set
-        #[arg(long, required_unless_present_any = ["token_file", "set"])]
+        /// The token itself, which other users of this host can then see in the process list
+        #[arg(long)]
         token: Option<String>,
-        /// File with the token, which keeps it out of the process list
+        /// File with the token
         #[arg(long, value_name = "FILE", conflicts_with = "token")]
         token_file: Option<PathBuf>,
         /// Replace the keys of a host that is in a cluster, keeping its data. A new --id also resets its address
@@ -221,7 +223,7 @@ enum Command {
     /// files within a minute.
     #[command(verbatim_doc_comment)]
     Keys(keys::Args),
-    /// Print the token that grants read access to the admin API of every node, for Prometheus
+    /// Print the token that grants read access to the admin API of every node, for Prometheus and the console
     ReadToken(ConfigArg),
 }
 
@@ -239,16 +241,18 @@ impl Args {
                     init(&node.keep_address(&file)?, &file, force)?
                 }
             }
-            Command::Join { node, config, token: None, token_file: None, .. } => {
-                let file = config.path();
-                if node::existing(&file)?.cluster.issuer.is_none() {
-                    return Err(Failure::Settings(anyhow!("this host has not joined a cluster, so it needs --token")));
-                }
-                reconfigure(node, &file, Vec::new())?
+            Command::Join { node, config, token: None, token_file: None, force: false, .. }
+                if node.has_assignments() && node::existing(&config.path())?.cluster.issuer.is_some() =>
+            {
+                reconfigure(node, &config.path(), Vec::new())?
             }
             Command::Join { node, config, token, token_file, force, merge } => {
                 let file = config.path();
-                let token = token_file.map_or_else(|| Ok(token.unwrap_or_default()), |file| read(&file))?;
+                let token = match (token, token_file) {
+                    (Some(token), _) => token,
+                    (None, Some(file)) => read(&file)?,
+                    (None, None) => ask_for_token()?,
+                };
                 let token: JoinToken = token.parse().map_err(|error| Failure::Settings(anyhow!("{error}")))?;
                 let origin = if merge { Origin::Any } else { Origin::SameCluster };
                 let has_issuer_moved = node::existing(&file)?.cluster.issuer.as_ref() != Some(&token.address);
@@ -268,10 +272,7 @@ impl Args {
                 target.call(async |client| client.remove_member(&node).await)?;
                 format!("Removed {node}. The cluster no longer expects it.\n")
             }
-            Command::ReadToken(config) => {
-                let missing = || Failure::Settings(anyhow!("this node has no {READ_TOKEN}: it is not in a cluster"));
-                read(&config.load()?.read_token_file().ok_or_else(missing)?)?
-            }
+            Command::ReadToken(config) => read_token(&config.load()?)?,
             Command::Token { command, config } => return command.run(&config.load()?),
             Command::Certificates { config, json } => return list_certificates(&config.load()?, json),
             Command::Leave(args) => return args.run(),
@@ -282,6 +283,38 @@ impl Args {
         };
         print(&text)
     }
+}
+
+/// Returns the line with the read token of the cluster, or else that of this node.
+fn read_token(settings: &Settings) -> Result<String, Failure> {
+    let unusable = |error: TokenError| Failure::Settings(error.into());
+    let token = match (Token::for_readers(settings).map_err(unusable)?, settings.admin_token_file()) {
+        (Some(shared), _) => shared,
+        (None, Some(file)) => Token::read(&file).map_err(unusable)?.to_read_token(),
+        (None, None) => {
+            return Err(Failure::Settings(anyhow!("this node has no token: set admin.token_file or node.data_dir")));
+        }
+    };
+    protect_output();
+    Ok(format!("{}\n", token.secret()))
+}
+
+/// Asks for a join token on the terminal, or reads it from a pipe. All users of a host can see arguments.
+fn ask_for_token() -> Result<String, Failure> {
+    let terminal = Term::stderr();
+    let line = if io::stdin().is_terminal() && terminal.is_term() {
+        eprint!("Join token: ");
+        terminal.read_secure_line()
+    } else {
+        io::stdin().lines().next().unwrap_or_else(|| Ok(String::new()))
+    };
+    let line = line.context("cannot read the join token")?;
+    if line.trim().is_empty() {
+        return Err(Failure::Settings(anyhow!(
+            "no join token was entered; `tidings cluster token create` prints one on the first host"
+        )));
+    }
+    Ok(line)
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
@@ -342,7 +375,7 @@ fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
 
 /// Returns how to open the firewall for a node that has just been set up, and how to start it.
 fn next_steps(settings: &Settings) -> String {
-    let has_run = settings.node.data_dir.as_ref().is_some_and(|dir| dir.join("lock").exists());
+    let has_run = settings.node.data_dir.was_used();
     format!("{}{}\n", firewall::hint(settings), if has_run { RESTART_HINT } else { START_HINT })
 }
 
@@ -442,7 +475,12 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
                      --advertise PUBLIC_ADDRESS` on its host, restart its node, and join with the new token"
                 )));
             }
-            Err(error @ ClientError::Unreachable { .. }) => return Err(Failure::Run(error.into())),
+            Err(error @ ClientError::Unreachable { .. }) => {
+                return Err(Failure::Run(anyhow!(
+                    "{error}. If ufw guards it, run there: {}",
+                    firewall::admit("THIS_HOST")
+                )));
+            }
             Err(error) => return Err(Failure::Settings(error.into())),
         }
     };

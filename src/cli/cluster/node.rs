@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use tidings_admin::setup::{Rule, Scope};
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
-use tidings_config::{self as config, Settings};
+use tidings_config::{self as config, SYSTEM_DATA_DIR, Settings};
 use tidings_pki::{self as pki, PkiError};
 use tidings_protocol::is_private;
 use tidings_tools::failure::Failure;
@@ -20,7 +20,6 @@ use toml_edit::DocumentMut;
 
 /// Stands for the region in the printed `tidings cluster join`.
 pub(super) const REGION_PLACEHOLDER: &str = "REGION";
-const DEFAULT_DATA_DIR: &str = "/var/lib/tidings";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeArgs {
@@ -110,8 +109,8 @@ impl NodeArgs {
         let configured = Some(existing.id).filter(|id| *id != config::Node::default().id);
         let id = self.id.clone().or(configured).map_or_else(host_name, Ok)?;
         pki::check_id(&id)?;
-        let data_dir = self.data_dir.clone().or(existing.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
-        super::refuse_newer(&data_dir)?;
+        let data_dir = self.data_dir.as_deref().or(existing.data_dir.path()).unwrap_or(Path::new(SYSTEM_DATA_DIR));
+        super::refuse_newer(data_dir)?;
         Ok((id, path::absolute(data_dir).context("invalid data directory")?))
     }
 
@@ -124,6 +123,11 @@ impl NodeArgs {
             self.advertise = cluster.advertise_host;
         }
         Ok(self)
+    }
+
+    /// Whether `--set` is given.
+    pub(super) fn has_assignments(&self) -> bool {
+        !self.set.is_empty()
     }
 
     /// Whether `--advertise` differs from the address in the settings file.
@@ -219,7 +223,7 @@ impl NodeArgs {
         };
         let assignments = [own, listeners, assignments, self.set.clone()].concat();
         let settings = config::load(Some(file).filter(|file| file.exists()), [], &assignments)?;
-        if settings.node.id != id || settings.node.data_dir.as_ref() != Some(&data_dir) {
+        if settings.node.id != id || settings.node.data_dir.path() != Some(&data_dir) {
             return Err(Failure::Settings(anyhow!("use --id and --data-dir instead of --set for these settings")));
         }
         let text = merge(file, &settings, &assignments).with_context(|| format!("cannot edit {}", file.display()))?;
@@ -236,7 +240,7 @@ pub(super) fn make_data_dir(dir: &Path) -> io::Result<()> {
         fs::create_dir_all(parent)?;
     }
     files::make_dir(dir)?;
-    match fs::metadata(DEFAULT_DATA_DIR) {
+    match fs::metadata(SYSTEM_DATA_DIR) {
         Ok(default) if geteuid().is_root() => chown(dir, Some(default.uid()), Some(default.gid())),
         _ => Ok(()),
     }

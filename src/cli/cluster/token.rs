@@ -11,7 +11,7 @@ use tidings_config::Settings;
 use tidings_node::enrollment::JoinToken;
 use tidings_pki::{self as pki, DAY, PkiError, TokenRecord};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, print, print_json};
+use tidings_tools::output::{columns, print, print_json, protect_output};
 
 use super::node::REGION_PLACEHOLDER;
 
@@ -20,7 +20,7 @@ const MAX_TTL: Duration = Duration::from_hours(365 * 24);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Create a token, and print the command for joining with it. Any number of nodes can use one token
+    /// Create a token, and print it with the command for joining. Any number of nodes can use one token
     Create {
         /// Time until the token expires, at most 365 days
         #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_ttl)]
@@ -125,6 +125,7 @@ pub(super) fn create(settings: &Settings, ttl: Duration, address: Option<String>
     }
     let create = || Ok::<_, PkiError>((pki::current_pin(dir)?, pki::create_token(dir, ttl)?));
     let (pin, (record, secret)) = pki::with_dir(dir, create)?;
+    protect_output();
     Ok(Created { token: JoinToken { address, pin, secret }, record })
 }
 
@@ -132,7 +133,7 @@ impl Created {
     fn replacement_instructions(&self) -> String {
         format!(
             "Run this on the node's host, and start the node. If its settings are gone too, add --region and --id.\n\n  \
-             tidings cluster join --token {}\n",
+             tidings cluster join\n\nIt asks for this token:\n\n  {}\n",
             self.token
         )
     }
@@ -140,10 +141,13 @@ impl Created {
     pub(super) fn instructions(&self) -> String {
         let Self { token, record } = self;
         format!(
-            "To add a node, run this on its host with a region of your choice. The host must reach {}:\n\n  \
-             tidings cluster join --region {REGION_PLACEHOLDER} --token {token}\n\n\
+            "To add a node, let its host reach {}. If ufw guards this host, run here:\n  {}\n\
+             Then run this on the new host, with a region of your choice:\n\n  \
+             tidings cluster join --region {REGION_PLACEHOLDER}\n\n\
+             It asks for this token:\n\n  {token}\n\n\
              Keep the token secret. Its ID is {}, and it expires at {}.\n",
             token.address,
+            super::firewall::admit("NEW_HOST"),
             record.id(),
             record.expires(),
         )

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use tidings_api::{IssuedToken, Revocation, RotationRequest, TokenKey, TokenRequest};
+use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::utc;
+use tidings_tools::output::{protect_output, utc};
 
 use super::Common;
-use super::torrent::resolve;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -20,7 +20,7 @@ Examples:
   tidings private token invite --ttl 6h        keep swarms alive while the site is down
   tidings private token revoke --user ann
   tidings private token key --json             the key with which the site signs its own tokens
-  tidings private token rotate --grace 0s      after a leak of that key")]
+  tidings private token rotate                 after a leak of that key")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,
@@ -63,8 +63,8 @@ enum Action {
     Key,
     /// Replace all signing keys
     Rotate {
-        /// Time for which tokens from earlier keys stay valid; 0s revokes them
-        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration)]
+        /// Time for which tokens from earlier keys stay valid. By default, they are revoked
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
         grace: Duration,
     },
 }
@@ -72,8 +72,12 @@ enum Action {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Self { common, action } = self;
+        if !matches!(action, Action::Revoke { .. }) {
+            protect_output();
+        }
         let issue = |user, ttl: Duration, torrent: Option<String>| {
-            let info_hash = torrent.map(|torrent| resolve(&torrent)).transpose()?.map(|it| it.info_hash);
+            let info_hash =
+                torrent.map(|torrent| Torrent::resolve(&torrent)).transpose()?.map(|it| it.info_hash.to_string());
             let issued = common.post("tokens", &TokenRequest { user, info_hash, ttl_seconds: ttl.as_secs() })?;
             common.show(&issued, |IssuedToken { token, id, expires_at }| {
                 format!(

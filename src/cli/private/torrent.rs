@@ -1,6 +1,5 @@
 //! `tidings private torrent`: the torrents that a private tracker serves, given as info hashes or files (BEP 3, BEP 52).
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::anyhow;
@@ -31,7 +30,8 @@ pub(crate) struct Args {
 enum Action {
     /// Register torrents, or change their factors
     Add {
-        /// Torrent files or info hashes. Give a hybrid torrent as a file, so that both of its hashes are registered
+        /// Private torrent files (BEP 27) or info hashes. Give a hybrid torrent as a file, so that both of its hashes are
+        /// registered
         #[arg(required = true, value_name = "TORRENT")]
         torrents: Vec<String>,
         /// The site's ID for a single torrent [default: derived from the info hash]
@@ -57,14 +57,15 @@ enum Action {
     },
 }
 
-/// Resolves an info hash, a magnet link or the path of a torrent file.
-pub(super) fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
+/// Resolves an info hash, a magnet link or the path of a torrent file that is to be registered.
+fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
     let Torrent { info_hash, hybrid_info_hash, is_private, .. } = Torrent::resolve(torrent)?;
     if is_private == Some(false) {
-        let _ = writeln!(
-            io::stderr(),
-            "warning: {torrent} lacks the private flag, so clients also share it by DHT and PEX"
-        );
+        return Err(Failure::Settings(anyhow!(
+            "{torrent} lacks the private flag, so clients would share its peers with strangers by DHT and PEX. Make it \
+             again as a private torrent or, if that is intended, give its info hash: {}",
+            [Some(info_hash), hybrid_info_hash].iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        )));
     }
     let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.to_string());
     Ok(TorrentSpec { info_hash: info_hash.to_string(), hybrid_info_hash, ..TorrentSpec::default() })
@@ -96,7 +97,7 @@ impl Args {
                 common.show(&torrents, |torrents| table(torrents))
             }
             Action::Remove { torrent } => {
-                saved = common.delete(&format!("torrents/{}", resolve(&torrent)?.info_hash))?;
+                saved = common.delete(&format!("torrents/{}", Torrent::resolve(&torrent)?.info_hash))?;
                 common.show(&saved, |removed| summary("Removed", removed.len()))
             }
             Action::Import { file } => {

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::Serialize;
 use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{aligned_columns, columns, counted, utc};
+use tidings_tools::output::{aligned_columns, columns, counted, protect_output, utc};
 
 use super::{Common, FactorArgs, factors, read_lines};
 
@@ -24,8 +24,8 @@ Examples:
   tidings private user show ann                      totals by torrent
   tidings private user set ann --download-factor 0   personal freeleech
   tidings private user set ann --uploaded 20GiB      correct a total
-  tidings private user rotate ann                    the old passkey works for another week
-  tidings private user rotate ann --grace 0s         revoke a leaked passkey")]
+  tidings private user rotate ann                    revoke a leaked passkey
+  tidings private user rotate ann --grace 7d         the old passkey works for another week")]
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,
@@ -74,11 +74,11 @@ enum Action {
     Rotate {
         #[command(flatten)]
         user: UserArg,
-        /// Time for which earlier passkeys stay valid; 0s revokes them
-        #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration)]
+        /// Time for which earlier passkeys stay valid. By default, they are revoked
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = humantime::parse_duration)]
         grace: Duration,
     },
-    /// Delete a user. The totals are kept under the user's ID
+    /// Delete a user. The totals return if the user is added again with the same ID and name
     Remove(UserArg),
     /// Create or update users from a file with one JSON object per line
     ///
@@ -123,6 +123,9 @@ impl UserArg {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let Self { common, action } = self;
+        if matches!(action, Action::Add { .. } | Action::Rotate { .. } | Action::Import { .. }) {
+            protect_output();
+        }
         let find = |user: &UserArg| common.get::<UserInfo>(&user.resource());
         let save = |spec: UserSpec, verb: &str| {
             let mut saved = Vec::<SavedUser>::new();

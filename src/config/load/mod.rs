@@ -39,7 +39,9 @@ pub fn load(
 pub fn load_text(file: &Path, text: &str) -> Result<Settings, Error> {
     let mut assignments = layers::parse_file(file, text)?;
     assignments.extend(layers::environment(std::env::vars_os())?);
-    apply(&assignments)
+    let mut settings = apply(&assignments)?;
+    crate::data_dir::resolve(&mut settings, Some(file));
+    Ok(settings)
 }
 
 /// Applies the assignments to the defaults, in order.

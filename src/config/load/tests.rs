@@ -185,7 +185,7 @@ fn off_unsets_lower_layers() {
     let file = Some("[node]\ndata_dir = \"/data\"\n[acl]\nmode = \"deny\"\ntorrents_file = \"list\"\n");
     assert_eq!(load_all(file, &[], &[]).unwrap().acl.mode, AccessMode::Deny);
     let settings = load_all(file, &[("TIDINGS_NODE__DATA_DIR", "off")], &["admin.listen=off"]).unwrap();
-    assert_eq!((settings.node.data_dir, settings.admin.listen), (None, None));
+    assert_eq!((settings.node.data_dir, settings.admin.listen), (crate::DataDir::Off, None));
 }
 
 #[test]

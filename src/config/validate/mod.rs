@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 
+use super::data_dir::DataDir;
 use super::error::ValidationError;
 use super::range::RANGES;
 use super::sample_ratio::SampleRatio;
@@ -152,7 +153,7 @@ impl Settings {
             "tls.shared conflicts with tls.cert_file and tls.key_file: use only one certificate source"
         );
         ensure!(
-            !self.tls.shared || self.node.data_dir.is_some(),
+            !self.tls.shared || self.node.data_dir != DataDir::Off,
             ["tls.shared", "node.data_dir"],
             "tls.shared needs to persist the certificate across restarts: set node.data_dir"
         );
@@ -188,7 +189,7 @@ impl Settings {
             return Ok(());
         }
         ensure!(
-            self.events_dir().is_some(),
+            events.dir.is_some() || self.node.data_dir != DataDir::Off,
             ["events.enabled"],
             "events.enabled needs a directory for its files: set node.data_dir or events.dir"
         );
@@ -229,7 +230,7 @@ impl Settings {
             return Ok(());
         }
         ensure!(
-            self.node.data_dir.is_some(),
+            self.node.data_dir != DataDir::Off,
             ["private.enabled", "node.data_dir"],
             "private.enabled needs to persist users and accounts: set node.data_dir"
         );

@@ -1,5 +1,6 @@
 //! The backup file: one zstd frame with a checksum, which holds a signature, a header and the parts in MessagePack.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Component, Path, PathBuf};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tidings_admin::{BackupPart, Contents};
 use tidings_common::format::{self, VERSION};
-use tidings_common::identity::Label;
+use tidings_common::identity::{ClusterId, Label};
 
 use super::{BackupError, io_error};
 
@@ -46,23 +47,37 @@ pub(super) enum Root {
 }
 
 /// What a backup contains.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Summary {
     pub has_authority: bool,
     pub has_settings: bool,
     /// `None` in public mode.
     pub accounts: Option<u64>,
+    pub(super) cluster: ClusterId,
+    /// The writers of each table that has ever been written.
+    pub(super) tables: BTreeMap<String, BTreeSet<u64>>,
+    /// The IDs of the ledgers that its accounts belong to.
+    pub(super) ledgers: BTreeSet<u64>,
 }
 
 impl Summary {
     fn new(header: &Header) -> Self {
         let has_authority = header.files.iter().any(|file| file.root == Root::Authority);
-        Self { has_authority, has_settings: header.settings.is_some(), accounts: None }
+        Self { has_authority, has_settings: header.settings.is_some(), ..Self::default() }
     }
 
     fn add(&mut self, part: &BackupPart) {
-        if let Contents::Accounts(page) = &part.contents {
-            *self.accounts.get_or_insert_default() += page.accounts.len() as u64;
+        self.cluster = part.label.id;
+        match &part.contents {
+            Contents::Table(table) => {
+                for writer in table.writers() {
+                    self.tables.entry(table.table().to_owned()).or_default().insert(writer);
+                }
+            }
+            Contents::Accounts(page) => {
+                *self.accounts.get_or_insert_default() += page.accounts.len() as u64;
+                self.ledgers.extend(&page.ledgers);
+            }
         }
     }
 }
@@ -149,6 +164,20 @@ pub(super) fn read_start(input: impl Read, path: &Path) -> Result<(Header, Label
     let (header, mut input) = read_header(input, path)?;
     let part: BackupPart = read_record(&mut input).ok_or_else(|| BackupError::Malformed(path.to_owned()))?;
     Ok((header, part.label))
+}
+
+/// Reads a backup up to its first accounts, which shows all kinds of data that it has. The checksum is not verified, and
+/// damage after the first part only ends the reading.
+pub(super) fn read_outline(input: impl Read, path: &Path) -> Result<Summary, BackupError> {
+    let (header, mut input) = read_header(input, path)?;
+    let mut summary = Summary::new(&header);
+    summary.add(&read_record(&mut input).ok_or_else(|| BackupError::Malformed(path.to_owned()))?);
+    while summary.accounts.is_none_or(|accounts| accounts == 0)
+        && let Some(part) = read_record(&mut input)
+    {
+        summary.add(&part);
+    }
+    Ok(summary)
 }
 
 /// Reads a whole backup, passing each part to `visit`. The checksum is verified only at the end.

@@ -9,6 +9,7 @@ mod format;
 mod frozen;
 mod restore;
 pub mod series;
+mod succession;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -27,6 +28,7 @@ use tidings_tracker::partition::snapshot::DataDirError;
 use self::format::{Header, Root, SavedFile, Writer};
 pub use self::format::{Summary, fuzz};
 pub use self::restore::{Backup, Restore, Restored, accept_loss};
+pub use self::succession::Loss;
 use crate::enrollment::LISTS_FILE;
 use crate::server::StartError;
 pub use crate::server::features::Kept;
@@ -54,9 +56,13 @@ pub enum BackupError {
     NodeChanged,
     #[error("{} has no backup from `tidings cluster backup --keep`", .0.display())]
     EmptySeries(PathBuf),
-    #[error("the tracker has no accounts, but {} has; restore that, or move the old backups away", .0.display())]
-    Emptied(PathBuf),
-    #[error("node.data_dir is not set, so this node keeps no data")]
+    #[error(
+        "no backup was written, because {0} {loss}. It may be the last copy: restore it with `tidings cluster restore \
+         {0}`. If you have merged it or no longer need it, move it and any older ones away",
+        path.display()
+    )]
+    LastCopy { path: PathBuf, loss: Loss },
+    #[error("this node has no data directory; set node.data_dir")]
     NoDataDir,
     #[error(transparent)]
     Newer(#[from] NewerFormat),
@@ -110,7 +116,8 @@ impl Source<'_> {
     /// Writes a backup to `path`, which appears only once it is complete and has passed `check`.
     ///
     /// # Errors
-    /// As for [`Self::stream`] and `check`, or if `path` is something other than a backup, or a newer one.
+    /// As for [`Self::stream`] and `check`, or if `path` is something other than a backup, a newer one, or the
+    /// last copy of something.
     pub async fn save(
         self,
         path: &Path,
@@ -124,6 +131,9 @@ impl Source<'_> {
         let _ = fs::remove_file(&temporary.0);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary.0).map_err(&failed)?;
         let summary = self.stream(&file, path).await?;
+        if path.exists() {
+            succession::check_successor(path, &summary)?;
+        }
         check(&summary)?;
         file.sync_all().map_err(&failed)?;
         fs::rename(&temporary.0, path).map_err(&failed)?;
@@ -172,7 +182,7 @@ fn read_identity(LocalNode { settings, file }: LocalNode<'_>) -> Result<Header, 
         }
     }
     for name in IDENTITY_FILES {
-        if let Some(path) = settings.node.data_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists()) {
+        if let Some(path) = settings.node.data_dir.path().map(|dir| dir.join(name)).filter(|path| path.exists()) {
             let contents = fs::read(&path).map_err(io_error("read", &path))?.into();
             files.push(SavedFile { root: Root::Data, path: name.into(), contents });
         }

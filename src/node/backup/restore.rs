@@ -113,7 +113,7 @@ impl Backup {
         if self.label.mode == Mode::Private && !settings.private.enabled {
             return Err(BackupError::NotPrivate);
         }
-        let dir = settings.node.data_dir.as_deref().ok_or(BackupError::NoDataDir)?;
+        let dir = settings.node.data_dir.path().ok_or(BackupError::NoDataDir)?;
         tidings_pki::with_dir(dir, || {
             let lock = lock(dir)?;
             let mut data = DataLabel::read(Arc::new(Directory(dir.to_owned())))?;
@@ -141,7 +141,7 @@ impl Backup {
     }
 
     /// Reads the whole backup.
-    pub(super) fn verify(&self) -> Result<Summary, BackupError> {
+    fn verify(&self) -> Result<Summary, BackupError> {
         self.read(|_| Ok(()))
     }
 
@@ -185,9 +185,9 @@ impl Restore<'_> {
             return Ok(restored);
         }
         for (root, dir) in [
-            (Root::Data, &settings.node.data_dir),
-            (Root::Authority, &settings.cluster.authority_dir),
-            (Root::Keys, &settings.cluster.keys_dir),
+            (Root::Data, settings.node.data_dir.path()),
+            (Root::Authority, settings.cluster.authority_dir.as_deref()),
+            (Root::Keys, settings.cluster.keys_dir.as_deref()),
         ] {
             let Some(dir) = dir else { continue };
             let saved = || header.files.iter().filter(|file| file.root == root);
@@ -196,7 +196,7 @@ impl Restore<'_> {
                 file.path == Path::new(CA) && fs::read(dir.join(CA)).is_ok_and(|current| current != **file.contents)
             };
             if saved().any(is_other_ca) {
-                restored.skipped.push(dir.clone());
+                restored.skipped.push(dir.to_owned());
                 continue;
             }
             let files_before = restored.key_files;
@@ -229,7 +229,7 @@ impl Restore<'_> {
 /// If the node is running or could not start on the directory, or a file cannot be written.
 pub fn accept_loss(settings: &Settings, features: Features) -> Result<Kept, BackupError> {
     let features = features.select(settings)?;
-    let dir = settings.node.data_dir.as_deref().ok_or(BackupError::NoDataDir)?;
+    let dir = settings.node.data_dir.path().ok_or(BackupError::NoDataDir)?;
     tidings_pki::with_dir(dir, || {
         let _lock = lock(dir)?;
         let volume = check_data(settings)?.ok_or(BackupError::NoDataDir)?.open()?;

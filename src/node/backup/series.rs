@@ -9,7 +9,7 @@ use tidings_common::clock::Now;
 use tidings_common::files::TEMPORARY;
 
 use super::format::check_replaceable;
-use super::{Backup, BackupError, Summary, io_error};
+use super::{BackupError, Summary, io_error, succession};
 
 /// The form of a name, in which `0` stands for any digit. Names sort by time.
 const PATTERN: &str = "tidings-00000000T000000Z.backup";
@@ -28,23 +28,13 @@ pub fn newest(dir: &Path) -> Result<PathBuf, BackupError> {
     list(dir, PATTERN)?.pop().ok_or_else(|| BackupError::EmptySeries(dir.to_owned()))
 }
 
-/// Rejects a new backup without accounts if the newest one in `dir` that this release can restore has some. A cluster
-/// that has lost all its volumes starts empty, and must not displace the backups from which it is to be restored.
+/// Checks a new backup against all those in `dir`, of which it hides each from a restore, and will in time delete each.
 ///
 /// # Errors
-/// [`BackupError::Emptied`] in that case, or if the directory is unreadable or a backup cannot be opened.
-pub fn reject_emptied(dir: &Path, summary: &Summary) -> Result<(), BackupError> {
-    if summary.accounts.is_some_and(|accounts| accounts > 0) {
-        return Ok(());
-    }
-    for path in list(dir, PATTERN)?.into_iter().rev() {
-        match Backup::open(&path).and_then(|backup| backup.verify()) {
-            Ok(Summary { accounts: Some(1..), .. }) => return Err(BackupError::Emptied(path)),
-            Ok(_) => break,
-            // It may be the last good one.
-            Err(error @ BackupError::Io { .. }) => return Err(error),
-            Err(_) => {}
-        }
+/// [`BackupError::LastCopy`] if one has what the new one lacks, or if the directory or a backup cannot be read.
+pub fn check_successor(dir: &Path, new: &Summary) -> Result<(), BackupError> {
+    for path in list(dir, PATTERN)?.iter().rev() {
+        succession::check_successor(path, new)?;
     }
     Ok(())
 }

@@ -61,14 +61,14 @@ pub async fn join(
     exchange(&token.address, tls_config(vec![token.pin])?.with_no_client_auth(), request).await
 }
 
-/// Requests the current credentials of the node whose key directory is `dir`.
-pub(super) async fn refresh(address: &str, dir: &Path, node: &str) -> Result<Enrollment, ClientError> {
+/// Sends a request for the current credentials of the node whose key directory is `dir`.
+pub(super) async fn refresh(address: &str, dir: &Path, request: Request) -> Result<Enrollment, ClientError> {
     let read = |name| fs::read_to_string(dir.join(name)).map_err(ClientError::Keys);
     let pins = pin::certificates(&read(CA)?).iter().filter_map(pin::of_certificate).collect();
     let key = PrivateKeyDer::from_pem_slice(read(KEY)?.as_bytes());
     let key = key.map_err(|error| ClientError::Keys(io::Error::other(error)))?;
     let config = tls_config(pins)?.with_client_auth_cert(pin::certificates(&read(CERT)?), key)?;
-    Ok(exchange(address, config, |_| Request::Refresh { node: node.to_owned() }).await?.0)
+    Ok(exchange(address, config, |_| request).await?.0)
 }
 
 async fn exchange(
@@ -76,7 +76,7 @@ async fn exchange(
     mut config: ClientConfig,
     request: impl FnOnce(IpAddr) -> Request,
 ) -> Result<(Enrollment, IpAddr), ClientError> {
-    config.alpn_protocols = vec![message::protocol_name(VERSION)];
+    config.alpn_protocols = message::protocol_names();
     let mut addrs = Vec::new();
     let exchange = async {
         addrs.extend(lookup_host(address).await?);
@@ -183,7 +183,7 @@ mod tests {
             assert!(TlsAcceptor::from(Arc::new(newer)).accept(stream).await.is_err());
         };
         let node_dir = dir.path().join("a");
-        let ((), result) = tokio::join!(issuer, refresh(&address, &node_dir, "a"));
+        let ((), result) = tokio::join!(issuer, refresh(&address, &node_dir, Request::Refresh { node: "a".into() }));
         assert!(matches!(result, Err(ClientError::Version(_))), "{:?}", result.err());
     }
 

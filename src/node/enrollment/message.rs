@@ -12,15 +12,17 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidings_common::identity::{Label, Requirement};
-use tidings_pki::{Credentials, Pin, TokenSecret};
+use tidings_pki::{Credentials, NewerKeys, Pin, TokenSecret};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
-/// The version of these messages and of join tokens. `tests/formats/enrollment` has its samples.
-pub(super) const VERSION: u16 = 1;
+/// The version of these messages. `tests/formats/enrollment` has its samples. Version 2 adds the generation of the shared
+/// keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a reply.
+pub(super) const VERSION: u16 = 2;
+const TOKEN_VERSION: u16 = 1;
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MAX_REQUEST_BYTES: u64 = 4 << 10;
-/// Maximum size of a reply, most of which can be the revocation list.
+/// Maximum size of a reply or of a member's request, most of which can be the revocation list.
 pub(super) const MAX_REPLY_BYTES: u64 = 4 << 20;
 
 #[derive(Deserialize, Serialize)]
@@ -30,6 +32,9 @@ pub(super) enum Request {
     Join { secret: TokenSecret, node: String, public_key: Vec<u8>, local_ip: IpAddr, requirement: Requirement },
     /// Requests the current shared keys and, if it is due, a new certificate. Requires a client certificate.
     Refresh { node: String },
+    /// Like `Refresh`, but first gives a restored issuer the keys that it has forgotten, and the revocation lists in DER,
+    /// so that it does not pass them to a node that was revoked.
+    Return { node: String, keys: NewerKeys, revocations: Vec<Vec<u8>> },
 }
 
 /// The error is a message for the operator.
@@ -47,7 +52,11 @@ pub struct Enrollment {
     pub settings: Vec<String>,
 }
 
-/// Returns the name by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301).
+/// Returns the names by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301), the latest first.
+pub(super) fn protocol_names() -> Vec<Vec<u8>> {
+    vec![protocol_name(VERSION), protocol_name(VERSION - 1)]
+}
+
 pub(super) fn protocol_name(version: u16) -> Vec<u8> {
     format!("tidings-enrollment/{version}").into_bytes()
 }
@@ -80,9 +89,13 @@ pub struct JoinToken {
 /// Never includes the input, which may be most of a valid token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("not a join token: it must start with {PREFIX}{VERSION}-; create one with `tidings cluster token create`")]
+    #[error(
+        "not a join token: it must start with {PREFIX}{TOKEN_VERSION}-; create one with `tidings cluster token create`"
+    )]
     Prefix,
-    #[error("the join token has version {0}, and this release supports up to {VERSION}; upgrade Tidings on this host")]
+    #[error(
+        "the join token has version {0}, and this release supports up to {TOKEN_VERSION}; upgrade Tidings on this host"
+    )]
     Newer(u16),
     #[error("the join token is incomplete or mistyped; copy it again")]
     Corrupt,
@@ -92,7 +105,7 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.pin[..], &self.secret, self.address.as_bytes()].concat();
         bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
-        write!(f, "{PREFIX}{VERSION}-{}", URL_SAFE_NO_PAD.encode(bytes))
+        write!(f, "{PREFIX}{TOKEN_VERSION}-{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
@@ -103,8 +116,8 @@ impl FromStr for JoinToken {
         let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
         let (version, encoded) = rest.split_once('-').ok_or(TokenError::Prefix)?;
         match version.parse::<u16>() {
-            Ok(VERSION) => {}
-            Ok(version) if version > VERSION => return Err(TokenError::Newer(version)),
+            Ok(TOKEN_VERSION) => {}
+            Ok(version) if version > TOKEN_VERSION => return Err(TokenError::Newer(version)),
             _ => return Err(TokenError::Prefix),
         }
         let decode = || {

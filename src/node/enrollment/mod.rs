@@ -32,6 +32,7 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
             label: context.label,
             status: cluster.status.clone(),
             verifier: cluster.verifier.clone(),
+            clock: context.clock.clone(),
         };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
     }

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use tidings_config::Settings;
 use tidings_pki as pki;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::RevocationMark;
 use super::client::{self, ClientError};
+use super::message::Request;
+use super::{RevocationMark, SavedLists};
 
 /// Also the time that a key rotation needs to reach all nodes.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,14 +48,20 @@ async fn refresh(settings: Arc<Settings>) -> anyhow::Result<String> {
         (None, Some(issuer), Some(dir)) => {
             let mark = RevocationMark::new(&settings);
             let presented = mark.as_ref().map(RevocationMark::certificate).unwrap_or_default();
-            let result = client::refresh(&issuer, &dir, &id).await;
+            let result = client::refresh(&issuer, &dir, Request::Refresh { node: id.clone() }).await;
             if let (Err(ClientError::Refused(reason)), Some(mark)) = (&result, mark)
                 && *reason == pki::Refusal::NotMember.to_string()
                 && !mark.is_set()
             {
                 spawn_blocking(move || mark.set(&presented)).await?;
             }
-            let credentials = result?.credentials;
+            let mut credentials = result?.credentials;
+            if let Some(keys) = credentials.newer_keys(&dir)? {
+                let revocations = SavedLists::new(&settings).map(|lists| lists.load()).unwrap_or_default();
+                let request = Request::Return { node: id.clone(), keys, revocations };
+                credentials = client::refresh(&issuer, &dir, request).await?.credentials;
+                ensure!(credentials.newer_keys(&dir)?.is_none(), "the issuer has earlier keys than this node");
+            }
             Ok(spawn_blocking(move || credentials.update(&dir, &id)).await??)
         }
         _ => Ok(String::new()),

@@ -34,9 +34,8 @@ impl SavedLists {
     /// Returns `None` if the node has no certificate.
     pub(crate) fn new(settings: &Settings) -> Option<Self> {
         let cluster = &settings.cluster;
-        let dir = settings.node.data_dir.as_ref().or(cluster.keys_dir.as_ref())?;
         let authority_dir = cluster.authority_dir.clone().filter(|_| cluster.join_listen.is_some());
-        Some(Self { file: dir.join(LISTS_FILE), authority_dir })
+        Some(Self { file: settings.own_file(LISTS_FILE)?, authority_dir })
     }
 
     /// Returns the lists, whose signatures are yet to be checked. Other nodes repeat any that are damaged.
@@ -73,8 +72,7 @@ impl RevocationMark {
     /// Returns `None` if the node has no certificate.
     pub(crate) fn new(settings: &Settings) -> Option<Self> {
         let keys = settings.cluster.keys_dir.as_ref()?;
-        let dir = settings.node.data_dir.as_ref().unwrap_or(keys);
-        Some(Self { certificate: keys.join(CERT), mark: dir.join("revoked.pem") })
+        Some(Self { certificate: keys.join(CERT), mark: settings.own_file("revoked.pem")? })
     }
 
     /// Whether the current certificate was marked.

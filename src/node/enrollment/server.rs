@@ -13,6 +13,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tidings_admin::setup::Inheritance;
 use tidings_api::MemberState;
 use tidings_cluster::NodeVerifier;
+use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin};
@@ -24,7 +25,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REQUEST_BYTES, Reply, Request, VERSION};
+use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Reply, Request};
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
 /// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
@@ -41,6 +42,7 @@ pub(super) struct Issuer {
     pub label: Label,
     pub status: Arc<SharedStatus>,
     pub verifier: Option<Arc<ArcSwap<NodeVerifier>>>,
+    pub clock: Arc<dyn Clock>,
 }
 
 impl Issuer {
@@ -71,8 +73,9 @@ impl Issuer {
     async fn exchange(self: Arc<Self>, acceptor: TlsAcceptor, stream: TcpStream) -> std::io::Result<()> {
         let address = stream.peer_addr()?.ip().to_canonical();
         let mut stream = acceptor.accept(stream).await?;
-        let request = message::read(&mut stream, MAX_REQUEST_BYTES).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let max_bytes = if certificate.is_some() { MAX_REPLY_BYTES } else { MAX_REQUEST_BYTES };
+        let request = message::read(&mut stream, max_bytes).await?;
         let reply = spawn_blocking(move || self.reply(&request, address, certificate.as_ref())).await?;
         message::write(&mut stream, &reply).await?;
         stream.shutdown().await
@@ -111,15 +114,29 @@ impl Issuer {
                 tracing::info!(event = "node_enrolled", node, "issued a certificate to a joining node");
                 Ok(credentials)
             }
-            Request::Refresh { node } => {
-                let certificate = certificate.ok_or(Refusal::NotMember)?;
-                // Other nodes remember the revocations that a restored issuer has forgotten.
-                if self.verifier.as_ref().is_some_and(|it| it.load().is_revoked(certificate, &node.as_str().into())) {
-                    return Err(Refusal::NotMember.into());
+            Request::Refresh { node } => self.refresh(node, certificate),
+            Request::Return { node, keys, revocations } => {
+                self.refresh(node, certificate)?;
+                if let Some(verifier) = &self.verifier {
+                    let is_authentic = |list: &&Vec<u8>| verifier.load().add_list(list, self.clock.now());
+                    let authentic: Vec<_> = revocations.iter().filter(is_authentic).cloned().collect();
+                    pki::adopt_revocations(&self.dir, &authentic)?;
                 }
-                pki::refresh(&self.dir, node, certificate, validity)
+                if pki::adopt_keys(&self.dir, keys)? {
+                    tracing::info!(event = "keys_adopted", node, "recovered later shared keys from another node");
+                }
+                self.refresh(node, certificate)
             }
         }
+    }
+
+    fn refresh(&self, node: &str, certificate: Option<&CertificateDer<'_>>) -> Result<Credentials, PkiError> {
+        let certificate = certificate.ok_or(Refusal::NotMember)?;
+        // Other nodes remember the revocations that a restored issuer has forgotten.
+        if self.verifier.as_ref().is_some_and(|it| it.load().is_revoked(certificate, &node.into())) {
+            return Err(Refusal::NotMember.into());
+        }
+        pki::refresh(&self.dir, node, certificate, self.settings.cluster.certificate_validity)
     }
 
     fn seeds(&self) -> Vec<String> {
@@ -139,7 +156,7 @@ pub(super) fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
         .with_client_cert_verifier(clients.build()?)
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?;
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = vec![message::protocol_name(VERSION)];
+    config.alpn_protocols = message::protocol_names();
     Ok(config)
 }
 

@@ -41,9 +41,14 @@ pub type OpenPrivate = fn(&mut Metadata, &Access) -> Result<Box<dyn PrivateFiles
 /// Starts WebTorrent on the current runtime, which is that of a serving thread.
 pub type StartWebTorrent = fn(&Settings, &Core, Arc<Access>) -> Arc<dyn WebTorrentTracker>;
 
-/// Starts the event stream. It ends once the workers are stopped, after writing the queued events.
-pub type StartEvents =
-    fn(&Settings, Arc<dyn Clock>, Arc<ArcSwap<ConnectionIds>>, &Workers) -> Result<Arc<dyn EventStream>, StartError>;
+/// Starts the event stream. It ends once the workers are stopped, after writing the queued events. If it is off, its
+/// files still expire.
+pub type StartEvents = fn(
+    &Settings,
+    Arc<dyn Clock>,
+    Arc<ArcSwap<ConnectionIds>>,
+    &Workers,
+) -> Result<Option<Arc<dyn EventStream>>, StartError>;
 
 /// The settings enable a feature that the binary was built without.
 #[derive(Debug, thiserror::Error)]
@@ -56,15 +61,16 @@ pub struct MissingFeature {
 }
 
 impl Features {
-    /// Returns only the features that `settings` enable.
+    /// Returns only the features that `settings` enable, and the event stream, which has work to do even when it is off.
     ///
     /// # Errors
     /// If one of them is missing. A private tracker would otherwise serve everybody.
     pub fn select(self, settings: &Settings) -> Result<Self, MissingFeature> {
+        select(self.events, settings.events.enabled, "events.enabled", "events")?;
         Ok(Self {
             private: select(self.private, settings.private.enabled, "private.enabled", "private")?,
             webtorrent: select(self.webtorrent, settings.announce.webtorrent, "announce.webtorrent", "webtorrent")?,
-            events: select(self.events, settings.events.enabled, "events.enabled", "events")?,
+            events: self.events,
         })
     }
 

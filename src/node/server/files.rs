@@ -42,7 +42,7 @@ impl Files {
         if let Some(Err(FormatError::Newer(newer))) = settings.cluster.authority_dir.as_deref().map(format::check_dir) {
             return Err(DataDirError::Newer(newer).into());
         }
-        let data_dir = settings.node.data_dir.as_deref().map(DataDir::open).transpose()?;
+        let data_dir = settings.node.data_dir.path().map(DataDir::open).transpose()?;
         // Before a secret is created, so that a refusal changes nothing.
         let data = check_data(settings)?;
         let keys = Keys::load(settings, clock)?;

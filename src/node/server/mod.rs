@@ -399,8 +399,8 @@ fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
         tracing::warn!(
             event = "peers_lost",
             records = unconfirmed,
-            "no other node has confirmed these peers, and node.data_dir is not set or cannot be written; unless another \
-             node has them, they are lost until their next announce"
+            "no other node has confirmed these peers, and this node has no data directory that it can write; unless \
+             another node has them, they are lost until their next announce"
         );
     } else if departure == Departure::Leave {
         tracing::warn!(
@@ -420,7 +420,7 @@ fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
 /// Warns that no other node has confirmed the tables, unless they stay on the disk of a node that is expected back.
 fn report_unconfirmed_tables(has_disk: bool, departure: Departure) {
     let fate = match (has_disk, departure) {
-        (false, _) => "node.data_dir is not set, so what no other node has is lost",
+        (false, _) => "this node has no data directory, so what no other node has is lost",
         (true, Departure::Leave) => "keep this node's data directory",
         (true, _) => return,
     };
@@ -567,7 +567,8 @@ fn start_events(
     keys: &ClientKeys,
     workers: &Workers,
 ) -> Result<Option<Arc<dyn EventStream>>, StartError> {
-    features.events.map(|start| start(settings, clock.clone(), keys.connection_ids.clone(), workers)).transpose()
+    let Some(start) = features.events else { return Ok(None) };
+    start(settings, clock.clone(), keys.connection_ids.clone(), workers)
 }
 
 /// Returns `None` unless `announce.webtorrent` is set.

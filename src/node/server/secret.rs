@@ -77,7 +77,7 @@ impl Secret {
         if let Some(keys) = &settings.cluster.keys_dir {
             return Self::read(&keys.join(SECRET));
         }
-        let Some(data_dir) = &settings.node.data_dir else { return Ok(Self::from_bytes(rand::random())) };
+        let Some(data_dir) = settings.node.data_dir.path() else { return Ok(Self::from_bytes(rand::random())) };
         let path = data_dir.join("secret");
         match Self::read(&path) {
             Err(SecretError::Read { error, .. }) if error.kind() == io::ErrorKind::NotFound => {
@@ -175,7 +175,7 @@ mod tests {
     fn data_directory_keeps_its_secret() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = Settings::default();
-        settings.node.data_dir = Some(dir.path().join("new"));
+        settings.node.data_dir = tidings_config::DataDir::Named(dir.path().join("new"));
         let first = Secret::load(&settings).unwrap();
         let second = Secret::load(&settings).unwrap();
         assert_eq!(first.placement, second.placement);

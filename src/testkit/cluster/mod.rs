@@ -134,14 +134,14 @@ impl Cluster {
         self.start_node_with(node, &[]);
     }
 
-    /// Starts or restarts a node with additional `--set` overrides.
+    /// Starts or restarts a node with additional `--set` overrides. Unless they say otherwise, it has no disk.
     pub fn start_node_with(&mut self, node: &str, settings: &[String]) {
         let region = node.split_once('-').unwrap().0;
         let log = self.dir.path().join(format!("{node}.log"));
         let mut command = self.network.command(region, &self.binary);
         command.arg("serve").arg("--config").arg(self.config(node)).envs(self.environment.iter().copied());
         self.export_traces(&mut command);
-        command.settings(&self.settings).settings(settings);
+        command.settings(["node.data_dir=off"]).settings(&self.settings).settings(settings);
         self.nodes.insert(node.to_owned(), Process::logging_to(command, &log));
     }
 

@@ -198,23 +198,22 @@ impl Drop for Nodes {
 /// - a short rebalance delay, so that rebalancing can be watched;
 /// - replies large enough for the largest swarm, so that the census is exact;
 /// - tracing of local probes, for `tidings trace announce`;
+/// - a console without a token;
 /// - private mode, if there is a data directory.
 fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Path>) -> String {
-    let private = |dir: &Path| {
-        format!("data_dir = {}\n\n[private]\nenabled = true\n", toml::Value::from(&*dir.to_string_lossy()))
-    };
     let webtorrent = data_dir.is_none();
-    let private = data_dir.map(private).unwrap_or_default();
+    let private = data_dir.is_some();
+    let data_dir = toml::Value::from(&*data_dir.map_or("off".into(), Path::to_string_lossy));
     let NodeSpec { id, region, ip, advertised } = node;
     let others = all.iter().filter(|other| other.id != *id);
     let seeds: Vec<String> = others.map(|other| format!("{}:{GOSSIP_PORT}", other.advertised)).collect();
     let secret_file = toml::Value::from(keys.join(SECRET_FILE).to_string_lossy().into_owned());
     let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
     format!(
-        "[node]\nid = {id:?}\nregion = {region:?}\n{private}\n\
+        "[node]\nid = {id:?}\nregion = {region:?}\ndata_dir = {data_dir}\n\n[private]\nenabled = {private}\n\n\
          [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
          threads = 1\nmax_numwant = 600\nwebtorrent = {webtorrent}\n\n\
-         [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\n\n\
+         [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\ntrusted_readers = [\"127.0.0.0/8\"]\n\n\
          [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
          [cluster]\nname = \"demo\"\ngossip_listen = \"{ip}:{GOSSIP_PORT}\"\nrpc_listen = \"{ip}:{RPC_PORT}\"\n\
          advertise_host = \"{advertised}\"\nseeds = {seeds:?}\nkeys_dir = {keys}\nsecret_file = {secret_file}\n\

@@ -30,6 +30,17 @@ impl TablePart {
     pub fn change_count(&self) -> usize {
         self.page.changes.len()
     }
+
+    /// Returns the name of the table.
+    pub fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Returns the random IDs of all processes that have ever written to the table. No change of the table removes one,
+    /// so two copies with a common history share a writer.
+    pub fn writers(&self) -> impl Iterator<Item = u64> {
+        self.page.seen.iter().map(|(writer, _)| writer)
+    }
 }
 
 /// Merges the parts of a backup, which must be added in order.

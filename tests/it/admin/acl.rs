@@ -16,7 +16,7 @@ pub fn node_with_token(dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
 }
 
 pub fn start_with_token(mut settings: super::Settings, dir: &TempDir) -> (Node, std::net::SocketAddr, String) {
-    settings.node.data_dir = Some(dir.path().to_owned());
+    settings.node.data_dir = tidings_config::DataDir::Named(dir.path().to_owned());
     let (node, admin) = node(settings);
     (node, admin, http::authorization(dir.path()))
 }

@@ -17,7 +17,7 @@ use super::{Hang, announce, get, get_json, metric, node, scrape, settings};
 fn promtool_accepts_the_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
-    settings.node.data_dir = Some(dir.path().into());
+    settings.node.data_dir = tidings_config::DataDir::Named(dir.path().into());
     let (_node, admin) = node(settings);
     promtool::check(&get(admin, "/metrics").1);
 }
@@ -67,7 +67,8 @@ fn announce_to_every_listener(node: &Node) {
 fn metrics_reflect_announces() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
-    (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
+    (settings.node.data_dir, settings.node.snapshot_interval) =
+        (tidings_config::DataDir::Named(dir.path().into()), Duration::from_secs(1));
     let (node, admin) = node(settings);
     let before = scrape(admin);
     announce(&node, 1000, 3, Event::Started, false);
@@ -157,14 +158,16 @@ fn snapshot_metrics_require_data_directory() {
 
     let unused = tempfile::tempdir().unwrap();
     let mut hourly = settings();
-    (hourly.node.data_dir, hourly.node.snapshot_interval) = (Some(unused.path().into()), Duration::from_secs(3600));
+    (hourly.node.data_dir, hourly.node.snapshot_interval) =
+        (tidings_config::DataDir::Named(unused.path().into()), Duration::from_secs(3600));
     let (early, admin) = node(hourly);
     assert!(get_json(admin, "/api/v1/node").1["snapshots"]["last"].is_null());
     early.stop();
 
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings();
-    (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.path().into()), Duration::from_secs(1));
+    (settings.node.data_dir, settings.node.snapshot_interval) =
+        (tidings_config::DataDir::Named(dir.path().into()), Duration::from_secs(1));
     let (first, admin) = node(settings.clone());
     announce(&first, 1000, 5, Event::Started, false);
     let records = || scrape(admin)["tidings_snapshot_last_records"];

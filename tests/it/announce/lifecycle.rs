@@ -31,7 +31,7 @@ fn port_conflict_exits_with_code_1() {
     let mut second = command(None);
     second.args(["serve", "--set", &format!("announce.udp_listen=[\"{taken}\"]"), "--set", "announce.http_listen=[]"]);
     // Avoids a warning on hosts with a low open file limit.
-    second.args(["--set", "limits.max_http_connections=256"]);
+    second.args(["--set", "limits.max_http_connections=256", "--set", "node.data_dir=off"]).env("TIDINGS_LOG", "warn");
     let output = second.args(["--set", "admin.listen=off", "--set", "node.startup_timeout=0s"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(

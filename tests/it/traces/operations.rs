@@ -146,7 +146,7 @@ fn failed_backup_has_an_error_status() {
         assert!(seen.has_failed(), "{seen:?}");
         assert_eq!(seen.attribute("error.type").unwrap(), error_type);
     }
-    let list = http::get(admin, "/api/v1/traces?cluster").json();
+    let list = http::send(admin, "GET /api/v1/traces?cluster", &authorization).unwrap().json();
     let listed = list["traces"].as_array().unwrap().iter().find(|trace| trace["root"] == BACKUP);
     assert_eq!(listed.unwrap()["status"], "503");
 }

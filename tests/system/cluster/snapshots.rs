@@ -41,7 +41,8 @@ fn swarms_on_disk(data_dir: &Path) -> usize {
 fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
     let start = |name: &str, seeds: &[_]| {
         let mut settings = super::readiness::settings(dir, name, seeds);
-        (settings.node.data_dir, settings.node.snapshot_interval) = (Some(dir.join(name)), Duration::from_secs(1));
+        (settings.node.data_dir, settings.node.snapshot_interval) =
+            (tidings_config::DataDir::Named(dir.join(name)), Duration::from_secs(1));
         (settings.announce.threads, settings.cluster.replicas_per_region) = (1, replicas);
         Node::with_clock(settings, Arc::new(SlowRestores(SystemClock::start())))
     };

@@ -46,7 +46,7 @@ fn contains_only_static_binaries() {
     let container = docker(&["create", "--label", &label, &image]);
     let mut list = engine::command(60, "sh");
     let files = engine::output(list.args(["-c", &format!("docker export {container} | tar --list")]));
-    docker(&["rm", "--force", &container]);
+    docker(&["rm", "--force", "--volumes", &container]);
     let is_runtime_file =
         |file: &&str| file.starts_with(".dockerenv") || RUNTIME_DIRS.iter().any(|name| file.starts_with(name));
     let mut files: Vec<&str> = files.lines().filter(|file| !is_runtime_file(file)).collect();

@@ -5,6 +5,7 @@ use std::fs;
 use tempfile::TempDir;
 use tidings_testkit::process::Run;
 use tidings_testkit::tls;
+use tidings_testkit::wait::wait_for;
 
 use super::engine::{self, TOOLS_CONFIG, docker, try_docker};
 use crate::guide;
@@ -104,4 +105,47 @@ fn https_is_served_and_checked_against_the_root_certificates() {
     let (_, refusal) = host.run(probe);
     assert!(refusal.contains("UnknownIssuer"), "{refusal}");
     host.succeed(&probe.replace("exec", "exec --env SSL_CERT_FILE=/tls/cert.pem"));
+}
+
+#[test]
+#[ignore = "needs docker, compose-v2"]
+fn lost_volumes_do_not_open_a_closed_tracker() {
+    let host = Host::new();
+    host.succeed("docker compose run --rm tidings cluster init --region eu --set acl.mode=allow");
+    host.succeed("docker compose up --wait");
+    host.succeed(&guide::commands("install", 7).join("\n"));
+    assert_eq!(host.succeed("stat --format %a tidings.backup"), "600\n");
+
+    for volumes in ["settings", "settings data"] {
+        host.succeed("docker compose down");
+        for volume in volumes.split(' ') {
+            docker(&["volume", "rm", &format!("{}_{volume}", engine::project())]);
+        }
+        assert_ne!(host.run("docker compose up --wait").0, 0, "without {volumes}");
+        let log = host.succeed("docker compose logs");
+        assert!(
+            ["init", "join", "restore"].iter().all(|name| log.contains(&format!("tidings cluster {name}"))),
+            "{log}"
+        );
+        assert!(!log.contains("is running"), "{log}");
+    }
+    assert_ne!(host.run(&guide::commands("install", 7).join("\n")).0, 0);
+    host.succeed("docker compose run --rm -T tidings cluster restore - <tidings.backup");
+    host.succeed("docker compose up --wait --force-recreate");
+    assert!(host.succeed("docker compose exec tidings tidings probe").contains("has an allow list"));
+}
+
+#[test]
+#[ignore = "needs docker"]
+fn container_without_settings_keeps_its_state() {
+    let label = format!("--label={}={}", engine::LABEL, engine::project());
+    let node = docker(&["run", "-d", "--network=none", "--read-only", &label, &engine::image()]);
+    let acl = |arguments: &[&str]| {
+        wait_for("the node answers", || try_docker(&[&["exec", &node, "tidings", "acl"], arguments].concat()))
+    };
+    let hash = "ab".repeat(20);
+    acl(&["add", "denied-torrents", &hash]);
+    docker(&["restart", &node]);
+    assert_eq!(acl(&["export", "denied-torrents"]), hash);
+    engine::remove(&engine::project());
 }

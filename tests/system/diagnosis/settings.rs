@@ -95,7 +95,7 @@ fn named_change(base: &Settings, key: &str, docs: &KeyDocs) -> Option<Change> {
 fn every_setting_is_compared_unless_it_is_exempt() {
     let public = Settings::default();
     let mut with_adapter = Settings::default();
-    with_adapter.node.data_dir = Some("data".into());
+    with_adapter.node.data_dir = tidings_config::DataDir::Named("data".into());
     with_adapter.private.enabled = true;
     with_adapter.unit3d.database_url_file = Some("url".into());
     with_adapter.unit3d.api_key_file = Some("key".into());

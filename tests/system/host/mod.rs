@@ -11,6 +11,7 @@ mod output;
 mod per_host_limits;
 mod resource_exhaustion;
 mod restart;
+mod secrets;
 mod startup_retry;
 mod strangers;
 mod systemd;
@@ -38,7 +39,8 @@ fn shell_command(first: &str) -> Command {
 }
 
 fn without_environment(command: &mut Command) {
-    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).stdin(Stdio::null());
+    tidings_testkit::binary::clear_environment(command);
+    command.stdin(Stdio::null());
 }
 
 fn code_and_stderr(output: &Output) -> (Option<i32>, String) {

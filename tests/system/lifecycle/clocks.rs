@@ -36,7 +36,7 @@ fn withdrawals_outlive_edits_on_the_other_side() {
     for command in [
         "private user remove 1",
         "private user set 2 --access disabled",
-        "private user rotate 3 --grace 0s",
+        "private user rotate 3",
         "private user add ann",
     ] {
         eu.succeed(command);

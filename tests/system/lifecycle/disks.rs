@@ -281,7 +281,7 @@ fn backup_of_a_running_issuer_restores_it_and_the_cluster() {
     assert!(eu.succeed(&format!("cluster backup {}", backup.display())).contains("the CA"));
     assert!(eu.run(&restore).1.contains("in use"));
     us.upload(1..=USERS, MB);
-    us.succeed("private user rotate 1 --grace 0s");
+    us.succeed("private user rotate 1");
     wait_until("the passkey is revoked", || eu.announce(1, 2, "").is_some());
 
     // The host is gone, with its settings.
@@ -342,4 +342,20 @@ fn survivors_get_a_new_issuer_and_keep_their_data() {
     eu.start();
     eu.wait_until_ready();
     assert_eq!(eu.uploaded(), Ok(2 * TOTAL));
+}
+
+#[test]
+#[ignore = "slow"]
+fn backup_without_the_ca_does_not_replace_one_with_it() {
+    let network = Network::loopback();
+    let [mut eu, us] = cluster(&network, ["eu-1", "us-1"]);
+    let backup = eu.back_up("tidings.backup");
+    let nightly = format!("cluster backup {}", backup.display());
+    let (code, text) = us.run(&nightly);
+    assert!(code == 1 && text.contains("has the cluster's CA"), "{text}");
+
+    eu.lose_disk();
+    eu.restore_and_start(backup.display());
+    wait_for_cluster(&[&eu, &us]);
+    assert!(eu.succeed(&nightly).contains("the CA"));
 }

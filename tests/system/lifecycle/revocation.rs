@@ -8,7 +8,7 @@ use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
 use super::cluster;
-use crate::hosts::{Host, token_in, wait_for_cluster};
+use crate::hosts::{Host, form, token_in, wait_for_cluster};
 
 #[test]
 #[ignore = "slow"]
@@ -129,4 +129,36 @@ fn rotation_changes_the_pseudonyms() {
     eu.restart();
     eu.wait_until_ready();
     assert_eq!(pseudonyms(&eu, 3), 2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn restored_issuer_recovers_later_keys_and_keeps_them_from_a_revoked_node() {
+    let network = Network::loopback();
+    // Nodes then fetch their keys every second.
+    let [mut eu, us, mut ap] = form(&network, ["eu-1", "us-1", "ap-1"], "--set cluster.certificate_validity=20s");
+    let backup = eu.back_up("tidings.backup");
+    let keys =
+        |host: &Host<'_>, dir: &str| ["gossip.keys", "read-token"].map(|name| host.read(&format!("data/{dir}/{name}")));
+    let retired = keys(&ap, "keys");
+    ap.kill();
+    eu.succeed("cluster revoke ap-1");
+    wait_until("us-1 has the list", || us.read("log").contains("certificates_revoked"));
+    for _ in 0..3 {
+        eu.succeed(&format!("cluster keys rotate {} gossip", eu.path("data/authority").display()));
+    }
+    fs::write(eu.path("data/authority/eu-1/read-token"), "5a".repeat(32)).unwrap();
+    let current = keys(&eu, "authority/eu-1");
+    wait_until("us-1 has the new keys", || keys(&us, "keys") == current);
+
+    eu.lose_disk();
+    eu.restore_and_start(backup.display());
+    ap.start();
+    wait_until("the issuer has the new keys", || {
+        assert_eq!(keys(&us, "keys"), current, "us-1 has gone back");
+        keys(&eu, "authority/eu-1") == current
+    });
+    wait_until("ap-1 is refused", || ap.read("log").contains("is revoked"));
+    assert_eq!(keys(&ap, "keys"), retired);
+    wait_until("the others are a cluster again", || us.members_up() == 2 && eu.members_up() == 2);
 }

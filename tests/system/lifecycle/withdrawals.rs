@@ -45,7 +45,7 @@ fn tokens_that_are_withdrawn_under_a_wrong_clock_stay_withdrawn() {
     let network = Network::loopback();
     let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
     for (clock, command) in [
-        ("+8h", "private token rotate --grace 0s"),
+        ("+8h", "private token rotate"),
         ("-8h", "private token revoke --user 1"),
         ("+90d", "private token revoke --user 1"),
     ] {
@@ -97,12 +97,7 @@ fn import_undoes_a_withdrawal_only_if_asked_to() {
         ("user remove 1".into(), "user", user(1), (1, 1)),
         ("user remove 2".into(), "user", json!({ "name": "user2", "passkey": passkey(2) }), (2, 1)),
         ("user set 3 --access disabled".into(), "user", json!({ "id": 3, "access": "full" }), (3, 1)),
-        (
-            "user rotate 4 --grace 0s".into(),
-            "user",
-            json!({ "id": 4, "passkey": passkey(4), "rotate_passkey": true }),
-            (4, 1),
-        ),
+        ("user rotate 4".into(), "user", json!({ "id": 4, "passkey": passkey(4), "rotate_passkey": true }), (4, 1)),
         (format!("torrent remove {hash}"), "torrent", json!({ "id": 2, "info_hash": hash }), (5, 2)),
     ];
     for (withdrawal, kind, mut record, (user, torrent)) in cases {

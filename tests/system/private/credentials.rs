@@ -253,7 +253,7 @@ fn tokens_are_checked() {
     assert!(http::compact_peers(&reply).len() == 1 && !reply.contains(b"tracker id"), "{}", reply.text());
     cluster.json("eu-1", &format!("private token revoke {}", string(&invite["id"])));
     assert_refused(&cluster, &as_guest, "was revoked");
-    cluster.json("eu-1", "private token rotate --grace 0s");
+    cluster.json("eu-1", "private token rotate");
     assert_refused(&cluster, &target(&token(json!({})), 1, ""), "was revoked");
     assert_eq!(
         cluster.failure("eu-1", &target(&string(&cluster.json("eu-1", "private token create 1")["token"]), 1, "")),
@@ -404,7 +404,7 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
     });
 
     let began = Instant::now();
-    cluster.json("eu-2", "private user rotate 1 --grace 0s");
+    cluster.json("eu-2", "private user rotate 1");
     wait_until("all nodes refuse it", || {
         NODES.iter().all(|node| cluster.failure(node, &target(&passkey(1), 1, "")).is_some())
     });
@@ -496,7 +496,7 @@ fn reused_id_does_not_restore_tokens() {
 fn import_names_the_bad_record_and_restores_no_passkey() {
     let cluster = single(&[]);
     cluster.populate("eu-1", 1, 1);
-    cluster.json("eu-1", "private user rotate 1 --grace 0s");
+    cluster.json("eu-1", "private user rotate 1");
     let hash = hex::encode(info_hash(7));
     let torrents = format!("{{\"info_hash\":\"{hash}\"}}\n{{\"info_hash\":\"{}\"}}", hash.to_uppercase());
     for (kind, input, error) in [

@@ -16,7 +16,7 @@ const MAX_RESTART_MILLIS: u64 = 10_000;
 
 /// Returns the file with the Unix time, in milliseconds, at which the node stopped without reaching any other.
 fn marker(settings: &Settings) -> Option<PathBuf> {
-    Some(settings.node.data_dir.as_ref()?.join("stopped-alone"))
+    Some(settings.node.data_dir.path()?.join("stopped-alone"))
 }
 
 /// Notes that the node has no other to wait for if it restarts now. A failure costs only that wait.

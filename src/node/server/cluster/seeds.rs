@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the file with one address per line, or `None` without a data directory.
 pub(super) fn file(settings: &Settings) -> Option<PathBuf> {
-    Some(settings.node.data_dir.as_ref()?.join("seeds"))
+    Some(settings.node.data_dir.path()?.join("seeds"))
 }
 
 /// The file is only a hint, so a missing or damaged one counts as empty.

@@ -1,0 +1,112 @@
+//! Who would receive a request to an address of this host.
+//!
+//! While a node is stopped, any user can listen on its port. Plain HTTP does not authenticate the server, but the kernel
+//! knows who owns each socket.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use procfs::FromBufReadSI;
+use procfs::net::TcpNetEntries;
+
+use crate::ClientError;
+
+/// The state of a listening socket in the kernel's tables.
+const LISTEN: &str = "0A";
+
+/// Returns the first of `addrs` at which one of `users` listens, or `None` if they are not this host's.
+///
+/// # Errors
+/// If they are this host's, and none of `users` is the only one to listen at any of them.
+pub(crate) fn choose(addrs: &[SocketAddr], users: &[u32]) -> Result<Option<SocketAddr>, ClientError> {
+    let mut error = None;
+    for addr in addrs.iter().filter_map(|addr| local(*addr)) {
+        let owners = owners(addr).map_err(ClientError::Recipient)?;
+        match owners.iter().find(|owner| !users.contains(owner)) {
+            Some(&user) => error = Some(ClientError::Stranger { user }),
+            // Somebody else could begin to listen before the request is sent.
+            None if owners.is_empty() => {
+                error.get_or_insert(ClientError::Recipient(io::ErrorKind::ConnectionRefused.into()));
+            }
+            None => return Ok(Some(addr)),
+        }
+    }
+    error.map_or(Ok(None), Err)
+}
+
+/// Returns the address that a connection to `addr` reaches, if that is on this host. Nothing is sent.
+fn local(addr: SocketAddr) -> Option<SocketAddr> {
+    let ip = addr.ip().to_canonical();
+    let any: IpAddr = if ip.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
+    if ip.is_loopback() {
+        return Some((ip, addr.port()).into());
+    }
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((ip, addr.port())).ok()?;
+    let reached = socket.peer_addr().ok()?;
+    (socket.local_addr().ok()?.ip() == reached.ip()).then_some(reached)
+}
+
+/// Returns the users whose listeners may get a connection to `addr`.
+fn owners(addr: SocketAddr) -> io::Result<Vec<u32>> {
+    let mut owners = Vec::new();
+    // An IPv6 socket may accept IPv4 too.
+    let tables: &[&str] = if addr.is_ipv4() { &["tcp", "tcp6"] } else { &["tcp6"] };
+    for table in tables {
+        for listener in listeners(table)?.0 {
+            let ip = listener.local_address.ip().to_canonical();
+            if listener.local_address.port() == addr.port() && (ip == addr.ip() || ip.is_unspecified()) {
+                owners.push(listener.uid);
+            }
+        }
+    }
+    Ok(owners)
+}
+
+/// Reads only the beginning of a table, where the listeners are, because a tracker's host has many connections.
+fn listeners(table: &str) -> io::Result<TcpNetEntries> {
+    let file = match File::open(format!("/proc/thread-self/net/{table}")) {
+        // A kernel without IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && table == "tcp6" => {
+            return Ok(TcpNetEntries(Vec::new()));
+        }
+        file => file?,
+    };
+    let mut text = String::new();
+    for line in BufReader::new(file).lines() {
+        let line = line?;
+        if !text.is_empty() && line.split_whitespace().nth(3) != Some(LISTEN) {
+            break;
+        }
+        text += &line;
+        text.push('\n');
+    }
+    TcpNetEntries::from_buf_read(text.as_bytes(), procfs::current_system_info()).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn only_a_listener_of_the_given_users_is_chosen() {
+        let me = rustix::process::geteuid().as_raw();
+        for (bound, dialled) in
+            [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.2"), ("::", "::1"), ("0.0.0.0", "0.0.0.0")]
+        {
+            let listener = TcpListener::bind((bound, 0)).unwrap();
+            let addr = SocketAddr::new(dialled.parse().unwrap(), listener.local_addr().unwrap().port());
+            assert_eq!(choose(&[addr], &[me]).unwrap().unwrap().port(), addr.port());
+            assert!(matches!(choose(&[addr], &[me + 1]), Err(ClientError::Stranger { user }) if user == me), "{addr}");
+        }
+    }
+
+    #[test]
+    fn address_of_this_host_without_a_listener_is_not_tried() {
+        assert!(matches!(choose(&["127.0.0.1:1".parse().unwrap()], &[0]), Err(ClientError::Recipient(_))));
+        assert_eq!(choose(&["192.0.2.1:7070".parse().unwrap()], &[0]).unwrap(), None);
+    }
+}

@@ -1,0 +1,117 @@
+//! The other users of a host get no token.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::process::Stdio;
+use std::{fs, thread};
+
+use rustix::process::Uid;
+use rustix::thread::set_thread_res_uid;
+use tidings_testkit::binary::command;
+use tidings_testkit::network::Network;
+use tidings_testkit::process::Process;
+use tidings_testkit::tracker::TrackerProcess;
+
+use crate::hosts::{Host, token_in, wait_for_cluster};
+
+/// Runs a command while `listener` has the node's port, and returns all that the listener has received.
+fn received(host: &Host<'_>, listener: &TcpListener, arguments: &str) -> String {
+    listener.set_nonblocking(true).unwrap();
+    let command = Process::spawn(host.command(arguments));
+    let mut text = String::new();
+    while command.is_alive() {
+        match listener.accept() {
+            Ok((mut stream, _)) => {
+                let mut request = [0; 4096];
+                let len = stream.read(&mut request).unwrap();
+                text += &String::from_utf8_lossy(&request[..len]);
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::yield_now(),
+            Err(error) => panic!("{error}"),
+        }
+    }
+    assert!(!command.wait().success(), "{arguments}");
+    text
+}
+
+fn listen_as(user: u32, addr: SocketAddr) -> TcpListener {
+    let listen = move || {
+        let user = Uid::from_raw(user);
+        set_thread_res_uid(user, user, user).unwrap();
+        TcpListener::bind(addr).unwrap()
+    };
+    thread::spawn(listen).join().unwrap()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn token_goes_only_to_its_node() {
+    let network = Network::loopback();
+    let mut host = Host::new(&network, "eu-1");
+    host.init("");
+    host.succeed("acl history denied-torrents");
+    host.kill();
+    let token = host.read("data/admin-token");
+    let admin = host.addr(7070);
+    let file = host.path("data/admin-token");
+    let named = format!("status --admin {admin} --token-file {}", file.display());
+    let backup = format!("cluster backup {}", host.path("backup").display());
+
+    let listener = listen_as(65_533, admin);
+    for arguments in ["status", &backup, &named] {
+        assert!(!received(&host, &listener, arguments).contains(token.trim()), "{arguments}");
+    }
+    drop(listener);
+    // Such as another node, or a container's published port.
+    assert!(!received(&host, &listen_as(0, admin), "status").contains(token.trim()));
+}
+
+#[test]
+#[ignore = "slow"]
+fn printed_command_joins_without_the_token_in_its_arguments() {
+    let network = Network::loopback();
+    let mut eu = Host::new(&network, "eu-1");
+    let printed = eu.succeed(&eu.setup("init"));
+    eu.start();
+    assert_eq!(
+        printed.lines().find(|line| line.contains("cluster join")),
+        Some("  tidings cluster join --region REGION")
+    );
+
+    let mut us = Host::new(&network, "us-1");
+    let mut join = us.command(&us.setup("join")).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    writeln!(join.stdin.take().unwrap(), "  {}", token_in(&printed)).unwrap();
+    assert!(join.wait().unwrap().success());
+    us.start();
+    wait_for_cluster(&[&eu, &us]);
+}
+
+#[test]
+fn only_the_announce_port_is_open_to_everyone() {
+    let profiles = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/debian/ufw-profiles")).unwrap();
+    let ports: Vec<_> = profiles.lines().filter(|line| line.starts_with('[') || line.starts_with("ports=")).collect();
+    assert_eq!(ports, ["[Tidings]", "ports=6969", "[TidingsCluster]", "ports=7071/udp|7072,7073/tcp"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn root_restores_into_the_default_directory_of_the_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TrackerProcess::start_with(None, &[], &[("XDG_STATE_HOME", dir.path().to_str().unwrap())]);
+    let backup = dir.path().join("backup");
+    let mut save = command(None);
+    save.args(["cluster", "backup"]).arg(&backup).args(["--admin", &node.admin.to_string(), "--token-file"]);
+    assert!(save.arg(dir.path().join("tidings/admin-token")).output().unwrap().status.success());
+
+    let state = dir.path().join("state");
+    fs::create_dir(&state).unwrap();
+    chown(&state, Some(4711), Some(4711)).unwrap();
+    for path in [dir.path(), &backup] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut restore = command(None);
+    let output = restore.env("STATE_DIRECTORY", &state).args(["cluster", "restore"]).arg(&backup).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(state.join("tables").metadata().unwrap().uid(), 4711);
+}
