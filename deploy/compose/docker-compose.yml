@@ -1,8 +1,8 @@
 # One node per host, for a cluster over several hosts. See docs/guide/install.md.
 #
-#   sudo host/tidings-host install                                            # on each host
-#   docker compose run --rm tidings cluster init --region eu                  # on the first host
-#   docker compose run --rm tidings cluster join --region us --token TOKEN    # on the others
+#   sudo host/tidings-host install                              # on each host
+#   docker compose run --rm tidings cluster init --region eu    # on the first host
+#   docker compose run --rm tidings cluster join --region us    # on the others
 #   docker compose up -d --force-recreate
 #
 # Set TIDINGS_IMAGE, in the environment or in .env, to use another image.

@@ -150,9 +150,6 @@ start_control_plane() {
     wait_until "the control plane is ready" kubectl get serviceaccount default
 }
 
-# Sets the seconds between the load balancer's checks.
-set_check_interval() { echo "$1" >"$WORK/interval.new" && mv "$WORK/interval.new" "$WORK/check-interval"; }
-
 # Starts the control plane, the load balancer and the given workers.
 start_kubernetes() {
     extract_binary
@@ -166,7 +163,6 @@ start_kubernetes() {
     start_network
     start_control_plane
     add_storage
-    set_check_interval 10
     ip netns exec "$ROUTER" python3 tests/deploy/load_balancer.py "$WORK" &
     add_workers "$@"
 }

@@ -3,8 +3,8 @@
 It polls the `healthCheckNodePort` of each Service on every node, and changes its mind after two equal results. It spreads
 new flows over the healthy nodes, and leaves established ones where they are.
 
-The argument is a directory. The file `check-interval` in it has the seconds between checks, and the balancer keeps the
-file `targets-NAMESPACE` filled with the healthy nodes of that namespace's Service.
+The argument is a directory. Every ten seconds, the balancer fills the file `targets-NAMESPACE` in it with the healthy
+nodes of that namespace's Service.
 """
 
 import json
@@ -107,4 +107,4 @@ with ThreadPoolExecutor(16) as pool:
         for check in [pool.submit(balancer.check, node) for balancer in balancers.values() for node in NODES]:
             check.result()
         route(balancers.values())
-        time.sleep(max(0, began + float((work / "check-interval").read_text()) - time.monotonic()))
+        time.sleep(max(0, began + 10 - time.monotonic()))

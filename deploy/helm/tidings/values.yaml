@@ -73,8 +73,8 @@ podMonitor:
   enabled: false
   # The labels by which your Prometheus selects monitors.
   labels: {}
-  # Name of a Secret whose key `token` is the output of `tidings cluster read-token`. If empty, Prometheus gets the
-  # admin token, which also permits changes.
+  # Name of a Secret whose key `token` is the output of `tidings cluster read-token`. If empty, the chart creates a
+  # read token, for which it must be able to read any existingAdminSecret.
   tokenSecret: ""
 
 # Without a volume, a pod that is replaced copies its peers and access lists from the other pods. Private mode needs one.

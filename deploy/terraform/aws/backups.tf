@@ -18,11 +18,21 @@ resource "aws_s3_bucket_lifecycle_configuration" "backups" {
   rule {
     id     = "retention"
     status = "Enabled"
-    filter {}
+
+    # The backups that are named after their times. latest.backup, a copy of the newest, never expires.
+    filter {
+      prefix = "2"
+    }
 
     expiration {
       days = var.backups.retention_days
     }
+  }
+
+  rule {
+    id     = "leftovers"
+    status = "Enabled"
+    filter {}
 
     noncurrent_version_expiration {
       noncurrent_days = 7

@@ -110,7 +110,7 @@ variable "secret_files" {
 }
 
 variable "backups" {
-  description = "When each instance writes a backup to S3, as a systemd calendar event in UTC, and for how long it is kept."
+  description = "When each instance writes a backup to S3, as a systemd calendar event in UTC, and for how long it is kept. The newest one is kept in any case."
   type        = object({ schedule = optional(string, "daily"), retention_days = optional(number, 30) })
   default     = {}
 }

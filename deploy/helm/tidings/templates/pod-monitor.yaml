@@ -11,7 +11,7 @@ spec:
     - port: admin
       interval: 15s
       authorization:
-        credentials: {name: {{ .Values.podMonitor.tokenSecret | default (include "tidings.adminSecret" .) }}, key: token}
+        credentials: {name: {{ .Values.podMonitor.tokenSecret | default (printf "%s-read" (include "tidings.name" .)) }}, key: token}
       relabelings:
         - {action: replace, targetLabel: job, replacement: tidings}
         # Unlike its address, a pod's name survives a restart. It is also the node's ID.
