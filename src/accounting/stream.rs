@@ -126,7 +126,7 @@ impl Stream {
     pub(crate) fn align(&mut self, new: Observation) -> Observation {
         let peak = self.run(self.last().1).map(|run| run.peak).unwrap_or_default();
         let new = Observation { counters: self.tiers.align(&new, peak), ..new };
-        self.tiers.learn(&new, self.recent.iter().map(|(seen, _)| seen));
+        self.tiers.learn(&new, self.recent.iter().rev().map(|(seen, _)| seen));
         new
     }
 

@@ -44,15 +44,12 @@ impl Tiers {
         !self.0.is_empty()
     }
 
-    /// Notes the URL of `new`. `recent` are the announces before it.
-    pub(crate) fn learn<'a>(&mut self, new: &Observation, mut recent: impl Iterator<Item = &'a Observation>) {
+    /// Notes the URL of `new`. `recent` are the announces before it, the latest first.
+    pub(crate) fn learn<'a>(&mut self, new: &Observation, recent: impl Iterator<Item = &'a Observation>) {
         let is_twin = |seen: &&Observation| {
-            seen.url != new.url
-                && seen.event == new.event
-                && seen.counters == new.counters
-                && new.stamp.since(seen.stamp) < SIMULTANEOUS
+            seen.event == new.event && seen.counters == new.counters && new.stamp.since(seen.stamp) < SIMULTANEOUS
         };
-        if let Some(twin) = recent.find(is_twin) {
+        if let Some(twin) = recent.take_while(|seen| seen.url != new.url).find(is_twin) {
             self.add(twin.url);
         }
         if self.are_parallel() {
