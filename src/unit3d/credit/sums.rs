@@ -60,6 +60,11 @@ impl Sums {
         self.zip(self, |sum, _| sum.clamp(min.into(), i64::MAX.into()))
     }
 
+    /// Limits each quantity to what the ledger can count.
+    pub(super) fn saturate(self) -> Self {
+        self.zip(self, |sum, _| sum.min(u64::MAX.into()))
+    }
+
     fn zip(self, other: Self, combine: impl Fn(i128, i128) -> i128) -> Self {
         Self {
             uploaded: combine(self.uploaded, other.uploaded),

@@ -113,7 +113,7 @@ fn site_gets_the_difference_from_what_it_was_given() {
         ("new announce", given(2, 150, 75), Some(upload(25, 0))),
         ("corrected total", given(3, 260, 100), Some(Sums { uploaded: -60, ..NOTHING })),
         ("an earlier writer had more announces", given(4, 260, 130), None),
-        ("an earlier writer had older ones that this node lacks", given(2, 260, 130), Some(upload(25, 0))),
+        ("an earlier writer had older ones that this node lacks", given(2, 260, 130), Some(NOTHING)),
     ];
     for (name, given, expected) in cases {
         let history = Some(HistoryRow { markers: HISTORY.markers_of(given.credit()), ..HistoryRow::default() });
@@ -328,7 +328,7 @@ fn lost_announces_cost_no_credit_and_count_once_if_they_return() {
     assert_eq!(write(&[&backup[..], &lost].concat(), &mut rows).unwrap().raw_uploaded, 1000);
 
     assert_eq!(write(&backup, &mut rows), None);
-    assert_eq!(write(&[&backup, &later[..1]].concat(), &mut rows), Some(upload(800, INTERVAL.into())));
+    assert_eq!(write(&[&backup, &later[..1]].concat(), &mut rows), Some(upload(800, 0)));
     assert_eq!(write(&[backup, later].concat(), &mut rows), Some(upload(100, INTERVAL.into())));
     let returned = write(&[&backup[..], &lost, &later].concat(), &mut rows);
     assert_eq!(returned.unwrap_or_default().raw_uploaded, 0);

@@ -123,7 +123,7 @@ fn given(account: &Account, rows: &AccountRows, latest: Observation) -> Given {
     let mut totals = Sums::from(account);
     // Otherwise a member could raise a torrent's count with each new peer ID.
     totals.completed = totals.completed.min(1);
-    let least = before.sums + recovery::earned_since_given(account, rows);
+    let least = (before.sums + recovery::earned_since_given(account, rows)).saturate();
     // An earlier writer had announces that this node lacks, so a lower sum is no reason to take credit away.
     let lacks_announces = latest.stamp < before.latest || totals.volume < least.volume;
     let mut sums = totals.max(least);
