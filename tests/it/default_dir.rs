@@ -1,7 +1,7 @@
 //! A node keeps its state unless it is told not to.
 
 use std::fs::{self, File};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tidings_testkit::http::{self, escaped};
 use tidings_testkit::process::Run;
@@ -101,7 +101,7 @@ fn events_expire_after_they_were_switched_off() {
         announce(&node, &SERVED, "&left=0");
         node.terminate();
         let [file] = &files()[..] else { panic!("{:?}", files()) };
-        File::open(file).unwrap().set_modified(SystemTime::now() - age).unwrap();
+        File::open(file).unwrap().set_modified(file.metadata().unwrap().modified().unwrap() - age).unwrap();
 
         let _node = operator.start(&[&dir]);
         if age > Duration::from_hours(24) {

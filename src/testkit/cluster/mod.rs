@@ -287,7 +287,13 @@ impl Cluster {
 
     /// Returns the body of an admin API response, or `None` if the node is unreachable.
     pub fn get(&self, node: &str, path: &str) -> Option<String> {
-        Some(self.at(node, |_| http::try_get(self.admin(node), path)).ok()?.text())
+        let mut reply = self.at(node, |_| http::try_get(self.admin(node), path)).ok()?;
+        // A closed tracker asks for a token.
+        if reply.status == 401 {
+            let authorization = http::authorization(&self.data_dir(node));
+            reply = self.at(node, |_| http::send(self.admin(node), &format!("GET {path}"), &authorization)).ok()?;
+        }
+        Some(reply.text())
     }
 
     pub fn metrics(&self, node: &str) -> Metrics {

@@ -31,7 +31,7 @@ fn waits_for_listen_address() {
     assert_eq!(given_up.wait().code(), Some(1), "{}", given_up.log());
     let message =
         "error: cannot listen on UDP 192.0.2.7:6969: this host has no such address; change announce.udp_listen\n";
-    assert_eq!(given_up.log(), message);
+    assert!(given_up.log().ends_with(message) && given_up.log().lines().count() == 2, "{}", given_up.log());
 
     let waits = || {
         let started = serve_in(&host, &settings(LONG_STARTUP_TIMEOUT));
@@ -101,7 +101,7 @@ fn waits_for_data_directory_and_port() {
         let output =
             command.arg("serve").settings(EPHEMERAL_PORTS).settings([taken, "node.startup_timeout=0s"]).output();
         let (code, errors) = code_and_stderr(&output.unwrap());
-        assert!(code == Some(1) && errors.contains(" in use") && errors.lines().count() == 1, "{code:?}: {errors}");
+        assert!(code == Some(1) && errors.contains(" in use") && errors.lines().count() == 2, "{code:?}: {errors}");
     }
 
     let addr = first.udp[0];

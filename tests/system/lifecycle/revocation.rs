@@ -143,7 +143,7 @@ fn restored_issuer_recovers_later_keys_and_keeps_them_from_a_revoked_node() {
     let retired = keys(&ap, "keys");
     ap.kill();
     eu.succeed("cluster revoke ap-1");
-    wait_until("us-1 has the list", || us.read("log").contains("certificates_revoked"));
+    wait_until("us-1 has the list", || us.path("data/keys/crl.pem").exists());
     for _ in 0..3 {
         eu.succeed(&format!("cluster keys rotate {} gossip", eu.path("data/authority").display()));
     }

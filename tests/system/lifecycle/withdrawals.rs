@@ -73,7 +73,7 @@ fn clock_that_was_ahead_stretches_no_grace_period() {
     let network = Network::loopback();
     let [mut eu] = cluster(&network, ["eu-1"]);
     let token = eu.printed("private token create 3", "token");
-    eu.succeed("private user rotate 2");
+    eu.succeed("private user rotate 2 --grace 7d");
     eu.reboot_with_clock(Some("+90d"));
     eu.succeed("private token rotate --grace 5s");
     eu.succeed("private user rotate 1 --grace 5s");

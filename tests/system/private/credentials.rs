@@ -394,8 +394,8 @@ fn rotation_causes_no_error_and_revocation_is_prompt() {
     traffic::beside(Duration::ZERO, NODES.map(|node| move || announce(node)), || {
         for round in 0..24 {
             if round % 8 == 1 {
-                cluster.json("eu-1", "private token rotate");
-                cluster.json("us-1", "private user rotate 1");
+                cluster.json("eu-1", "private token rotate --grace 7d");
+                cluster.json("us-1", "private user rotate 1 --grace 7d");
             }
             let token = token();
             credentials.lock().push(token);
