@@ -9,6 +9,13 @@ use utoipa::ToSchema;
 /// Maximum number of entries in an [`AclPage`].
 pub const MAX_ACL_PAGE: usize = 50_000;
 
+/// Maximum number of torrents in a list, and on a private tracker.
+pub const MAX_TORRENTS: usize = 20_000_000;
+/// Maximum number of users of a private tracker.
+pub const MAX_USERS: usize = 2_000_000;
+/// Maximum size of the body of a request.
+pub const MAX_BODY_BYTES: usize = 2 << 20;
+
 /// Name of an access control list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -32,6 +39,15 @@ impl AclName {
     /// All lists, in declaration order.
     pub const ALL: [Self; 4] =
         [Self::DeniedTorrents, Self::AllowedTorrents, Self::BlockedNetworks, Self::BlockedClients];
+
+    /// Returns the maximum number of entries.
+    pub const fn limit(self) -> usize {
+        match self {
+            Self::DeniedTorrents | Self::AllowedTorrents => MAX_TORRENTS,
+            Self::BlockedNetworks => 2_000_000,
+            Self::BlockedClients => 65_536,
+        }
+    }
 
     /// Returns the name used in commands, paths and metrics.
     pub const fn as_str(self) -> &'static str {

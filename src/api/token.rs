@@ -67,7 +67,8 @@ impl Token {
     /// # Errors
     /// Fails if the file is unreadable or does not contain a valid token.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
-        let text = fs::read_to_string(path).map_err(|error| TokenError::Io { path: path.to_owned(), error })?;
+        let text = tidings_common::text::read_to_string(path)
+            .map_err(|error| TokenError::Io { path: path.to_owned(), error })?;
         let token = text.trim_ascii();
         if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(TokenError::Malformed { path: path.to_owned() });

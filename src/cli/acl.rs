@@ -1,29 +1,30 @@
 //! `tidings acl`: shows and edits the cluster-wide access control lists.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
 
-use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE};
-use tidings_common::text::printable;
+use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE, MAX_BODY_BYTES};
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, utc};
-use tidings_tracker::access::{read_list, read_networks, read_torrents, without_comment};
+use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, tell, utc, warn};
+use tidings_tracker::access::grammar::quote_client;
 use tidings_tracker::metadata::MAX_CHANGE_ROWS;
-use tidings_tracker::tables::acl::normalize_entry;
 
+use super::acl_input::Input;
 use super::admin::{AdminArgs, Note};
-use super::torrent_folder::{TorrentFolder, check_readable, is_torrent_file};
+use super::torrent_folder::check_readable;
 
 /// Longer than the default, because a replacement can rebuild a list of millions of entries.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A list remembers removed entries until it is rewritten, which an import does once they exceed this fraction of it.
 const REWRITE_DIVISOR: usize = 8;
+/// Quoting for CSV and then for JSON can make an entry of `blocked-clients` four times as long.
+const MAX_QUOTED_CLIENT_BYTES: usize = 320;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -67,7 +68,8 @@ enum Action {
     Remove(EditArgs),
     /// Add the entries of a file or folder to a list
     ///
-    /// The file has one entry per line and may be gzipped; # starts a comment. Networks may also be address ranges or PeerGuardian lines.
+    /// The file may be gzipped or CSV, and # starts a comment. Networks may also be address ranges or PeerGuardian lines.
+    /// If a line is ambiguous, nothing is changed, and the error shows the line.
     /// Torrents may also be given as a torrent file, a magnet link, or a folder, which is searched for *.torrent files.
     /// If a torrent file in a folder cannot be read, the others are added, nothing is removed, and the exit code is 3.
     /// An interrupted import is safe to repeat.
@@ -160,7 +162,17 @@ fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
 }
 
 fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
-    read_pages(node, list, |entries| print_part(&entries.iter().flat_map(|entry| [entry, "\n"]).collect::<String>()))
+    read_pages(node, list, |entries| {
+        print_part(&as_written(list, &entries).iter().flat_map(|entry| [entry, "\n"]).collect::<String>())
+    })
+}
+
+/// Returns entries in the form that their grammar reads back.
+fn as_written(list: AclName, entries: &[String]) -> Vec<String> {
+    match list {
+        AclName::BlockedClients => entries.iter().map(|entry| quote_client(entry)).collect(),
+        _ => entries.to_vec(),
+    }
 }
 
 /// Passes a list to `visit`, a page at a time, for as long as that wants more.
@@ -182,18 +194,11 @@ fn read_pages(
 impl EditArgs {
     fn run(self, node: &AdminArgs, action: AclAction) -> Result<(), Failure> {
         let Self { list, entries: arguments, options } = self;
-        let mut entries = Vec::new();
-        // Report invalid entries as usage errors, without contacting the node.
-        for argument in &arguments {
-            if matches!(list, AclName::AllowedTorrents | AclName::DeniedTorrents) {
-                entries.extend(Torrent::resolve(argument)?.info_hashes().map(|hash| hash.to_string()));
-            } else {
-                entries.push(normalize_entry(list, argument).map_err(|error| Failure::Settings(anyhow!(error)))?);
-            }
-        }
-        options.apply(node, list, action, &entries)?.print(options.json)?;
+        let input = Input::of_arguments(list, action, &arguments)?;
+        input.warn();
+        options.apply(node, list, action, &input.entries)?.print(options.json)?;
         if arguments.iter().filter_map(|text| Torrent::parse(text)).any(|torrent| torrent.hybrid_info_hash.is_none()) {
-            eprintln!("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
+            tell("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
         }
         warn_if_ineffective(node, list);
         Ok(())
@@ -203,23 +208,29 @@ impl EditArgs {
 impl Import {
     fn run(self, node: &AdminArgs) -> Result<(), Failure> {
         let Self { list, file, replace, allow_empty, options } = self;
-        let (mut entries, unreadable) =
-            read(list, &file).map_err(|error| Failure::Settings(anyhow!(printable(&format!("{error:#}")))))?;
-        if entries.is_empty() && unreadable.is_empty() && !allow_empty {
+        let mut input = Input::of_path(list, &file)?;
+        input.warn();
+        if input.entries.is_empty() && input.unreadable.is_empty() && !allow_empty {
             let hint = if replace { "; to empty the list, add --allow-empty" } else { "" };
-            return Err(Failure::Settings(anyhow!("{} has no entries{hint}", printable(&file.to_string_lossy()))));
+            return Err(Failure::Settings(anyhow!("{} has no entries{hint}", file.display())));
         }
-        entries.sort();
-        entries.dedup();
         // A file that cannot be read may be that of a listed torrent.
-        let effect = if replace && unreadable.is_empty() {
-            options.replace(node, list, &entries)?
+        let effect = if replace && input.unreadable.is_empty() {
+            if !input.spared.is_empty() {
+                read_pages(node, list, |listed| {
+                    input.entries.extend(listed.into_iter().filter(|entry| input.spared.contains(entry)));
+                    Ok(Reader::Open)
+                })?;
+                input.entries.sort();
+                input.entries.dedup();
+            }
+            options.replace(node, list, &input.entries)?
         } else {
-            options.apply(node, list, AclAction::Add, &entries)?
+            options.apply(node, list, AclAction::Add, &input.entries)?
         };
         effect.print(options.json)?;
         warn_if_ineffective(node, list);
-        check_readable(&unreadable, "the import is incomplete and has removed nothing")
+        check_readable(&input.unreadable, "the import is incomplete and has removed nothing")
     }
 }
 
@@ -257,7 +268,9 @@ impl ChangeOptions {
 
     /// Applies an action, in as many requests as its `entries` need.
     fn apply(&self, node: &AdminArgs, list: AclName, action: AclAction, entries: &[String]) -> Result<Effect, Failure> {
-        let parts: Vec<_> = if entries.is_empty() { vec![entries] } else { entries.chunks(MAX_CHANGE_ROWS).collect() };
+        let rows =
+            if list == AclName::BlockedClients { MAX_BODY_BYTES / MAX_QUOTED_CLIENT_BYTES } else { MAX_CHANGE_ROWS };
+        let parts: Vec<_> = if entries.is_empty() { vec![entries] } else { entries.chunks(rows).collect() };
         let count = parts.len();
         let mut replacement = (action == AclAction::Replace && count > 1).then_some(0);
         let mut changed = 0;
@@ -267,15 +280,18 @@ impl ChangeOptions {
             // Only the last part of a replacement removes entries, so retained entries stay in effect throughout.
             let action = if replacement.is_some() && number < count { AclAction::Add } else { action };
             let Self { note: Note { reason, by: author }, dry_run, .. } = self.clone();
-            let request = AclRequest { action, entries: part.to_vec(), author, reason, dry_run, replacement };
+            let entries = if action == AclAction::Remove { part.to_vec() } else { as_written(list, part) };
+            let request = AclRequest { action, entries, author, reason, dry_run, replacement };
             let sent =
                 node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, &request).await);
-            let done = sent.map_err(|failure| match count {
-                1 => failure,
+            let done = sent.map_err(|failure| match failure {
+                _ if count == 1 => failure,
+                Failure::Settings(_) => failure.context(format!("the import stopped at part {number} of {count}")),
                 _ => failure.context(format!("the import stopped at part {number} of {count}, and can be repeated")),
             })?;
-            if let Some(warning) = done.warning {
-                eprintln!("warning: {warning}");
+            // A warning that quotes an entry comes from the grammar, which has already given it here.
+            if let Some(warning) = done.warning.filter(|warning| !warning.contains(": \"")) {
+                warn(warning);
             }
             changed += done.changed;
             // In a dry run, each part finds the list as it was before the first.
@@ -290,48 +306,12 @@ impl ChangeOptions {
     }
 }
 
-/// Returns the entries as a node lists them, and a message for each file of a folder that cannot be read.
-fn read(list: AclName, file: &Path) -> anyhow::Result<(Vec<String>, Vec<String>)> {
-    let mut texts = Vec::new();
-    match list {
-        AclName::AllowedTorrents | AclName::DeniedTorrents if file.is_dir() => {
-            let TorrentFolder { torrents, unreadable } = TorrentFolder::read(file);
-            let hashes = torrents.iter().flat_map(|(_, torrent)| torrent.info_hashes());
-            return Ok((hashes.map(|hash| hash.to_string()).collect(), unreadable));
-        }
-        AclName::AllowedTorrents | AclName::DeniedTorrents => {
-            let mut hashes: Vec<_> = match file.to_str().and_then(Torrent::parse).filter(|_| !file.exists()) {
-                Some(torrent) => torrent.info_hashes().collect(),
-                None if is_torrent_file(file) => Torrent::read(file)?.info_hashes().collect(),
-                None => read_torrents(file, "the file")?,
-            };
-            // Hashes sort much faster than their texts.
-            hashes.sort_unstable();
-            texts.extend(hashes.iter().map(ToString::to_string));
-        }
-        AclName::BlockedNetworks => {
-            texts.extend(read_networks(file, "the file")?.iter().map(ToString::to_string));
-        }
-        AclName::BlockedClients => {
-            let add = |line: &[u8]| {
-                // A user agent prefix may contain spaces.
-                let entry =
-                    str::from_utf8(without_comment(line)).ok().and_then(|text| normalize_entry(list, text).ok());
-                texts.extend(entry.clone());
-                entry.is_some()
-            };
-            read_list(file, "the file", "a peer id prefix", add)?;
-        }
-    }
-    Ok((texts, Vec::new()))
-}
-
 /// The change has been applied, so a failure of this query is not an error.
 fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
     if list == AclName::AllowedTorrents
         && let Ok(AclReport { ignores_allow_list: true, .. }) = node.call(async |client| client.acls().await)
     {
-        eprintln!("warning: {list} has no effect until you set acl.mode = \"allow\" and restart the nodes");
+        warn(format!("{list} has no effect until you set acl.mode = \"allow\" and restart the nodes"));
     }
 }
 

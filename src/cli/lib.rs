@@ -3,6 +3,7 @@
 #![warn(unreachable_pub)]
 
 mod acl;
+mod acl_input;
 mod admin;
 mod cluster;
 mod config;
@@ -25,11 +26,13 @@ mod storage;
 mod torrent_folder;
 mod trace;
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tidings_tools::failure::Failure;
+use tidings_tools::output::{escape_around, tell};
 
 pub use self::features::FEATURES;
 
@@ -131,7 +134,7 @@ pub fn main() -> ExitCode {
         let _ = command().print_help();
         return ExitCode::from(2);
     }
-    let matches = command().get_matches_from(acl::escape_peer_id_prefixes(std::env::args_os().collect()));
+    let matches = parse_arguments(command(), acl::escape_peer_id_prefixes(std::env::args_os().collect()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     tidings_common::faults::init_from_env();
     let done = match cli.command {
@@ -155,13 +158,24 @@ pub fn main() -> ExitCode {
     exit_code(done)
 }
 
+/// Ends the process if the arguments are invalid, or ask for help.
+fn parse_arguments(command: clap::Command, arguments: Vec<OsString>) -> clap::ArgMatches {
+    command.try_get_matches_from(arguments).unwrap_or_else(|error| {
+        if !error.use_stderr() {
+            error.exit();
+        }
+        // It quotes the argument, which may be the name of a file.
+        let _ = write!(io::stderr(), "{}", escape_around(&error.render().to_string(), "\n"));
+        std::process::exit(error.exit_code())
+    })
+}
+
 /// Prints the error of a failed command.
 fn exit_code(done: Result<(), Failure>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Unlike `eprintln!`, this does not panic if standard error is closed.
-            let _ = writeln!(io::stderr(), "error: {failure}");
+            tell(format_args!("error: {failure}"));
             failure.exit_code()
         }
     }

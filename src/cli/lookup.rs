@@ -6,11 +6,10 @@ use std::time::Duration;
 use anyhow::anyhow;
 use serde_json::json;
 use tidings_api::{ClusterStatus, MAX_COUNTED_TORRENTS, RegionCounts, TraceReport, trace_tree};
-use tidings_common::text::printable;
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::lookup::{self, Watch};
-use tidings_tools::output::{Reader, aligned_columns, counted, print, print_json, print_part};
+use tidings_tools::output::{Reader, aligned_columns, counted, print, print_json, print_part, tell};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::waterfall;
@@ -73,7 +72,7 @@ impl Args {
             let Some(torrent) = torrent else { continue };
             *subject = torrent.info_hash.to_string();
             if let Some(second) = torrent.hybrid_info_hash {
-                eprintln!("note: this hybrid torrent has a second swarm; see `tidings lookup {second}`");
+                tell(format!("note: this hybrid torrent has a second swarm; see `tidings lookup {second}`"));
             }
         }
         let node = self.node.node()?;
@@ -91,7 +90,7 @@ impl Args {
     }
 
     fn list_folder(&self) -> Result<(), Failure> {
-        let TorrentFolder { torrents, unreadable } = TorrentFolder::read(Path::new(&self.subject));
+        let TorrentFolder { torrents, unreadable, .. } = TorrentFolder::read(Path::new(&self.subject));
         let hashes: Vec<_> =
             torrents.iter().flat_map(|(_, it)| it.info_hashes()).map(|hash| hash.to_string()).collect();
         let mut counts = Vec::new();
@@ -108,8 +107,8 @@ impl Args {
             let seeders = greatest(|it| it.seeders);
             let leechers = greatest(|it| it.leechers);
             let downloads = greatest(|it| it.completed);
-            let file = printable(&file.to_string_lossy());
-            let name = printable(torrent.name.as_ref().unwrap_or(&file));
+            let file = file.to_string_lossy().into_owned();
+            let name = torrent.name.as_ref().unwrap_or(&file).clone();
             let info_hash = torrent.info_hash.to_string();
             objects.push(json!({
                 "name": name, "file": file, "info_hash": info_hash,

@@ -1,7 +1,7 @@
 //! `tidings status`.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use tidings_api::{
@@ -72,9 +72,12 @@ impl Args {
 
 /// Only the first query must succeed, so that the view outlasts a restart of the node.
 async fn watch(node: &AdminTarget) -> Result<(), Failure> {
-    let separator = if io::stdout().is_terminal() { CLEAR_SCREEN } else { "\n" };
+    let show = |text: &str| {
+        let _ = io::stdout().write_all(if io::stdout().is_terminal() { CLEAR_SCREEN } else { "\n" }.as_bytes());
+        print_part(text)
+    };
     let mut text = load_view(&node.client.nodes().await.map_err(|error| node.failure(error))?);
-    while print_part(&format!("{separator}{text}"))? == Reader::Open {
+    while show(&text)? == Reader::Open {
         tokio::time::sleep(WATCH_INTERVAL).await;
         text = match node.client.nodes().await {
             Ok(report) => load_view(&report),

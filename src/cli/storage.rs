@@ -18,7 +18,7 @@ this node is not set up, because the volume at /etc/tidings has no settings. Run
   docker compose run --rm tidings cluster init --region REGION    to create a new tracker
   docker compose run --rm tidings cluster join --region REGION    to join a cluster
   docker compose run --rm -T tidings cluster restore - <BACKUP    to restore this node
-If its folder was renamed, the old volumes are still in `docker volume ls`: put their prefix into .env as \
+  If its folder was renamed, the old volumes are still in `docker volume ls`: put their prefix into .env as \
 COMPOSE_PROJECT_NAME";
 
 /// The place of a starting node's state.

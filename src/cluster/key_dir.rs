@@ -19,13 +19,13 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tidings_common::clock::Clock;
-use tidings_common::tls::explain_pem;
+use tidings_common::tls::{malformed, read_certificates, read_key, read_pem};
 
 use super::node_verifier::{NodeVerifier, server_name, verify_node};
 use crate::gossip_transport::keyring::{KeyRing, KeyRingError};
@@ -76,8 +76,8 @@ pub enum KeyDirError {
     Read { path: PathBuf, error: io::Error },
     #[error("{0} is world-accessible: run chmod o= {0}", path.display())]
     Exposed { path: PathBuf },
-    #[error("{} is not a valid PEM file: {}", path.display(), explain_pem(error))]
-    Malformed { path: PathBuf, error: pem::Error },
+    #[error("{} is not a valid PEM file: {error}", path.display())]
+    Malformed { path: PathBuf, error: io::Error },
     #[error("{} is not signed by the CA in {CA}: copy both files to the node again", path.display())]
     RevocationList { path: PathBuf },
     #[error(transparent)]
@@ -145,10 +145,7 @@ impl KeyDir {
         }
         verifier.verify(end_entity, id, clock.now()).map_err(tls)?;
 
-        let private_key = || {
-            let text = read(&key)?;
-            PrivateKeyDer::from_pem_slice(&text).map_err(|error| KeyDirError::Malformed { path: key.clone(), error })
-        };
+        let private_key = || read_key(&key).map_err(|error| pem_error(&key, error));
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(tls)?
@@ -185,26 +182,26 @@ fn read_hint(error: &io::Error) -> &'static str {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, KeyDirError> {
-    fs::read(path).map_err(|error| KeyDirError::Read { path: path.to_owned(), error })
+fn pem_error(path: &Path, error: io::Error) -> KeyDirError {
+    let path = path.to_owned();
+    match error.kind() {
+        io::ErrorKind::InvalidData => KeyDirError::Malformed { path, error },
+        _ => KeyDirError::Read { path, error },
+    }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, KeyDirError> {
-    CertificateDer::pem_slice_iter(&read(path)?)
-        .collect::<Result<Vec<_>, _>>()
-        .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(|error| KeyDirError::Malformed { path: path.to_owned(), error })
+    read_certificates(path).map_err(|error| pem_error(path, error))
 }
 
 /// Reads the CRLs in a file. A missing file counts as empty.
 fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, KeyDirError> {
-    let text = match fs::read(path) {
+    let text = match read_pem(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        text => text.map_err(|error| KeyDirError::Read { path: path.to_owned(), error })?,
+        text => text.map_err(|error| pem_error(path, error))?,
     };
-    CertificateRevocationListDer::pem_slice_iter(&text)
-        .collect::<Result<_, _>>()
-        .map_err(|error| KeyDirError::Malformed { path: path.to_owned(), error })
+    let lists = CertificateRevocationListDer::pem_slice_iter(text.as_bytes());
+    lists.collect::<Result<_, _>>().map_err(|error| pem_error(path, malformed(error)))
 }
 
 /// Rejects a file that grants any permission beyond its owner and group.

@@ -1,13 +1,18 @@
-//! The cryptography of all TLS connections.
+//! The cryptography of all TLS connections, and the files with their certificates and keys.
 //!
-//! It comes from ring, which has no post-quantum key exchange. aws-lc-rs has, but adds a large C library to every first
+//! The cryptography comes from ring, which has no post-quantum key exchange. aws-lc-rs has, but adds a large C library to every first
 //! build.
 
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::ring::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
-use rustls::pki_types::pem;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::text;
 
 /// Returns the provider for connections to other programs, with every key exchange group that ring has.
 pub fn client_provider() -> Arc<CryptoProvider> {
@@ -22,13 +27,55 @@ pub fn server_provider() -> Arc<CryptoProvider> {
     provider(vec![kx_group::X25519, kx_group::SECP256R1])
 }
 
+/// Reads a PEM file (RFC 7468), and puts each boundary at the start of a line, where the parser looks for it. `cat` joins
+/// two boundaries if a file lacks its last newline.
+///
+/// # Errors
+/// As for [`text::read`].
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    let mut pem = String::new();
+    for line in String::from_utf8_lossy(&text::read(path)?).lines().map(str::trim).filter(|it| !it.starts_with('#')) {
+        pem += &line.replace("-----BEGIN ", "\n-----BEGIN ");
+        pem.push('\n');
+    }
+    Ok(pem)
+}
+
+/// Reads all certificates of a PEM file, which may also have blocks of other kinds.
+///
+/// # Errors
+/// If the file is unreadable, or with [`ErrorKind::InvalidData`] if it has no certificate, or one that is malformed.
+pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let pem = read_pem(path)?;
+    let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(malformed)?;
+    // The parser skips a block whose first line it does not know.
+    let words = pem.lines().map(|line| line.trim_matches(|it: char| !it.is_alphabetic()));
+    let boundaries =
+        words.filter(|it| it.ends_with("CERTIFICATE") && (it.contains("BEGIN ") || it.starts_with("END ")));
+    if boundaries.count() > 2 * found.len() {
+        let cause = "a certificate does not start with the line -----BEGIN CERTIFICATE-----";
+        return Err(io::Error::new(ErrorKind::InvalidData, cause));
+    }
+    if found.is_empty() { Err(malformed(pem::Error::NoItemsFound)) } else { Ok(found) }
+}
+
+/// Reads the first private key of a PEM file.
+///
+/// # Errors
+/// If the file is unreadable, or with [`ErrorKind::InvalidData`] if it has no such key.
+pub fn read_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
+    PrivateKeyDer::from_pem_slice(read_pem(path)?.as_bytes()).map_err(malformed)
+}
+
 /// Describes a PEM error without quoting the file, in which a private key may have lost its line breaks.
-pub fn explain_pem(error: &pem::Error) -> String {
-    match error {
+pub fn malformed(error: pem::Error) -> io::Error {
+    let cause = match error {
         pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".into(),
         pem::Error::MissingSectionEnd { .. } => "an END line is missing".into(),
+        pem::Error::NoItemsFound => "it has no such block of PEM text, or only an encrypted one".into(),
         other => other.to_string(),
-    }
+    };
+    io::Error::new(ErrorKind::InvalidData, cause)
 }
 
 #[expect(deprecated, reason = "rustls deprecates it for the lack of post-quantum key exchange")]

@@ -1,7 +1,6 @@
 //! Parses the configuration file, environment and flags into per-key assignments.
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::Path;
 
 use itertools::Itertools;
@@ -31,8 +30,8 @@ pub(super) const OBSOLETE: [(&str, &str); 3] =
 
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {
-    let text =
-        fs::read_to_string(path).map_err(|error| Error::new(Origin::File(path.into()), Problem::Unreadable(error)))?;
+    let text = tidings_common::text::read_to_string(path)
+        .map_err(|error| Error::new(Origin::File(path.into()), Problem::Unreadable(error)))?;
     parse_file(path, &text)
 }
 

@@ -1,6 +1,5 @@
 //! The settings file of `tidings-edge`.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -63,8 +62,8 @@ pub(crate) struct BirdSettings {
 pub enum SettingsError {
     #[error("cannot read {}: {error}", path.display())]
     Read { path: PathBuf, error: std::io::Error },
-    #[error("{}: {error}", path.display())]
-    Parse { path: PathBuf, error: Box<toml::de::Error> },
+    #[error("{}:{line}: {}", path.display(), error.message().replace('\n', ", "))]
+    Parse { path: PathBuf, line: usize, error: Box<toml::de::Error> },
     #[error("{}: {reason}", path.display())]
     Invalid { path: PathBuf, reason: String },
 }
@@ -116,9 +115,13 @@ impl EdgeSettings {
 }
 
 pub(crate) fn load<T: DeserializeOwned>(path: &Path, check: fn(&T) -> Result<(), String>) -> Result<T, SettingsError> {
-    let text = fs::read_to_string(path).map_err(|error| SettingsError::Read { path: path.into(), error })?;
-    let settings =
-        toml::from_str(&text).map_err(|error| SettingsError::Parse { path: path.into(), error: Box::new(error) })?;
+    let text =
+        tidings_common::text::read_to_string(path).map_err(|error| SettingsError::Read { path: path.into(), error })?;
+    let settings = toml::from_str(&text).map_err(|error| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        SettingsError::Parse { path: path.into(), line, error: Box::new(error) }
+    })?;
     check(&settings).map_err(|reason| SettingsError::Invalid { path: path.into(), reason })?;
     Ok(settings)
 }
@@ -158,7 +161,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("edge.toml");
         let load = |text: &str| {
-            fs::write(&path, text).unwrap();
+            std::fs::write(&path, text).unwrap();
             EdgeSettings::load(&path)
         };
         let settings = load(EXAMPLE).unwrap();

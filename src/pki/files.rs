@@ -21,7 +21,7 @@ pub(super) fn make_dir(path: &Path) -> Result<(), PkiError> {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, PkiError> {
-    fs::read_to_string(path).map_err(|error| match error.kind() {
+    tidings_common::text::read_to_string(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => PkiError::NotFound(path.to_owned()),
         _ => io_error("read", path)(error),
     })

@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
 use tidings_cluster::key_dir::{CA, CERT, CRL, GOSSIP_KEYS, KEY, KeyDir, READ_TOKEN, SECRET};
@@ -203,7 +201,9 @@ pub(super) fn members(dir: &Path) -> Result<Vec<String>, PkiError> {
 
 /// Whether the node's current certificate is revoked.
 pub(super) fn is_revoked(dir: &Path, id: &str) -> Result<bool, PkiError> {
-    let serial = fs::read(dir.join(id).join(CERT)).ok().and_then(|pem| Some(LedgerEntry::from_pem(&pem, id)?.serial));
+    let serial = tidings_common::text::read(dir.join(id).join(CERT))
+        .ok()
+        .and_then(|pem| Some(LedgerEntry::from_pem(&pem, id)?.serial));
     Ok(read_ledger(&dir.join(REVOKED))?.iter().any(|revoked| serial.as_ref() == Some(&revoked.serial)))
 }
 
@@ -271,7 +271,7 @@ pub fn renew_due(dir: &Path, nodes: &[String], validity: Duration) -> Result<Vec
 
 /// Returns the expiry of the first certificate in a PEM file, in seconds since the Unix epoch.
 fn not_after(path: &Path) -> anyhow::Result<i64> {
-    let der = CertificateDer::from_pem_file(path)?;
-    let (_, parsed) = X509Certificate::from_der(&der)?;
+    let chain = tidings_common::tls::read_certificates(path)?;
+    let (_, parsed) = X509Certificate::from_der(&chain[0])?;
     Ok(parsed.validity().not_after.timestamp())
 }

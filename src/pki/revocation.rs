@@ -4,7 +4,6 @@
 //! they may trust.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -31,7 +30,7 @@ pub fn revoke(dir: &Path, nodes: &[String]) -> Result<usize, PkiError> {
     for path in node_dirs(dir)? {
         let id = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let file = path.join(CERT);
-        issued.extend(LedgerEntry::from_pem(&fs::read(&file).map_err(io_error("read", &file))?, &id));
+        issued.extend(LedgerEntry::from_pem(&tidings_common::text::read(&file).map_err(io_error("read", &file))?, &id));
     }
     issued.extend(read_ledger(&dir.join(ISSUED))?);
     if let Some(unknown) = nodes.iter().find(|id| !issued.iter().any(|it| it.node == **id)) {

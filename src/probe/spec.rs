@@ -1,11 +1,10 @@
 //! Probe parameters, including the TLS configuration for HTTPS targets.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::{ClientConfig, RootCertStore};
 use tidings_protocol::Family;
 use tidings_protocol::client::{AnyCertificate, TrackerUrl};
@@ -75,9 +74,7 @@ impl Spec {
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error("cannot read certificates from {}: {error}", path.display())]
-    Read { path: PathBuf, error: pem::Error },
-    #[error("no valid certificate in {}", .0.display())]
-    EmptyFile(PathBuf),
+    Read { path: PathBuf, error: io::Error },
     #[error("no system root certificates found")]
     NoSystemRoots(#[source] Option<rustls_native_certs::Error>),
     #[error(transparent)]
@@ -103,15 +100,16 @@ pub fn client_config(ca: Option<&Path>, insecure: bool) -> Result<Arc<ClientConf
 }
 
 fn roots(ca: Option<&Path>) -> Result<RootCertStore, TrustError> {
-    let (certificates, error_if_empty) = if let Some(path) = ca {
-        let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        (read.map_err(|error| TrustError::Read { path: path.into(), error })?, TrustError::EmptyFile(path.into()))
-    } else {
-        let system = rustls_native_certs::load_native_certs();
-        (system.certs, TrustError::NoSystemRoots(system.errors.into_iter().next()))
-    };
     let mut roots = RootCertStore::empty();
+    if let Some(path) = ca {
+        let unusable = |error| TrustError::Read { path: path.into(), error };
+        for certificate in tidings_common::tls::read_certificates(path).map_err(unusable)? {
+            roots.add(certificate).map_err(|error| unusable(io::Error::other(error)))?;
+        }
+        return Ok(roots);
+    }
+    let system = rustls_native_certs::load_native_certs();
     // Trust stores often contain obsolete certificates, which are skipped.
-    roots.add_parsable_certificates(certificates);
-    if roots.is_empty() { Err(error_if_empty) } else { Ok(roots) }
+    roots.add_parsable_certificates(system.certs);
+    if roots.is_empty() { Err(TrustError::NoSystemRoots(system.errors.into_iter().next())) } else { Ok(roots) }
 }

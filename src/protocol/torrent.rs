@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use data_encoding::BASE32;
 use percent_encoding::percent_decode_str;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
-use torrust_bencode::{BDecodeOpt, BRefAccess, BencodeRef};
 
 use crate::InfoHash;
 
@@ -42,7 +42,7 @@ pub enum TorrentError {
     #[error("{} is larger than 128 MiB; give its magnet link instead", .0.display())]
     TooLarge(PathBuf),
     /// The file is not a whole torrent.
-    #[error("{} is incomplete or malformed, or is not a torrent file", .0.display())]
+    #[error("{} is incomplete or malformed, nests more than {MAX_DEPTH} levels, or is not a torrent file", .0.display())]
     Invalid(PathBuf),
 }
 
@@ -60,19 +60,21 @@ impl Torrent {
     }
 
     /// Parses a magnet link, a v1 hash in hexadecimal or base32, or a v2 hash that is whole, truncated or a multihash.
+    /// Returns `None` also for a link to several torrents.
     pub fn parse(text: &str) -> Option<Self> {
-        let Some(query) = text.strip_prefix("magnet:?") else { return Self::new(parse_hash(text), None) };
-        let mut v1 = None;
-        let mut v2 = None;
-        for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            let topic = percent_decode_str(value).decode_utf8_lossy().to_ascii_lowercase();
-            match topic.rsplit_once(':').filter(|_| key.starts_with("xt")) {
-                Some(("urn:btih", hash)) => v1 = Some(parse_hash(hash)?),
-                Some(("urn:btmh", hash)) => v2 = Some(parse_hash(hash)?),
-                _ => {}
-            }
+        let Some(query) = magnet_query(text) else { return Self::new(parse_hash(text), None) };
+        let [v1, v2] = topics(query)?;
+        Self::new(v1.first().copied(), v2.first().copied()).filter(|_| v1.len() < 2 && v2.len() < 2)
+    }
+
+    /// Like [`Self::parse`], but appends the hashes of any number of torrents. Returns whether there were any.
+    pub fn parse_all(text: &str, hashes: &mut Vec<InfoHash>) -> bool {
+        let before = hashes.len();
+        match magnet_query(text) {
+            Some(query) => hashes.extend(topics(query).into_iter().flatten().flatten()),
+            None => hashes.extend(parse_hash(text)),
         }
-        Self::new(v1, v2)
+        hashes.len() > before
     }
 
     /// Reads a torrent file.
@@ -80,9 +82,14 @@ impl Torrent {
     /// # Errors
     /// If the file is unreadable, larger than 128 MiB, or not a torrent.
     pub fn read(path: &Path) -> Result<Self, TorrentError> {
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| TorrentError::Read(path.into(), error))? as u64 > MAX_FILE_BYTES {
+        let failed = |error| TorrentError::Read(path.into(), error);
+        let file = File::open(path).map_err(failed)?;
+        // A pipe has no size.
+        let size = file.metadata().map_err(failed)?.len();
+        let mut bytes = Vec::with_capacity(if size > MAX_FILE_BYTES { 0 } else { size as usize });
+        if size > MAX_FILE_BYTES
+            || file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > MAX_FILE_BYTES
+        {
             return Err(TorrentError::TooLarge(path.into()));
         }
         Self::decode(&bytes).ok_or_else(|| TorrentError::Invalid(path.into()))
@@ -90,22 +97,14 @@ impl Torrent {
 
     /// Decodes the content of a torrent file. The hashes are those of the `info` dictionary as it is written.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        // Like clients, this accepts keys that are not sorted or are repeated, and data after the torrent. The decoder
-        // rejects a repeated key, so it gets one entry of the outer dictionary at a time.
-        let mut rest = bytes.strip_prefix(b"d")?;
-        let mut info = None;
-        while !rest.starts_with(b"e") {
-            let key = next_value(&mut rest)?;
-            let value = next_value(&mut rest)?;
-            info = info.or((key.bytes() == Some(b"info")).then_some(value));
-        }
+        let [info] = lookup(bytes, [b"info"])?;
         let info = info?;
-        let fields = info.dict()?;
-        let hash = |algorithm| truncate(digest(algorithm, info.buffer()).as_ref());
-        let v1 = fields.lookup(b"pieces").and_then(|_| hash(&SHA1_FOR_LEGACY_USE_ONLY));
-        let v2 = fields.lookup(b"file tree").and_then(|_| hash(&SHA256));
-        let is_private = Some(fields.lookup(b"private").and_then(BRefAccess::int) == Some(1));
-        let name = fields.lookup(b"name").and_then(BRefAccess::bytes).map(|name| String::from_utf8_lossy(name).into());
+        let [pieces, tree, private, name] = lookup(info, [b"pieces", b"file tree", b"private", b"name"])?;
+        let hash = |algorithm| truncate(digest(algorithm, info).as_ref());
+        let v1 = pieces.and_then(|_| hash(&SHA1_FOR_LEGACY_USE_ONLY));
+        let v2 = tree.and_then(|_| hash(&SHA256));
+        let is_private = Some(private == Some(b"i1e"));
+        let name = name.and_then(split_string).map(|(name, _)| String::from_utf8_lossy(name).into());
         Some(Self { is_private, name, ..Self::new(v1, v2)? })
     }
 
@@ -119,11 +118,74 @@ impl Torrent {
     }
 }
 
-/// Decodes the value at the start of `bytes`, and advances past it.
-fn next_value<'a>(bytes: &mut &'a [u8]) -> Option<BencodeRef<'a>> {
-    let value = BencodeRef::decode(bytes, BDecodeOpt::new(MAX_DEPTH, false, false)).ok()?;
-    *bytes = &bytes[value.buffer().len()..];
-    Some(value)
+/// Returns the encoded values of `keys` in the dictionary at the start of `bytes`. Like clients, it accepts keys that are
+/// not sorted or are repeated, and data after the dictionary.
+fn lookup<'a, const N: usize>(bytes: &'a [u8], keys: [&[u8]; N]) -> Option<[Option<&'a [u8]>; N]> {
+    let mut values = [None; N];
+    let mut rest = bytes.strip_prefix(b"d")?;
+    while !rest.starts_with(b"e") {
+        let (key, value) = split_string(rest)?;
+        rest = skip_value(value)?;
+        if let Some(at) = keys.iter().position(|wanted| *wanted == key) {
+            values[at].get_or_insert(&value[..value.len() - rest.len()]);
+        }
+    }
+    Some(values)
+}
+
+/// Returns what follows the value at the start of `bytes`. A decoder's tree would take 24 times the size of a file list.
+fn skip_value(mut bytes: &[u8]) -> Option<&[u8]> {
+    let mut depth = 0;
+    loop {
+        bytes = match bytes.split_first()? {
+            (b'd' | b'l', rest) if depth < MAX_DEPTH => {
+                depth += 1;
+                rest
+            }
+            (b'e', rest) if depth > 0 => {
+                depth -= 1;
+                rest
+            }
+            (b'i', rest) => split_number::<i64>(rest, b'e')?.1,
+            _ => split_string(bytes)?.1,
+        };
+        if depth == 0 {
+            return Some(bytes);
+        }
+    }
+}
+
+fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = split_number(bytes, b':')?;
+    rest.split_at_checked(length)
+}
+
+fn split_number<T: FromStr>(bytes: &[u8], end: u8) -> Option<(T, &[u8])> {
+    let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == end)?);
+    Some((str::from_utf8(digits).ok()?.parse().ok()?, &rest[1..]))
+}
+
+fn magnet_query(text: &str) -> Option<&str> {
+    let (scheme, query) = text.split_at_checked("magnet:?".len())?;
+    scheme.eq_ignore_ascii_case("magnet:?").then_some(query)
+}
+
+/// Returns the v1 and the v2 hashes of a magnet link, or `None` if one is malformed.
+fn topics(query: &str) -> Option<[Vec<InfoHash>; 2]> {
+    let mut hashes = [Vec::new(), Vec::new()];
+    for (key, value) in query.split('&').filter_map(|pair| pair.trim_start_matches("amp;").split_once('=')) {
+        if key.starts_with("xt") || key.starts_with("XT") {
+            match percent_decode_str(value).decode_utf8_lossy().to_ascii_lowercase().rsplit_once(':') {
+                Some(("urn:btih", hash)) => hashes[0].push(parse_hash(hash)?),
+                Some(("urn:btmh", hash)) => hashes[1].push(parse_hash(hash)?),
+                _ => {}
+            }
+        }
+    }
+    for version in &mut hashes {
+        version.dedup();
+    }
+    Some(hashes)
 }
 
 fn parse_hash(text: &str) -> Option<InfoHash> {

@@ -3,7 +3,10 @@
 use std::env;
 use std::io::{self, IsTerminal};
 
+use tidings_common::text::printable;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{FilterExt, FilterFn, LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt, registry};
@@ -80,7 +83,7 @@ impl Logs {
     /// if a subscriber is already installed.
     pub fn install(self, traces: Option<&TraceExport>) {
         let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
-        let lines = if self.json { lines.json().boxed() } else { lines.boxed() };
+        let lines = if self.json { lines.json().boxed() } else { lines.fmt_fields(PrintableFields).boxed() };
         // Spans made for export would otherwise prefix every line. tungstenite logs whole WebSocket messages, whose
         // offers contain addresses, so no directive may enable it.
         let is_loggable = |target: &str| target != TARGET && !target.contains("tungstenite");
@@ -105,6 +108,17 @@ impl Logs {
             LevelFilter::DEBUG => log::LevelFilter::Debug,
             LevelFilter::TRACE => log::LevelFilter::Trace,
         }
+    }
+}
+
+/// Keeps an event on its line, and its fields from commanding a terminal.
+struct PrintableFields;
+
+impl<'w> FormatFields<'w> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
     }
 }
 

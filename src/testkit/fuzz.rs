@@ -14,8 +14,8 @@ use hyper_util::rt::TokioIo;
 use tidings_accounting::{AccountHistory, AccountId, AccountingRequest, Batch, LedgerTime};
 use tidings_admin::ReportRequest;
 use tidings_api::{
-    AclName, AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, PopReport, ReplayRequest, Revocation,
-    TokenRequest, TorrentsRequest, UsersRequest,
+    AclRequest, CertificateRequest, EmergencyRequest, PlanRequest, PopReport, ReplayRequest, Revocation, TokenRequest,
+    TorrentsRequest, UsersRequest,
 };
 use tidings_cluster::rpc::{
     Frame, Opening, Parsed, RejectReason, ReplicationRequest, Request, TrackerRequest, Welcome, announces, decode,
@@ -29,14 +29,14 @@ use tidings_protocol::fuzz::{bencode, http_query, udp_request, udp_response};
 use tidings_protocol::private::{self, Transfer};
 use tidings_protocol::proxy_protocol::read_client;
 use tidings_protocol::spp;
-use tidings_tracker::access::{BlocklistEntry, parse_blocklist_line};
+use tidings_tracker::access::grammar::{ClientGrammar, Grammar, NetworkGrammar, Parser, TorrentGrammar, quote_client};
 use tidings_tracker::frontend::http::{self, Head};
 use tidings_tracker::metadata::{Change, MetadataRequest, Schema};
 use tidings_tracker::partition::anti_entropy::scan::ScanCursor;
 use tidings_tracker::partition::anti_entropy::sketch::Sketch;
 use tidings_tracker::partition::record_codec;
 use tidings_tracker::tables::CertificateSchema;
-use tidings_tracker::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents, normalize_entry};
+use tidings_tracker::tables::acl::{BlockedClients, BlockedNetworks, DeniedTorrents};
 use tidings_webtorrent::protocol as webtorrent;
 
 const MAX_FRAME_BYTES: usize = 1 << 20;
@@ -266,21 +266,31 @@ pub fn proxy_header(input: &[u8]) {
     }
 }
 
+/// Checks that each grammar reads back what it has read.
+fn list_entry(text: &str) {
+    fn check<G: Grammar<Entry: std::fmt::Debug>>(text: &str, write: impl Fn(&G::Entry) -> String) {
+        let parse = |text: &str| {
+            let mut entries = Vec::new();
+            Parser::<G>::default().parse_entry(text, &mut entries).ok().map(|_| entries)
+        };
+        for entry in parse(text).unwrap_or_default() {
+            assert_eq!(parse(&write(&entry)), Some(vec![entry]));
+        }
+    }
+    check::<NetworkGrammar>(text, ToString::to_string);
+    check::<TorrentGrammar>(text, ToString::to_string);
+    check::<ClientGrammar>(text, |entry| quote_client(entry));
+}
+
 /// Blocklist lines, admin API requests and replicated changes, selected by the first byte.
 pub fn access_list(input: &[u8]) {
     let Some((kind, input)) = input.split_first() else { return };
     match kind % 4 {
-        0 => {
-            if let Some(BlocklistEntry::Blocked((first, last))) = parse_blocklist_line(input) {
-                assert!(first.is_ipv4() == last.is_ipv4() && first <= last);
-            }
-        }
+        0 => list_entry(&String::from_utf8_lossy(input)),
         1 => {
             let Ok(request) = serde_json::from_slice::<AclRequest>(input) else { return };
-            for list in AclName::ALL {
-                for entry in request.entries.iter().filter_map(|text| normalize_entry(list, text).ok()) {
-                    assert_eq!(normalize_entry(list, &entry).ok(), Some(entry));
-                }
+            for entry in &request.entries {
+                list_entry(entry);
             }
         }
         2 => {

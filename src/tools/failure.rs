@@ -54,6 +54,6 @@ impl Failure {
 
 impl From<tidings_protocol::TorrentError> for Failure {
     fn from(error: tidings_protocol::TorrentError) -> Self {
-        Self::Settings(anyhow::anyhow!(tidings_common::text::printable(&error.to_string())))
+        Self::Settings(error.into())
     }
 }

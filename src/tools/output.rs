@@ -1,11 +1,13 @@
-//! Text, JSON and tables on standard output.
+//! All that commands print: text, JSON, tables and messages. Control characters are escaped here, whatever their source.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use comfy_table::{CellAlignment, Table, presets};
 use rustix::fs::{FileType, Mode, fchmod, fstat};
+use tidings_common::text::printable;
 
 use super::failure::Failure;
 
@@ -25,11 +27,27 @@ pub fn print(text: &str) -> Result<(), Failure> {
 /// Prints a part of a long or endless output, and returns whether anyone still reads it.
 pub fn print_part(text: &str) -> Result<Reader, Failure> {
     let mut output = io::stdout();
+    let text = escape_around(text, "\n");
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
         Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
         Err(error) => Err(anyhow::Error::new(error).context("cannot write to standard output").into()),
     }
+}
+
+/// Writes a line to standard error. Further lines must be indented, so that a name cannot pass for a message. Unlike
+/// `eprintln!`, it does not panic if standard error is closed.
+pub fn tell(message: impl Display) {
+    let _ = writeln!(io::stderr(), "{}", escape_around(&message.to_string(), "\n  "));
+}
+
+pub fn warn(message: impl Display) {
+    tell(format_args!("warning: {message}"));
+}
+
+/// Escapes the control characters of `text`, except for those in each `line_break`.
+pub fn escape_around(text: &str, line_break: &str) -> String {
+    text.split(line_break).map(printable).collect::<Vec<_>>().join(line_break)
 }
 
 /// Makes a file to which standard output is redirected private, if all users can read it. Call it before printing a secret.
@@ -40,8 +58,7 @@ pub fn protect_output() {
     if fstat(&output).is_ok_and(|stat| is_exposed(stat.st_mode))
         && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR)
     {
-        let _ =
-            writeln!(io::stderr(), "warning: the output file is readable by all users, and cannot be changed: {error}");
+        warn(format!("the output file is readable by all users, and cannot be changed: {error}"));
     }
 }
 
@@ -69,6 +86,7 @@ pub fn columns<const N: usize>(header: &[&str; N], rows: &[[String; N]]) -> Stri
 /// Renders a borderless table in which the columns at the indexes `right_aligned` are aligned to the right.
 pub fn aligned_columns<const N: usize>(header: &[&str; N], rows: &[[String; N]], right_aligned: &[usize]) -> String {
     let mut table = Table::new();
+    let rows = rows.iter().map(|row| row.each_ref().map(|cell| printable(cell)));
     table.load_style(presets::NOTHING).set_header(header).add_rows(rows);
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));

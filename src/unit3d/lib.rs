@@ -19,10 +19,10 @@ mod time;
 mod witness;
 mod writer;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::{fs, io};
 
 use parking_lot::Mutex;
 use sqlx::ConnectOptions;
@@ -90,7 +90,10 @@ struct Adapter {
 }
 
 fn read(path: &Path) -> Result<String, ConfigError> {
-    Ok(fs::read_to_string(path).map_err(|error| ConfigError::Read { path: path.to_owned(), error })?.trim().to_owned())
+    Ok(tidings_common::text::read_to_string(path)
+        .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?
+        .trim()
+        .to_owned())
 }
 
 fn names_time_zone(url: &str) -> bool {

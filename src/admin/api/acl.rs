@@ -2,15 +2,13 @@
 //!
 //! Reads require the token even from the local host, because the lists reveal the targets of abuse countermeasures.
 
-use std::net::IpAddr;
-
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
-use ipnet::IpNet;
 use serde::Deserialize;
 use tidings_api::{AclAction, AclName, AclPage, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, check_note};
 use tidings_tracker::access::Access;
+use tidings_tracker::access::grammar::{NetworkGrammar, Parser};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
@@ -119,7 +117,8 @@ pub(super) async fn update_acl(
         }
         let blocks = name == AclName::BlockedNetworks && request.action != AclAction::Remove;
         let warning = if blocks { overruled_block(&request.entries, &state.context.http.access) } else { None };
-        Ok(AclResponse { warning, ..state.context.tables.acls.get(name).update(request)? })
+        let response = state.context.tables.acls.get(name).update(request)?;
+        Ok(AclResponse { warning: warning.or(response.warning), ..response })
     })
     .await
 }
@@ -134,8 +133,11 @@ pub(super) fn check_complete(context: &Context) -> Result<(), ApiError> {
 
 /// Describes the first of the blocked networks that an exemption overrules.
 fn overruled_block(entries: &[String], access: &Access) -> Option<String> {
+    let mut parser = Parser::<NetworkGrammar>::default();
     entries.iter().find_map(|entry| {
-        let network = entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)).ok()?;
-        Some(format!("an exemption overrules {entry}: {}", access.exemption(network)?))
+        let mut networks = Vec::new();
+        parser.parse_entry(entry, &mut networks).ok()?;
+        let exemption = networks.into_iter().find_map(|network| access.exemption(network))?;
+        Some(format!("an exemption overrules {entry}: {exemption}"))
     })
 }

@@ -37,6 +37,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
+use tidings_api::MAX_BODY_BYTES;
 use tidings_config::DataDir;
 use utoipa::{IntoParams, IntoResponses};
 
@@ -44,8 +45,6 @@ pub use self::error::ApiError;
 use super::context::Context;
 use super::response::{ok, problem};
 use super::state::AdminState;
-
-const MAX_BODY_BYTES: usize = 2 << 20;
 
 crate::routes!(
     acl::list_acls,

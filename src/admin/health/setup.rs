@@ -33,7 +33,7 @@ pub(super) fn check(findings: &Findings, raised: &mut Raised<'_>) {
     }
     if !findings.warnings.is_empty() {
         let condition = raised.own(Kind::StartupWarning, format!("{me} warns: {}", list(&findings.warnings)));
-        if findings.is_certificate_invalid {
+        if findings.has_error {
             condition.severity = Severity::Error;
         }
     }

@@ -54,8 +54,8 @@ pub struct Findings {
     /// Changes on disk that are not in use, each with its remedy.
     pub pending: Vec<String>,
     pub warnings: Vec<String>,
-    /// Whether clients reject the HTTPS certificate because of its dates.
-    pub is_certificate_invalid: bool,
+    /// Whether a warning affects clients: the HTTPS certificate has the wrong dates, or a list has an ambiguous line.
+    pub has_error: bool,
     /// The members that keep restarting, with their numbers of recent restarts.
     pub restarting: Vec<(String, usize)>,
 }

@@ -259,7 +259,7 @@ fn describe(summary: &Summary) -> String {
 /// Whether the file is missing, or sets nothing but the data directory, like the one that the package installs.
 fn is_unconfigured(file: &Path) -> bool {
     let is_trivial = |line: &str| ["#", "[node]", "data_dir"].iter().any(|start| line.starts_with(start));
-    match fs::read_to_string(file) {
+    match tidings_common::text::read_to_string(file) {
         Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || is_trivial(line)),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }

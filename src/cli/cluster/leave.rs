@@ -1,6 +1,5 @@
 //! `tidings cluster leave`.
 
-use std::io::{self, Write};
 use std::time::Duration;
 
 use tidings_api::{ApiClient, ClientError};
@@ -53,7 +52,7 @@ async fn leave(client: &ApiClient) -> Result<(), ClientError> {
         match client.leave().await {
             Err(ClientError::Rejected { status, detail }) if status.as_u16() == 503 => {
                 if !std::mem::replace(&mut has_waited, true) {
-                    let _ = writeln!(io::stderr(), "Waiting, because {detail}. `tidings status` shows why.");
+                    tidings_tools::output::tell(format!("Waiting, because {detail}. `tidings status` shows why."));
                 }
                 sleep(RETRY_DELAY).await;
             }

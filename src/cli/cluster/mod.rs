@@ -12,8 +12,8 @@ use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
@@ -25,12 +25,13 @@ use tidings_api::{Token, TokenError};
 use tidings_cluster::key_dir::CA;
 use tidings_common::format::{self, FormatError};
 use tidings_common::identity::{DataLabel, IdentityError, Origin};
+use tidings_common::text::{self, Line, Lines};
 use tidings_common::volume::Directory;
 use tidings_config::{AUTHORITY_DIR, KEYS_DIR, Settings};
 use tidings_node::enrollment::{self, ClientError, JoinToken};
 use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{columns, print, print_json, protect_output, utc};
+use tidings_tools::output::{columns, print, print_json, protect_output, utc, warn};
 use tidings_tools::runtime::block_on;
 
 use self::node::{NodeArgs, assignment};
@@ -264,7 +265,7 @@ impl Args {
                 }
             }
             Command::Bootstrap { node, config, secret_file, seeds } => {
-                bootstrap(&node, &config.path(), &read(&secret_file)?, seeds)?
+                bootstrap(&node, &config.path(), &read_bootstrap_secret(&secret_file)?, seeds)?
             }
             Command::Revoke { config, node, force } => revoke(&config.load()?, &node, force)?,
             Command::Remove { node, target } => {
@@ -306,7 +307,8 @@ fn ask_for_token() -> Result<String, Failure> {
         eprint!("Join token: ");
         terminal.read_secure_line()
     } else {
-        io::stdin().lines().next().unwrap_or_else(|| Ok(String::new()))
+        let text = |line: Option<Line<'_>>| String::from_utf8_lossy(line.map_or(&[], |it| it.bytes)).into_owned();
+        Lines::new(io::stdin()).next_line().map(text)
     };
     let line = line.context("cannot read the join token")?;
     if line.trim().is_empty() {
@@ -317,8 +319,20 @@ fn ask_for_token() -> Result<String, Failure> {
     Ok(line)
 }
 
+/// Every node must derive the same keys at every start, so not even a byte order mark is removed.
+fn read_bootstrap_secret(path: &Path) -> Result<String, Failure> {
+    let name = path.display();
+    let secret = text::read_exact(path).with_context(|| format!("cannot read {name}")).map_err(Failure::Settings)?;
+    if secret.starts_with(text::BYTE_ORDER_MARK) {
+        warn(format!(
+            "{name} starts with a byte order mark, which is part of the secret: a node whose file lacks it gets other keys"
+        ));
+    }
+    Ok(secret)
+}
+
 fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())).map_err(Failure::Settings)
+    text::read_to_string(path).with_context(|| format!("cannot read {}", path.display())).map_err(Failure::Settings)
 }
 
 /// Returns the settings of a node that has the CA, which are `assignments` and the paths of its keys.
@@ -387,7 +401,7 @@ fn invitation(settings: &Settings) -> Result<String, Failure> {
 /// Whether this host has joined the cluster of `token`, whose issuer may have changed its address since.
 fn has_joined(file: &Path, token: &JoinToken) -> Result<bool, Failure> {
     let cluster = node::existing(file)?.cluster;
-    let Some(pem) = cluster.keys_dir.and_then(|dir| fs::read_to_string(dir.join(CA)).ok()) else {
+    let Some(pem) = cluster.keys_dir.and_then(|dir| text::read_to_string(dir.join(CA)).ok()) else {
         return Ok(false);
     };
     let trusts_issuer = pki::pin::certificates(&pem).iter().any(|ca| pki::pin::of_certificate(ca) == Some(token.pin));
@@ -460,13 +474,13 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
 
     let key = KeyPair::generate().context("cannot generate a key")?;
     let mut attempts = 1..JOIN_ATTEMPTS;
-    eprintln!("Contacting the issuer at TCP {}.", token.address);
+    tidings_tools::output::tell(format!("Contacting the issuer at TCP {}.", token.address));
     let (enrollment, local_ip) = loop {
         match block_on(enrollment::join(token, &id, &key, requirement))? {
             Ok(joined) => break joined,
             // The issuer may still be starting.
             Err(error @ ClientError::Unreachable { .. }) if attempts.next().is_some() => {
-                eprintln!("warning: {error}. Trying again.");
+                warn(format!("{error}. Trying again."));
                 thread::sleep(JOIN_RETRY_INTERVAL);
             }
             Err(error @ ClientError::Unreachable { .. }) if node::is_private_host(&token.address) => {

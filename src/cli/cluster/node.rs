@@ -253,7 +253,8 @@ fn host_name() -> anyhow::Result<String> {
 
 /// Returns the text of `file`, with the values that `settings` has for the keys of `assignments`.
 fn merge(file: &Path, settings: &Settings, assignments: &[String]) -> anyhow::Result<String> {
-    let mut document: DocumentMut = if file.exists() { fs::read_to_string(file)?.parse()? } else { DocumentMut::new() };
+    let mut document: DocumentMut =
+        if file.exists() { tidings_common::text::read_to_string(file)?.parse()? } else { DocumentMut::new() };
     for name in assignments.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim())) {
         let ((section, key), value) = name.split_once('.').zip(settings.get(name)).context("unknown setting")?;
         document.entry(section).or_insert(toml_edit::table())[key] = toml_edit::Item::Value(value.to_string().parse()?);

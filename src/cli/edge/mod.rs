@@ -101,7 +101,9 @@ pub fn command() -> clap::Command {
 
 /// Parses the process arguments of `tidings-edge` and runs the subcommand.
 pub fn main() -> ExitCode {
-    crate::exit_code(Cli::parse().run())
+    let matches = crate::parse_arguments(Cli::command(), std::env::args_os().collect());
+    let cli: Cli = clap::FromArgMatches::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    crate::exit_code(cli.run())
 }
 
 impl Cli {

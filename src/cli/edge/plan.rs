@@ -1,19 +1,18 @@
 //! `tidings-edge plan`, `execute` and `audit`.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Subcommand;
 use tidings_api::check_note;
 use tidings_common::clock::{Clock, SystemClock};
+use tidings_common::text;
 use tidings_edge::plans::{
     Approvals, AuditRecord, Draft, Execution, NAMESPACE, Operation, PlanError, PlanOutcome, Routes, Submission,
     verify_audit_log,
 };
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{print, utc};
+use tidings_tools::output::{print, tell, utc};
 use tidings_tools::runtime::block_on;
 
 use super::{ConfigArg, failed, invalid};
@@ -99,11 +98,13 @@ impl PlanArgs {
         let plans = settings.plans().map_err(failure)?;
         let draft = Draft::new(plans, &operation, self.by, self.reason, self.break_glass, now).map_err(failure)?;
         for pop in draft.plan.changes.keys() {
-            eprintln!("{pop}: {} → {}", draft.before.pop(pop), draft.after.pop(pop));
+            tell(format!("{pop}: {} → {}", draft.before.pop(pop), draft.after.pop(pop)));
         }
         match draft.required_approvals {
-            0 => eprintln!("No approval needed. Valid for one hour."),
-            count => eprintln!("Approvals needed: {count} (ssh-keygen -Y sign -n {NAMESPACE}). Valid for one hour."),
+            0 => tell("No approval needed. Valid for one hour."),
+            count => {
+                tell(format!("Approvals needed: {count} (ssh-keygen -Y sign -n {NAMESPACE}). Valid for one hour."))
+            }
         }
         print(&draft.plan.text())
     }
@@ -135,11 +136,17 @@ pub(crate) struct ExecuteArgs {
 impl ExecuteArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let settings = self.config.load()?;
-        let read = |path: &PathBuf| {
-            fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())).map_err(invalid)
-        };
+        let unreadable = |path: &PathBuf, error| invalid(anyhow::anyhow!("cannot read {}: {error}", path.display()));
+        let read = |path| text::read_to_string(path).map_err(|error| unreadable(path, error));
         let signatures = self.signatures.iter().map(read).collect::<Result<_, _>>()?;
-        let submission = Submission { plan: read(&self.plan)?, signatures };
+        let plan = text::read_exact(&self.plan).map_err(|error| unreadable(&self.plan, error))?;
+        if plan.starts_with(text::BYTE_ORDER_MARK) {
+            let path = self.plan.display();
+            return Err(invalid(anyhow::anyhow!(
+                "{path} starts with a byte order mark; remove that, and sign it again"
+            )));
+        }
+        let submission = Submission { plan, signatures };
         let clock = SystemClock::start();
         let execution = Execution::new(&settings, &submission, &clock).map_err(failure)?;
         if self.dry_run {

@@ -3,7 +3,6 @@
 mod replay;
 mod tail;
 
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use clap::Subcommand;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_events::{KafkaError, KafkaOptions, Location, ReadOptions, Source, SourceError};
 use tidings_tools::failure::Failure;
-use tidings_tools::output::print_json;
+use tidings_tools::output::{print_json, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -97,8 +96,4 @@ fn open(location: &Location, options: ReadOptions) -> Result<Box<dyn Source>, Fa
 /// Returns the time `age` ago, in milliseconds since the Unix epoch.
 fn millis_ago(age: Duration) -> u64 {
     SystemClock::start().now().wall_millis.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX))
-}
-
-fn warn(message: impl std::fmt::Display) {
-    let _ = writeln!(io::stderr(), "warning: {message}");
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
+use tidings_common::text::{Line, Lines};
 use tidings_load::{
     Arrivals, FIRST_PORT, MAX_PEERS_PER_ADDRESS, Mix, PASSKEY_PLACEHOLDER, Site, Spec, Target, Transport,
 };
@@ -334,11 +335,15 @@ impl Args {
 /// Reads a file with one item per line. No error quotes a line, which may be a passkey.
 fn read_list<T>(path: &Path, expected: &str, parse: impl Fn(&str) -> Option<T>) -> anyhow::Result<Vec<T>> {
     let name = path.display();
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+    let mut lines = Lines::new(fs::File::open(path).with_context(|| format!("cannot read {name}"))?);
     let mut seen = std::collections::HashSet::new();
     let mut items = Vec::new();
-    for (line, number) in text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty()) {
-        ensure!(seen.insert(line), "line {number} of {name} repeats an earlier one");
+    while let Some(Line { number, bytes, .. }) = lines.next_line().with_context(|| format!("cannot read {name}"))? {
+        let line = &*String::from_utf8_lossy(bytes.trim_ascii());
+        if line.is_empty() {
+            continue;
+        }
+        ensure!(seen.insert(line.to_owned()), "line {number} of {name} repeats an earlier one");
         items.push(parse(line).with_context(|| format!("line {number} of {name}: expected {expected}"))?);
     }
     ensure!(!items.is_empty(), "{name} is empty");

@@ -2,6 +2,7 @@
 
 use tidings_api::{FactorsRequest, SiteFactors};
 use tidings_tools::failure::Failure;
+use tidings_tools::output::warn;
 
 use super::{Common, FactorArgs};
 
@@ -28,10 +29,10 @@ impl Args {
             _ => self.common.post("factors", &FactorsRequest { upload_factor, download_factor })?,
         };
         if upload_factor.is_some_and(|wanted| wanted != factors.upload_factor) {
-            eprintln!("warning: private.upload_factor is higher, and still applies");
+            warn("private.upload_factor is higher, and still applies");
         }
         if download_factor.is_some_and(|wanted| wanted != factors.download_factor) {
-            eprintln!("warning: private.download_factor is lower, and still applies");
+            warn("private.download_factor is lower, and still applies");
         }
         self.common.show(&factors, |it| format!("Upload:   {}%\nDownload: {}%\n", it.upload_factor, it.download_factor))
     }

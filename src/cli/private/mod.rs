@@ -7,14 +7,15 @@ mod user;
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::path::Path;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidings_common::text::{Line, Lines};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{print, print_json};
 
@@ -131,19 +132,27 @@ impl Common {
     }
 }
 
-/// Reads one JSON object per line from a file, or from standard input for `-`. No two may have the same `key`.
-fn read_lines<T: DeserializeOwned>(file: &Path, key: impl Fn(&T) -> Option<String>) -> Result<Vec<T>, Failure> {
+/// Reads one JSON object per line from a file, or from standard input for `-`. No two may have the same `key`, and
+/// there may be up to `limit`.
+fn read_lines<T: DeserializeOwned>(
+    file: &Path,
+    limit: usize,
+    key: impl Fn(&T) -> Option<String>,
+) -> Result<Vec<T>, Failure> {
     let read = || -> anyhow::Result<Vec<T>> {
-        let input: Box<dyn BufRead> =
-            if file == "-" { Box::new(io::stdin().lock()) } else { Box::new(BufReader::new(File::open(file)?)) };
+        let input: Box<dyn Read> = if file == "-" { Box::new(io::stdin().lock()) } else { Box::new(File::open(file)?) };
+        let mut lines = Lines::new(input);
         let mut items = Vec::new();
         let mut seen = HashMap::new();
-        for (line, number) in input.lines().zip(1..) {
-            let line = line.with_context(|| format!("line {number}"))?;
-            if line.trim().is_empty() {
-                continue;
+        while let Some(Line { number, bytes, .. }) = lines.next_line()? {
+            match bytes.trim_ascii() {
+                [] => continue,
+                [b'{', ..] => ensure!(items.len() < limit, "the file exceeds the limit of {limit} entries"),
+                // The line is not quoted, because it may have a passkey.
+                _ => bail!("line {number}: expected one JSON object on each line, and no array, CSV, HTML or archive"),
             }
-            let item = serde_json::from_str(&line).map_err(|error| {
+            let line = str::from_utf8(bytes).map_err(|_| anyhow!("line {number} is not text in UTF-8"))?;
+            let item = serde_json::from_str(line).map_err(|error| {
                 anyhow!("line {number}: {}", error.to_string().replace(" at line 1 column", " at column"))
             })?;
             if let Some((first, key)) = key(&item).and_then(|key| Some((seen.insert(key.clone(), number)?, key))) {

@@ -102,7 +102,7 @@ impl Args {
             }
             Action::Import { file } => {
                 let key = |it: &TorrentSpec| Some(format!("info hash {}", it.info_hash.to_ascii_lowercase()));
-                common.post_all("torrents", &read_lines(&file, key)?, &mut saved)?;
+                common.post_all("torrents", &read_lines(&file, tidings_api::MAX_TORRENTS, key)?, &mut saved)?;
                 common.show(&saved, |saved| summary("Imported", saved.len()))
             }
         }

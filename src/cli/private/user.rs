@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::Serialize;
 use tidings_api::{AccountInfo, AccountPage, SavedUser, Totals, UserAccess, UserInfo, UserPage, UserSpec};
+use tidings_common::text::printable;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{aligned_columns, columns, counted, protect_output, utc};
 
@@ -181,7 +182,7 @@ impl Args {
             }
             Action::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
             Action::Import { file } => {
-                let users = read_lines(&file, |it: &UserSpec| Some(format!("ID {}", it.id?)))?;
+                let users = read_lines(&file, tidings_api::MAX_USERS, |it: &UserSpec| Some(format!("ID {}", it.id?)))?;
                 let mut saved = Vec::new();
                 let result = common.post_all("users", &users, &mut saved);
                 // Generated passkeys cannot be retrieved later, so they are printed even after a failure.
@@ -204,7 +205,7 @@ fn describe_saved(SavedUser { id, name, passkey }: &SavedUser, verb: &str) -> St
     let url = |key| {
         format!("Passkey:      {key}\nAnnounce URL: http://HOST:6969/announce/{key}\nThe passkey is not shown again.\n")
     };
-    format!("{verb} {name} (ID {id}).\n{}", passkey.as_ref().map(url).unwrap_or_default())
+    format!("{verb} {} (ID {id}).\n{}", printable(name), passkey.as_ref().map(url).unwrap_or_default())
 }
 
 fn describe_import(saved: &[SavedUser]) -> String {
@@ -244,7 +245,7 @@ fn describe_user(UserReport { user, accounts }: &UserReport) -> String {
     let mut text = format!(
         "User:       {} (ID {})\nAccess:     {}\nFactors:    {} (upload / download)\nUploaded:   {up} ({} transferred)\n\
          Downloaded: {down} ({} transferred)\nRatio:      {ratio}\nSeed time:  {seed_time}\n",
-        user.name,
+        printable(&user.name),
         user.id,
         user.access.as_str(),
         factors(user.upload_factor, user.download_factor),

@@ -1,7 +1,7 @@
 //! Gossip encryption keys. The first key encrypts and all keys decrypt, which allows rotation without downtime.
 
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
@@ -41,7 +41,8 @@ impl KeyRing {
     /// # Errors
     /// Fails if the file is unreadable or malformed, or has no keys or too many.
     pub fn load(path: &Path) -> Result<Self, KeyRingError> {
-        let text = fs::read(path).map_err(|error| KeyRingError::Read { path: path.to_owned(), error })?;
+        let text =
+            tidings_common::text::read(path).map_err(|error| KeyRingError::Read { path: path.to_owned(), error })?;
         Self::parse(&text, path)
     }
 

@@ -8,8 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use instant_acme::{Error, RevocationReason, RevocationRequest};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use tidings_api::{ApiClient, CertificateReport, CertificateRequest, ClientError, StatusCode, Token};
 use tidings_common::clock::Clock;
 use tidings_common::files;
@@ -329,9 +327,9 @@ impl CertificateAgent {
 /// # Errors
 /// Fails if the file is unreadable, or if no CA with an account on this host accepts the request.
 pub async fn revoke_file(settings: &CertificateSettings, path: &Path) -> Result<(), CertificateError> {
-    let certificate =
-        CertificateDer::from_pem_file(path).map_err(|error| CertificateError::ReadPem { path: path.into(), error })?;
-    let request = RevocationRequest { certificate: &certificate, reason: Some(RevocationReason::KeyCompromise) };
+    let chain = tidings_common::tls::read_certificates(path)
+        .map_err(|error| CertificateError::ReadPem { path: path.into(), error })?;
+    let request = RevocationRequest { certificate: &chain[0], reason: Some(RevocationReason::KeyCompromise) };
     let mut failures = Vec::new();
     for directory in settings.directories.iter().filter(|directory| account_file(settings, directory).exists()) {
         let revoke = async { Ok(account(settings, directory).await?.revoke(&request).await?) };

@@ -13,7 +13,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rustls::pki_types::pem;
 use serde::Deserialize;
 use tidings_api::{ClientError, TokenError};
 
@@ -83,7 +82,7 @@ pub enum CertificateError {
     #[error("no shared certificate to rotate; obtain one with `tidings-edge certificate run --once`")]
     NoCertificate,
     #[error("cannot read a certificate from {}: {error}", path.display())]
-    ReadPem { path: PathBuf, error: pem::Error },
+    ReadPem { path: PathBuf, error: std::io::Error },
     #[error("no ACME account in certificate.state_dir")]
     NoAccount,
     /// Each failure with the CA directory or certificate file that it applies to.

@@ -1,11 +1,11 @@
 //! Settings of the DNS and certificate agents, and the desired records derived from them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
-use std::{fs, io};
 
 use domain::base::Name;
 use domain::tsig::{Algorithm, Key};
@@ -208,8 +208,8 @@ impl DnsSettings {
 impl ServerSettings {
     fn open(&self, zone: &str) -> Result<Box<dyn DnsServer>, ServerSettingsError> {
         let path = &self.secret_file;
-        let secret =
-            fs::read_to_string(path).map_err(|error| ServerSettingsError::ReadSecret { path: path.clone(), error })?;
+        let secret = tidings_common::text::read_to_string(path)
+            .map_err(|error| ServerSettingsError::ReadSecret { path: path.clone(), error })?;
         let secret = secret.trim();
         let client_error = |error| ServerSettingsError::Client { path: path.clone(), error };
         match (self.address, &self.powerdns, &self.route53) {

@@ -97,7 +97,10 @@ impl Signers {
         let list = Some((&*self.list, &*time));
         let found = match run(&["find-principals"], file, list, "")? {
             Ok(found) => found,
-            Err(stderr) => return classify_lookup_failure(&stderr).map(Err).ok_or(SignatureError::Other(stderr)),
+            Err(stderr) => {
+                let other = || SignatureError::Other(stderr.lines().collect::<Vec<_>>().join("; "));
+                return classify_lookup_failure(&stderr).map(Err).ok_or_else(other);
+            }
         };
         // A key listed under several principals counts as one approver.
         let name = found.lines().next().unwrap_or_default().to_owned();

@@ -3,8 +3,8 @@
 mod consumer;
 mod forwarder;
 
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
@@ -27,7 +27,9 @@ fn client_config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Cl
     }
     if let Some(path) = &options.properties_file {
         let failed = |error| KafkaError::Properties { path: path.clone(), error };
-        for (number, line) in (1..).zip(fs::read_to_string(path).map_err(failed)?.lines().map(str::trim)) {
+        for (number, line) in
+            (1..).zip(tidings_common::text::read_to_string(path).map_err(failed)?.lines().map(str::trim))
+        {
             match line.split_once('=') {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 // Aliases are applied in random order, so only one name of each property may be set.

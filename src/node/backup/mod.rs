@@ -170,7 +170,8 @@ impl Source<'_> {
 }
 
 fn read_identity(LocalNode { settings, file }: LocalNode<'_>) -> Result<Header, BackupError> {
-    let text = file.map(|file| fs::read_to_string(file).map_err(io_error("read", file))).transpose()?;
+    let text =
+        file.map(|file| tidings_common::text::read_to_string(file).map_err(io_error("read", file))).transpose()?;
     let mut files = Vec::new();
     let cluster = &settings.cluster;
     // The issuer's own keys are inside the CA's directory.

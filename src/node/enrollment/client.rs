@@ -1,20 +1,20 @@
 //! Requests to the issuer.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
 use rcgen::KeyPair;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
 use tidings_cluster::key_dir::{CA, CERT, KEY};
 use tidings_common::identity::Requirement;
+use tidings_common::tls::{read_certificates, read_key};
 use tidings_pki::{ISSUER_NAME, Pin, pin};
 use tidings_tracker::net::families::{default_route_ip, source_ip};
 use tokio::net::{TcpStream, lookup_host};
@@ -63,11 +63,10 @@ pub async fn join(
 
 /// Sends a request for the current credentials of the node whose key directory is `dir`.
 pub(super) async fn refresh(address: &str, dir: &Path, request: Request) -> Result<Enrollment, ClientError> {
-    let read = |name| fs::read_to_string(dir.join(name)).map_err(ClientError::Keys);
-    let pins = pin::certificates(&read(CA)?).iter().filter_map(pin::of_certificate).collect();
-    let key = PrivateKeyDer::from_pem_slice(read(KEY)?.as_bytes());
-    let key = key.map_err(|error| ClientError::Keys(io::Error::other(error)))?;
-    let config = tls_config(pins)?.with_client_auth_cert(pin::certificates(&read(CERT)?), key)?;
+    let certificates = |name| read_certificates(&dir.join(name)).map_err(ClientError::Keys);
+    let pins = certificates(CA)?.iter().filter_map(pin::of_certificate).collect();
+    let key = read_key(&dir.join(KEY)).map_err(ClientError::Keys)?;
+    let config = tls_config(pins)?.with_client_auth_cert(certificates(CERT)?, key)?;
     Ok(exchange(address, config, |_| request).await?.0)
 }
 
@@ -201,7 +200,7 @@ mod tests {
             let name = ISSUER_NAME.try_into().unwrap();
             verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()).is_ok()
         };
-        let read = |name: &str| fs::read_to_string(ours.join(name)).unwrap();
+        let read = |name: &str| std::fs::read_to_string(ours.join(name)).unwrap();
         assert!(accepts(&pki::issuer_identity(ours).unwrap().0));
         assert!(!accepts(&(pki::issuer_identity(theirs).unwrap().0 + &read(CA))), "signed by another CA");
         assert!(!accepts(&(read("a/node.pem") + &read(CA))), "an ordinary member");

@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files;
+use tidings_common::text;
 use tidings_config::Settings;
 use tidings_pki::{self as pki, PkiError};
 
@@ -77,7 +78,7 @@ impl RevocationMark {
 
     /// Whether the current certificate was marked.
     pub(crate) fn is_set(&self) -> bool {
-        fs::read(&self.mark).is_ok_and(|marked| fs::read(&self.certificate).is_ok_and(|current| current == marked))
+        text::read(&self.mark).is_ok_and(|marked| text::read(&self.certificate).is_ok_and(|current| current == marked))
     }
 
     /// Marks `certificate`, which is the text of a certificate file.
@@ -89,6 +90,6 @@ impl RevocationMark {
 
     /// Returns the text of the certificate file, or nothing if it is unreadable.
     pub(crate) fn certificate(&self) -> Vec<u8> {
-        fs::read(&self.certificate).unwrap_or_default()
+        text::read(&self.certificate).unwrap_or_default()
     }
 }

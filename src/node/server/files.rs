@@ -9,7 +9,7 @@ use tidings_common::clock::Clock;
 use tidings_common::format::{self, FormatError};
 use tidings_common::identity::ClusterId;
 use tidings_config::Settings;
-use tidings_tracker::access::FileLists;
+use tidings_tracker::access::{FileLists, ListError};
 use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
@@ -91,6 +91,10 @@ impl Reloaded {
         let lists = FileLists::load(settings)?;
         if lists.allows_nothing() && !frontends.http.access.lists().files.allows_nothing() {
             return Err(ReloadError::EmptyAllowList(settings.acl.torrents_file.clone().unwrap_or_default()));
+        }
+        // A node starts despite such lines, and they must not keep it from loading new keys.
+        if !lists.ambiguous.is_empty() && lists.ambiguous != frontends.http.access.lists().files.ambiguous {
+            return Err(ListError::Lines(lists.ambiguous).into());
         }
         Ok(Self {
             on_reload,

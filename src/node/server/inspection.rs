@@ -145,12 +145,15 @@ fn inspect(context: &Context, keys: Option<&Keys>) -> Inspection {
         pending.extend(failure.map(|error| format!("the changed {what} cannot be loaded: {error}")));
     }
 
-    let mut rechecked = exposed_secrets(&context.settings);
+    let lists = context.http.access.all_lists().files.clone();
+    let mut rechecked = lists.ambiguous.clone();
+    rechecked.extend(exposed_secrets(&context.settings));
     rechecked.extend(chain.iter().flat_map(|chain| chain.warnings(now)));
+    rechecked.extend(lists.warnings.iter().cloned());
     let mut warnings = setup.warnings.lock();
     warnings.set_rechecked(rechecked);
-    let is_certificate_invalid = chain.as_ref().is_some_and(|chain| !chain.is_valid_at(now));
-    let findings = Findings { pending, warnings: warnings.all(), is_certificate_invalid, ..Findings::default() };
+    let has_error = !lists.ambiguous.is_empty() || chain.as_ref().is_some_and(|chain| !chain.is_valid_at(now));
+    let findings = Findings { pending, warnings: warnings.all(), has_error, ..Findings::default() };
     drop(warnings);
 
     let facts = facts(context, keys, chain.as_ref());
@@ -282,7 +285,8 @@ mod frozen {
         let key = FingerprintKey::new(&[1; 16]);
         let networks: [IpNet; 2] = ["192.0.2.0/24", "2001:db8::/32"].map(|network| network.parse().unwrap());
         let torrents = TorrentList::Deny([InfoHash([1; 20]), InfoHash([2; 20])].into_iter().collect());
-        let mut facts = list_facts(&FileLists { torrents, blocked: networks.into_iter().collect() }, key);
+        let mut facts =
+            list_facts(&FileLists { torrents, blocked: networks.into_iter().collect(), ..FileLists::default() }, key);
         facts.add_fingerprint(CONNECTION_ID_KEYS, "", key.fingerprint(ConnectionIds::new(&[[2; 16], [3; 16]])));
         facts.add_fingerprint("a URL", "", key.fingerprint("https://collector"));
         rpc_format().assert_unchanged("fingerprints.json", serde_json::to_vec_pretty(&facts).unwrap());

@@ -55,7 +55,7 @@ pub enum SecretError {
 /// If the file is unreadable or does not contain 64 hexadecimal digits.
 pub(crate) fn snapshot_key(path: &Path) -> Result<SnapshotKey, SecretError> {
     let path = path.to_owned();
-    let text = match fs::read(&path) {
+    let text = match tidings_common::text::read(&path) {
         Ok(text) => text,
         Err(error) => return Err(SecretError::NoSnapshotKey { path, error }),
     };
@@ -97,7 +97,8 @@ impl Secret {
     }
 
     fn read(path: &Path) -> Result<Self, SecretError> {
-        let text = fs::read(path).map_err(|error| SecretError::Read { path: path.to_owned(), error })?;
+        let text =
+            tidings_common::text::read(path).map_err(|error| SecretError::Read { path: path.to_owned(), error })?;
         Self::parse(&text).ok_or_else(|| SecretError::Malformed { path: path.to_owned() })
     }
 

@@ -223,9 +223,9 @@ impl Grant {
 
 schemas! {
     /// Users by ID.
-    Users("users", 2_000_000): u32 => User, UserIndex, User::merge;
+    Users("users", tidings_api::MAX_USERS): u32 => User, UserIndex, User::merge;
     /// Registered torrents by info hash.
-    Torrents("torrents", 20_000_000): TorrentKey => Torrent, RowMap<TorrentKey, Torrent>, Torrent::merge;
+    Torrents("torrents", tidings_api::MAX_TORRENTS): TorrentKey => Torrent, RowMap<TorrentKey, Torrent>, Torrent::merge;
     /// Groups by ID.
     Groups("groups", 10_000): u32 => Group, RowMap<u32, Group>;
     /// Free downloads by [`Grant::key`].

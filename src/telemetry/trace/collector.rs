@@ -17,9 +17,9 @@ use opentelemetry_sdk::trace::{self, SpanData, SpanExporter as _};
 use parking_lot::Mutex;
 use reqwest::Url;
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use tidings_common::text::root_cause;
+use tidings_common::tls::{read_certificates, read_key, read_pem};
 
 /// The port of OTLP/HTTP. OTLP/gRPC uses 4317.
 const HTTP_PORT: u16 = 4318;
@@ -137,6 +137,8 @@ impl Collector {
         if !roots.is_empty() {
             let mut tls = ClientTlsConfig::new().trust_anchors(roots.roots).timeout(self.timeout);
             if let Some([certificate, key]) = self.identity()? {
+                // tonic would skip a damaged certificate.
+                certificates(certificate)?;
                 tls = tls.identity(Identity::from_pem(read(certificate)?, read(key)?));
             }
             builder = builder.with_tls_config(tls);
@@ -150,7 +152,7 @@ impl Collector {
             .with_root_certificates(roots);
         let tls = match self.identity()? {
             Some([certificate, key]) => {
-                let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| unreadable(key, error))?;
+                let key = read_key(key).map_err(|error| unreadable(key, error))?;
                 tls.with_client_auth_cert(certificates(certificate)?, key)?
             }
             None => tls.with_no_client_auth(),
@@ -172,10 +174,13 @@ impl Collector {
 
     fn roots(&self) -> Result<RootCertStore, CollectorError> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.ca_file {
-            Some(path) => certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        });
+        if let Some(path) = &self.ca_file {
+            for certificate in certificates(path)? {
+                roots.add(certificate).map_err(|error| unreadable(path, error))?;
+            }
+        } else {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
         if roots.is_empty() { Err(CollectorError::NoCaCertificates) } else { Ok(roots) }
     }
 
@@ -199,16 +204,12 @@ fn unreadable(path: &Path, error: impl ToString) -> CollectorError {
     CollectorError::File { path: path.to_owned(), reason: error.to_string() }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, CollectorError> {
-    std::fs::read(path).map_err(|error| unreadable(path, error))
+fn read(path: &Path) -> Result<String, CollectorError> {
+    read_pem(path).map_err(|error| unreadable(path, error))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CollectorError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(unreadable(path, "it contains no PEM certificate")),
-        found => found.map_err(|error| unreadable(path, error)),
-    }
+    read_certificates(path).map_err(|error| unreadable(path, error))
 }
 
 /// The OTLP exporter, with errors that name the collector and the cause.

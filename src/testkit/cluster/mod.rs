@@ -289,7 +289,7 @@ impl Cluster {
     pub fn get(&self, node: &str, path: &str) -> Option<String> {
         let mut reply = self.at(node, |_| http::try_get(self.admin(node), path)).ok()?;
         // A closed tracker asks for a token.
-        if reply.status == 401 {
+        if reply.status == 401 && self.data_dir(node).join("admin-token").exists() {
             let authorization = http::authorization(&self.data_dir(node));
             reply = self.at(node, |_| http::send(self.admin(node), &format!("GET {path}"), &authorization)).ok()?;
         }

@@ -172,7 +172,7 @@ impl Nodes {
     fn log_tail(&self, id: &str) -> String {
         let log = fs::read_to_string(self.file(id, "log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n  ")
     }
 
     pub(super) fn file(&self, id: &str, extension: &str) -> PathBuf {

@@ -6,9 +6,9 @@ mod admission;
 mod bans;
 mod client_stats;
 mod emergency;
+pub mod grammar;
 mod info_hashes;
 mod interval;
-mod list_file;
 mod missing;
 mod networks;
 mod pool;
@@ -20,6 +20,7 @@ mod shared_address;
 mod torrents;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,28 +30,31 @@ pub(crate) use bans::BanList;
 pub use bans::Bans;
 pub(crate) use client_stats::{ClientStats, software};
 pub use emergency::Emergency;
+pub use grammar::ListError;
+use grammar::{Grammar, NetworkGrammar, TorrentGrammar, read_list};
 pub use interval::{AnnounceIntervals, IntervalReason, ReplyKind};
 use ipnet::IpNet;
-pub use list_file::{ListError, read_list, without_comment};
 pub use missing::{MissingCause, MissingLists};
 pub(crate) use networks::Networks;
-pub use networks::{BlocklistEntry, parse_blocklist_line, read_networks};
 pub use pool::{Charge, Pool};
 use rate_limits::RateLimits;
 pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
-pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists};
+pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists, is_client_prefix};
 pub use share::{Full, Share};
 pub use shared_address::SharedAddress;
 use shared_address::SharedAddresses;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
-use tidings_config::Settings;
+use tidings_config::{AccessMode, Settings};
 use tidings_protocol::{Host, InfoHash, LocalNetworks, health_check};
 use tidings_swarm::Listing;
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tokio::sync::watch;
-pub use torrents::{TorrentList, read_torrents};
+pub use torrents::TorrentList;
+
+/// Maximum number of entries in a local file.
+const MAX_FILE_ENTRIES: usize = 100_000_000;
 
 /// Access rules and rate limiter state, shared by all threads.
 pub struct Access {
@@ -72,6 +76,10 @@ pub struct Access {
 pub struct FileLists {
     pub torrents: TorrentList,
     pub blocked: Networks,
+    /// Describes the lines whose result may surprise.
+    pub warnings: Vec<String>,
+    /// Describes the lines that may mean more than what is enforced of them.
+    pub ambiguous: Vec<String>,
 }
 
 /// The local and the cluster-wide access lists.
@@ -87,11 +95,28 @@ impl FileLists {
     /// # Errors
     /// Fails if a file is unreadable or has an invalid line.
     pub fn load(settings: &Settings) -> Result<Self, ListError> {
-        let blocked = match &settings.acl.blocked_networks_file {
-            Some(path) => Networks::load(path)?,
-            None => Networks::default(),
+        let acl = &settings.acl;
+        let mut lists = Self::default();
+        let networks =
+            lists.read::<NetworkGrammar>(acl.blocked_networks_file.as_deref(), "acl.blocked_networks_file")?;
+        lists.blocked = networks.into_iter().collect();
+        let mut hashes = || {
+            lists.read::<TorrentGrammar>(acl.torrents_file.as_deref(), "acl.torrents_file").map(FromIterator::from_iter)
         };
-        Ok(Self { torrents: TorrentList::load(&settings.acl)?, blocked })
+        lists.torrents = match (acl.mode, &acl.torrents_file) {
+            (AccessMode::Allow, _) => TorrentList::Allow(hashes()?),
+            (AccessMode::Deny, Some(_)) => TorrentList::Deny(hashes()?),
+            _ => TorrentList::Off,
+        };
+        Ok(lists)
+    }
+
+    fn read<G: Grammar>(&mut self, path: Option<&Path>, key: &'static str) -> Result<Vec<G::Entry>, ListError> {
+        let Some(path) = path else { return Ok(Vec::new()) };
+        let list = read_list::<G>(path, key, MAX_FILE_ENTRIES)?;
+        self.warnings.extend(list.warnings);
+        self.ambiguous.extend(list.ambiguous);
+        Ok(list.entries)
     }
 
     /// Whether an allow list is in use, and its file has no entries.

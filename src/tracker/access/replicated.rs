@@ -15,6 +15,15 @@ use crate::metadata::{Index, RowMap};
 /// Marks a blocked-clients entry as a user agent prefix rather than a peer ID prefix.
 pub(crate) const AGENT_PREFIX: &str = "agent:";
 
+/// Whether `entry` can be stored in `blocked-clients`.
+pub(crate) fn is_client_prefix(entry: &str) -> bool {
+    let (prefix, max_len, first_allowed) =
+        entry.strip_prefix(AGENT_PREFIX).map_or((entry, 20, b'!'), |agent| (agent, 64, b' '));
+    (1..=max_len).contains(&prefix.len())
+        && prefix.bytes().all(|byte| (first_allowed..=b'~').contains(&byte))
+        && !prefix.ends_with(' ')
+}
+
 /// The current contents of the ACL tables. Clones share their data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicatedLists {
@@ -30,14 +39,25 @@ impl ReplicatedLists {
     /// `peer_id` is called only if any client is blocked.
     #[inline]
     pub(super) fn permits_peer_id(&self, peer_id: impl FnOnce() -> Option<[u8; 20]>) -> bool {
-        let is_blocked = |id: [u8; 20]| self.clients.iter().any(|(prefix, ())| id.starts_with(prefix.as_bytes()));
-        self.clients.is_empty() || !peer_id().is_some_and(is_blocked)
+        self.clients.is_empty() || !peer_id().is_some_and(|id| self.blocks_client(b"", &id))
     }
 
     pub(super) fn permits_user_agent(&self, agent: &[u8]) -> bool {
-        let entries = self.clients.seek(|entry| entry.as_str() < AGENT_PREFIX);
-        let mut prefixes = entries.map_while(|(entry, ())| entry.strip_prefix(AGENT_PREFIX));
-        !prefixes.any(|prefix| agent.starts_with(prefix.as_bytes()))
+        self.clients.is_empty() || !self.blocks_client(AGENT_PREFIX.as_bytes(), agent)
+    }
+
+    /// Whether an entry is `kind` followed by a prefix of `name`. It tries ever longer prefixes while entries have them.
+    fn blocks_client(&self, kind: &[u8], name: &[u8]) -> bool {
+        for length in 1..=name.len() {
+            let prefix = &name[..length];
+            let mut later = self.clients.seek(|entry| entry.as_bytes().iter().lt(kind.iter().chain(prefix)));
+            match later.next().and_then(|(entry, ())| entry.as_bytes().strip_prefix(kind)?.strip_prefix(prefix)) {
+                Some([]) => return true,
+                Some(_) => {}
+                None => break,
+            }
+        }
+        false
     }
 }
 
@@ -246,6 +266,20 @@ mod tests {
         index.put(["10.1.0.0/16", "10.0.0.0/8"].map(|net| (net.parse().unwrap(), ())).into());
         assert_eq!(index.network_of([10, 1, 2, 3].into()), "10.0.0.0/8".parse().ok());
         assert_eq!(index.network_of([11, 1, 2, 3].into()), None);
+    }
+
+    proptest! {
+        #![proptest_config(crate::proptest_config())]
+
+        #[test]
+        fn client_is_blocked_by_any_prefix(entries in prop::collection::vec("(agent:)?[ab]{1,4}", 0..9), name in "[ab]{20}") {
+            let mut lists = ReplicatedLists::default();
+            lists.clients.put(entries.iter().map(|entry| (entry.clone(), ())).collect());
+            let is_blocked = |name: &str| entries.iter().any(|entry| name.starts_with(entry));
+            prop_assert_eq!(lists.permits_peer_id(|| name.as_bytes().try_into().ok()), !is_blocked(&name));
+            let agents = entries.iter().filter_map(|entry| entry.strip_prefix(AGENT_PREFIX));
+            prop_assert_eq!(lists.permits_user_agent(name.as_bytes()), !agents.clone().any(|it| name.starts_with(it)));
+        }
     }
 
     fn address(v6: bool, top_bits: u8) -> IpAddr {

@@ -1,6 +1,5 @@
 //! The four access control list tables, and the text form of their entries.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -8,26 +7,24 @@ use serde_bytes::ByteArray;
 use tidings_api::{AclAction, AclChange, AclName, AclPage, AclRequest, AclResponse, AclSummary};
 use tidings_protocol::InfoHash;
 
-use crate::access::{AGENT_PREFIX, Access, LayeredHashes, NetworkIndex, ReplicatedLists};
+use crate::access::grammar::{ClientGrammar, Grammar, InvalidEntry, NetworkGrammar, Parser, TorrentGrammar};
+use crate::access::{Access, LayeredHashes, NetworkIndex, ReplicatedLists, is_client_prefix};
 use crate::metadata::{
-    Audit, ChangeHeader, ChangeKind, Index, Metadata, MetadataError, Mutation, RowMap, Schema, Table, Unchanged,
+    Audit, ChangeHeader, ChangeKind, Index, MAX_CHANGE_ROWS, Metadata, MetadataError, Mutation, RowMap, Schema, Table,
+    Unchanged,
 };
 
-const MAX_TORRENTS: usize = 20_000_000;
-const MAX_NETWORKS: usize = 2_000_000;
-const MAX_CLIENTS: usize = 65_536;
-const MAX_AGENT_BYTES: usize = 64;
 /// A withdrawal of up to this many entries is always stored. A larger one is an import, which must be cheap to repeat.
 const MAX_REPEATED_ENTRIES: usize = 1024;
 
 macro_rules! acl_schema {
-    ($(#[$doc:meta])* $name:ident: $key:ty, $index:ty, $max_rows:expr, $withdrawal:expr) => {
+    ($(#[$doc:meta])* $name:ident: $key:ty, $index:ty, $withdrawal:expr) => {
         $(#[$doc])*
         pub struct $name;
 
         impl Schema for $name {
             const NAME: &'static str = AclName::$name.as_str();
-            const MAX_ROWS: usize = $max_rows;
+            const MAX_ROWS: usize = AclName::$name.limit();
             const WITHDRAWAL: Option<ChangeKind> = Some($withdrawal);
 
             type Key = $key;
@@ -47,27 +44,19 @@ macro_rules! acl_schema {
 
 acl_schema! {
     /// Info hashes that are rejected.
-    DeniedTorrents: ByteArray<20>, LayeredHashes, MAX_TORRENTS, ChangeKind::Put
+    DeniedTorrents: ByteArray<20>, LayeredHashes, ChangeKind::Put
 }
 acl_schema! {
     /// Info hashes that are served in `allow` mode.
-    AllowedTorrents: ByteArray<20>, LayeredHashes, MAX_TORRENTS, ChangeKind::Delete
+    AllowedTorrents: ByteArray<20>, LayeredHashes, ChangeKind::Delete
 }
 acl_schema! {
     /// Networks whose clients are rejected.
-    BlockedNetworks: IpNet, NetworkIndex, MAX_NETWORKS, ChangeKind::Put
+    BlockedNetworks: IpNet, NetworkIndex, ChangeKind::Put
 }
 acl_schema! {
     /// Peer ID prefixes and user agent prefixes that are rejected.
-    BlockedClients: String, RowMap<String, ()>, MAX_CLIENTS, ChangeKind::Put
-}
-
-/// A string that is not a valid entry of its list.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{entry:?} is not {expected}")]
-pub struct InvalidEntry {
-    entry: String,
-    expected: &'static str,
+    BlockedClients: String, RowMap<String, ()>, ChangeKind::Put
 }
 
 /// Failure to read or change a list.
@@ -75,6 +64,8 @@ pub struct InvalidEntry {
 pub enum AclError {
     #[error(transparent)]
     Entry(#[from] InvalidEntry),
+    #[error("after is not an entry of the list")]
+    After,
     #[error("replacement requires the action add or replace, and cannot be combined with dry_run")]
     Replacement,
     #[error(transparent)]
@@ -83,22 +74,28 @@ pub enum AclError {
 
 /// The key of an ACL table.
 trait Entry: Sized {
-    /// Describes the syntax in error messages.
-    const EXPECTED: &'static str;
+    type Grammar: Grammar;
 
+    fn from_parsed(entry: <Self::Grammar as Grammar>::Entry) -> Self;
+
+    /// The inverse of `to_text`. A list may hold entries that the grammar would write otherwise.
     fn from_text(text: &str) -> Option<Self>;
 
     fn to_text(&self) -> String;
 
-    /// Whether `from_text` can produce this value.
+    /// Whether a table may hold this value.
     fn is_canonical(&self) -> bool;
 }
 
 impl Entry for ByteArray<20> {
-    const EXPECTED: &'static str = "an info hash of 40 hexadecimal digits";
+    type Grammar = TorrentGrammar;
+
+    fn from_parsed(InfoHash(bytes): InfoHash) -> Self {
+        Self::new(bytes)
+    }
 
     fn from_text(text: &str) -> Option<Self> {
-        text.parse().ok().map(|InfoHash(bytes)| Self::new(bytes))
+        text.parse().ok().map(Self::from_parsed)
     }
 
     fn to_text(&self) -> String {
@@ -111,10 +108,14 @@ impl Entry for ByteArray<20> {
 }
 
 impl Entry for IpNet {
-    const EXPECTED: &'static str = "a network or an address";
+    type Grammar = NetworkGrammar;
+
+    fn from_parsed(entry: Self) -> Self {
+        entry
+    }
 
     fn from_text(text: &str) -> Option<Self> {
-        text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(Self::from)).map(|net| net.trunc())
+        text.parse().ok().or_else(|| text.parse::<std::net::IpAddr>().ok().map(Self::from))
     }
 
     fn to_text(&self) -> String {
@@ -127,8 +128,11 @@ impl Entry for IpNet {
 }
 
 impl Entry for String {
-    const EXPECTED: &'static str =
-        "a peer ID prefix of 1 to 20 printable characters (-XX0012-) or a user agent prefix (agent:Bad/1)";
+    type Grammar = ClientGrammar;
+
+    fn from_parsed(entry: Self) -> Self {
+        entry
+    }
 
     fn from_text(text: &str) -> Option<Self> {
         Some(text.to_owned()).filter(Self::is_canonical)
@@ -139,27 +143,7 @@ impl Entry for String {
     }
 
     fn is_canonical(&self) -> bool {
-        let (prefix, max_len, first_allowed) =
-            self.strip_prefix(AGENT_PREFIX).map_or((&self[..], 20, b'!'), |agent| (agent, MAX_AGENT_BYTES, b' '));
-        (1..=max_len).contains(&prefix.len())
-            && prefix.bytes().all(|byte| (first_allowed..=b'~').contains(&byte))
-            && !prefix.ends_with(' ')
-    }
-}
-
-fn parse<E: Entry>(text: &str) -> Result<E, InvalidEntry> {
-    E::from_text(text.trim()).ok_or_else(|| InvalidEntry { entry: text.into(), expected: E::EXPECTED })
-}
-
-/// Returns an entry in the form in which a node stores and lists it.
-///
-/// # Errors
-/// If `text` is not a valid entry of the list.
-pub fn normalize_entry(list: AclName, text: &str) -> Result<String, InvalidEntry> {
-    match list {
-        AclName::DeniedTorrents | AclName::AllowedTorrents => parse::<ByteArray<20>>(text).map(|key| key.to_text()),
-        AclName::BlockedNetworks => parse::<IpNet>(text).map(|key| key.to_text()),
-        AclName::BlockedClients => parse(text),
+        is_client_prefix(self)
     }
 }
 
@@ -183,9 +167,35 @@ pub trait Acl: Send + Sync {
     fn update(&self, request: AclRequest) -> Result<AclResponse, AclError>;
 }
 
+type Rows<S> = Vec<(<S as Schema>::Key, ())>;
+
 struct AclTable<S: Schema> {
     name: AclName,
     table: Arc<Table<S>>,
+}
+
+impl<S: Schema<Key: Entry, Value = ()>> AclTable<S> {
+    /// Returns the rows that the entries of a request stand for, and the first warning about them.
+    fn parse(&self, entries: &[String], action: AclAction) -> Result<(Rows<S>, Option<String>), AclError> {
+        let snapshot = self.table.snapshot();
+        let mut parser = Parser::<<S::Key as Entry>::Grammar>::default();
+        let mut parsed = Vec::new();
+        let mut rows = Vec::with_capacity(entries.len());
+        let mut warning = None;
+        for text in entries {
+            let stored = Some(text).filter(|_| action == AclAction::Remove).and_then(|text| S::Key::from_text(text));
+            if let Some(key) = stored.filter(|key| snapshot.index().get(key).is_some()) {
+                rows.push((key, ()));
+                continue;
+            }
+            warning = warning.or(parser.parse_entry(text, &mut parsed)?.filter(|_| action != AclAction::Remove));
+            rows.extend(parsed.drain(..).map(|entry| (S::Key::from_parsed(entry), ())));
+            if rows.len() > MAX_CHANGE_ROWS {
+                return Err(MetadataError::ChangeTooLarge.into());
+            }
+        }
+        Ok((rows, warning))
+    }
 }
 
 impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
@@ -201,7 +211,7 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
 
     fn page(&self, after: Option<&str>, limit: usize) -> Result<AclPage, AclError> {
         let snapshot = self.table.snapshot();
-        let after = after.map(parse::<S::Key>).transpose()?;
+        let after = after.map(|text| S::Key::from_text(text).ok_or(AclError::After)).transpose()?;
         // One extra row shows whether another page follows.
         let rows = snapshot.index().page(after.as_ref(), limit + 1);
         Ok(AclPage {
@@ -217,7 +227,7 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
         if replacement.is_some() && (dry_run || action == AclAction::Remove) {
             return Err(AclError::Replacement);
         }
-        let rows = entries.iter().map(|text| parse(text).map(|key| (key, ()))).collect::<Result<Vec<_>, _>>()?;
+        let (rows, warning) = self.parse(&entries, action)?;
         let audit = Audit { author, reason };
         let summary = if let Some(token) = replacement {
             let token = (token != 0).then_some(token);
@@ -240,7 +250,7 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
             changed: summary.changed,
             entries: summary.rows,
             dry_run,
-            warning: None,
+            warning,
             replacement,
         })
     }

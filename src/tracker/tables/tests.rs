@@ -9,7 +9,6 @@ use tidings_config::Settings;
 use tidings_protocol::InfoHash;
 use tidings_swarm::{MAX_SKEW, PeerFilter};
 
-use super::acl::normalize_entry;
 use super::plans::{MAX_PLANS_PER_YEAR, YEAR_MILLIS};
 use super::*;
 use crate::access::{Emergency, FileLists};
@@ -19,26 +18,6 @@ fn open(dir: Option<&Path>, clock: Arc<dyn Clock>) -> (Tables, Arc<Access>) {
     let settings = Settings::default();
     let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
     (Tables::open(dir, &access, &clock, rand::random()).unwrap(), access)
-}
-
-#[test]
-fn normalizes_and_validates_entries() {
-    let hash = "ab".repeat(20);
-    for (list, text, expected) in [
-        (AclName::DeniedTorrents, &*hash.to_uppercase(), Some(&*hash)),
-        (AclName::BlockedNetworks, "203.0.113.7/24", Some("203.0.113.0/24")),
-        (AclName::BlockedNetworks, "203.0.113.7", Some("203.0.113.7/32")),
-        (AclName::BlockedNetworks, "2001:db8::1", Some("2001:db8::1/128")),
-        (AclName::BlockedClients, "-XX0012-", Some("-XX0012-")),
-        (AclName::BlockedClients, "agent:Bad/1", Some("agent:Bad/1")),
-        (AclName::BlockedClients, &*"x".repeat(21), None),
-        (AclName::BlockedClients, "", None),
-        (AclName::BlockedClients, "agent:", None),
-    ] {
-        assert_eq!(normalize_entry(list, text).ok().as_deref(), expected, "{text}");
-    }
-    let error = normalize_entry(AclName::BlockedNetworks, "example.org").unwrap_err();
-    assert_eq!(error.to_string(), r#""example.org" is not a network or an address"#);
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn import_adds_what_it_can_read_and_then_removes_nothing() {
     fs::write(&unreadable[1], "d4:info").unwrap();
 
     let (code, text) = mirror.outcome("acl import allowed-torrents . --replace");
-    assert!(code == 3 && text.contains("empty.torrent") && text.contains("cut\u{fffd}.torrent"), "{code}: {text}");
+    assert!(code == 3 && text.contains("empty.torrent") && text.contains("cut\\u0007.torrent"), "{code}: {text}");
     assert!(mirror.announce(&torrent.info_hash).is_served() && mirror.announce(&[1; 20]).is_served());
     for path in unreadable {
         fs::remove_file(path).unwrap();

@@ -3,6 +3,7 @@
 mod allow_list;
 mod compaction;
 mod import;
+mod input;
 mod memory;
 
 use std::fs;

@@ -99,7 +99,7 @@ fn rejected_requests_change_nothing() {
             "admin.token_file",
         ),
         ("POST /api/v1/acl/others".into(), &*token, good.to_string(), 404, "denied-torrents"),
-        (format!("POST {DENIED}"), &*token, with("entries", json!(["ab"])), 400, "40 hexadecimal digits"),
+        (format!("POST {DENIED}"), &*token, with("entries", json!(["ab"])), 400, "expected an info hash"),
         (format!("POST {DENIED}"), &*token, with("reason", json!("")), 400, "1 to 256 characters"),
         (format!("POST {DENIED}"), &*token, with("author", json!("a\nb")), 400, "single lines"),
         (format!("POST {DENIED}"), &*token, with("invented", json!(1)), 400, "invented"),
@@ -114,7 +114,7 @@ fn rejected_requests_change_nothing() {
         ),
         (format!("POST {DENIED}"), &*token, with("reason", json!("x".repeat(2 << 20))), 413, "exceeds 2 MiB"),
         (format!("GET {DENIED}?limit=0"), &*token, String::new(), 400, "limit=N"),
-        (format!("GET {DENIED}?after=x"), &*token, String::new(), 400, "40 hexadecimal digits"),
+        (format!("GET {DENIED}?after=x"), &*token, String::new(), 400, "not an entry"),
         (format!("DELETE {DENIED}"), &*token, String::new(), 405, "method not allowed"),
     ] {
         let (actual, problem) = send(admin, &line, token, &body);

@@ -114,8 +114,11 @@ fn assert_responses_match_schema(cluster: &tidings_testkit::cluster::Cluster) {
     let paths = document["paths"].as_object().unwrap();
     let hash: String = HASH.iter().map(|byte| format!("{byte:02x}")).collect();
     // The `admin` tests cover the paths that need a trace id or a token.
-    let needs_token =
-        |path: &str| ["acl", "private", "plans", "backup"].iter().any(|it| path.starts_with(&format!("/api/v1/{it}")));
+    let needs_token = |path: &str| {
+        ["acl", "private", "plans", "backup", "clients/addresses"]
+            .iter()
+            .any(|it| path.starts_with(&format!("/api/v1/{it}")))
+    };
     let skipped = |path: &str| path.ends_with(".json") || path.ends_with("{id}") || needs_token(path);
     let described = paths.iter().filter(|(path, item)| item.get("get").is_some() && !skipped(path));
     let described: Vec<&String> = described.map(|(path, _)| path).collect();

@@ -135,7 +135,7 @@ fn prints_no_control_characters_of_a_tracker() {
     let responder = HttpResponder::start(|_, _| Some(response(b"d14:failure reason7:go\x07awaye")));
     let output = probe(&format!("--target {}", responder.url()));
     for text in [output.out, output.err] {
-        assert!(text.contains("go\u{fffd}away") && !text.contains('\x07'), "{text:?}");
+        assert!(text.contains("go\\u0007away") && !text.contains('\x07'), "{text:?}");
     }
 }
 

@@ -186,7 +186,7 @@ impl Renew {
             match renewed {
                 Ok(nodes) if nodes.is_empty() => {}
                 Ok(nodes) => print(&self.message(&nodes))?,
-                Err(error) => eprintln!("error: {error}"),
+                Err(error) => tidings_tools::output::tell(format!("error: {error}")),
             }
             sleep((self.validity.duration / 30).min(MAX_WATCH_INTERVAL));
             renewed = renew_due();

@@ -1,5 +1,6 @@
 //! TLS server configuration with hot certificate reloading.
 
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
-use tidings_common::tls::explain_pem;
+use tidings_common::tls::{read_certificates, read_key};
 use x509_parser::extensions::GeneralName;
 
 /// Interval between checks for changed certificate files.
@@ -23,14 +24,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read, or is not PEM.
-    #[error("cannot read {what} from {}: {}; check {setting}", path.display(), explain_pem(error))]
+    #[error("cannot read {what} from {}: {error}; check {setting}", path.display())]
     Read {
         /// The expected content, such as "a private key".
         what: &'static str,
         path: PathBuf,
         /// The setting that specifies `path`.
         setting: &'static str,
-        error: pem::Error,
+        error: io::Error,
     },
     /// The key does not match the certificate, or has an unsupported type.
     #[error("cannot serve TLS with {} and {}: {}", cert.display(), key.display(), explain(error))]
@@ -142,8 +143,8 @@ impl Tls {
         let build = || {
             let provider = tidings_common::tls::server_provider();
             let mut roots = RootCertStore::empty();
-            for certificate in CertificateDer::pem_file_iter(path)? {
-                roots.add(certificate?)?;
+            for certificate in read_certificates(path)? {
+                roots.add(certificate)?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
             let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
@@ -201,7 +202,7 @@ impl Tls {
             Ok(key) => Ok(Some(LoadedCertificate { key, change_times })),
             Err(error) => {
                 // I/O errors are retried, because they can clear without the files changing.
-                let is_io = matches!(error, TlsError::Read { error: pem::Error::Io(_), .. });
+                let is_io = matches!(&error, TlsError::Read { error, .. } if error.kind() != ErrorKind::InvalidData);
                 *files.last_read.lock() = if is_io { ChangeTimes::default() } else { change_times };
                 *files.failure.lock() = Some(error.to_string());
                 Err(error)
@@ -300,11 +301,8 @@ fn read(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
         let path = path.to_owned();
         move |error| TlsError::Read { what, path, setting, error }
     };
-    let chain = CertificateDer::pem_file_iter(cert)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) })
-        .map_err(read_error("a certificate", cert, "tls.cert_file"))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(read_error("a private key", key, "tls.key_file"))?;
+    let chain = read_certificates(cert).map_err(read_error("a certificate", cert, "tls.cert_file"))?;
+    let private = read_key(key).map_err(read_error("a private key", key, "tls.key_file"))?;
     CertifiedKey::from_der(chain, private, &tidings_common::tls::server_provider()).map_err(|error| TlsError::Pair {
         cert: cert.to_owned(),
         key: key.to_owned(),
@@ -369,6 +367,23 @@ mod tests {
     }
 
     #[test]
+    fn no_certificate_of_a_chain_is_dropped() {
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [(cert, key), (other, _)] = directories.each_ref().map(|directory| write_pair(directory.path()));
+        let [leaf, key_text, issuer] = [&cert, &key, &other].map(|path| std::fs::read_to_string(path).unwrap());
+        let length = |text: String| {
+            std::fs::write(&cert, text).unwrap();
+            read(&cert, &key).map(|pair| pair.cert.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(length(format!("{}{issuer}", leaf.trim())), Ok(2));
+        assert_eq!(length(format!("\u{feff}{leaf}{}\u{feff}{issuer}", key_text.trim())), Ok(2));
+        assert_eq!(length(format!("{leaf}{}", issuer.replace('\n', "\r\n  "))), Ok(2));
+        for damaged in [&issuer[1..], &issuer[30..], &issuer[..100], &issuer.replace(" CERT", " TRUSTED CERT")] {
+            assert!(length(format!("{leaf}{damaged}")).is_err(), "{damaged}");
+        }
+    }
+
+    #[test]
     fn permission_change_triggers_reload() {
         use std::os::unix::fs::PermissionsExt;
 
@@ -391,7 +406,9 @@ mod tests {
         let tls = Tls::load(&cert, &key).unwrap();
         std::fs::remove_file(&key).unwrap();
         for _ in 0..2 {
-            assert!(matches!(tls.reload_if_changed(), Err(TlsError::Read { error: pem::Error::Io(_), .. })));
+            assert!(
+                matches!(tls.reload_if_changed(), Err(TlsError::Read { error, .. }) if error.kind() != ErrorKind::InvalidData)
+            );
         }
     }
 
