@@ -147,7 +147,7 @@ fn restored_issuer_recovers_later_keys_and_keeps_them_from_a_revoked_node() {
     for _ in 0..3 {
         eu.succeed(&format!("cluster keys rotate {} gossip", eu.path("data/authority").display()));
     }
-    fs::write(eu.path("data/authority/eu-1/read-token"), "5a".repeat(32)).unwrap();
+    fs::write(eu.path("data/authority/eu-1/read-token"), "5a".repeat(32) + "\n").unwrap();
     let current = keys(&eu, "authority/eu-1");
     wait_until("us-1 has the new keys", || keys(&us, "keys") == current);
 
