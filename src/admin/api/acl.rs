@@ -134,10 +134,11 @@ pub(super) fn check_complete(context: &Context) -> Result<(), ApiError> {
 /// Describes the first of the blocked networks that an exemption overrules.
 fn overruled_block(entries: &[String], access: &Access) -> Option<String> {
     let mut parser = Parser::<NetworkGrammar>::default();
+    let mut networks = Vec::new();
     entries.iter().find_map(|entry| {
-        let mut networks = Vec::new();
+        networks.clear();
         parser.parse_entry(entry, &mut networks).ok()?;
-        let exemption = networks.into_iter().find_map(|network| access.exemption(network))?;
+        let exemption = networks.iter().find_map(|network| access.exemption(*network))?;
         Some(format!("an exemption overrules {entry}: {exemption}"))
     })
 }

@@ -84,7 +84,8 @@ impl<G: Grammar> Parser<G> {
     pub fn parse_entry(&mut self, text: &str, entries: &mut Vec<G::Entry>) -> Result<Option<String>, InvalidEntry> {
         let mut warning = None;
         let text = text.trim();
-        for line in text.split(['\n', '\r']).filter(|line| !line.is_empty() || text.is_empty()) {
+        let lines = text.split('\n').flat_map(|line| line.split('\r'));
+        for line in lines.filter(|line| !line.is_empty() || text.is_empty()) {
             match self.parse_line(line.trim(), entries) {
                 Ok(()) => {}
                 Err(remark @ Remark(Severity::Warning | Severity::Unlikely, _)) => {

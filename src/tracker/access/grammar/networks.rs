@@ -65,6 +65,14 @@ impl Grammar for NetworkGrammar {
     type Entry = IpNet;
 
     fn parse(&mut self, line: &str, entries: &mut Vec<IpNet>) -> Result<(), Remark> {
+        // Commands send networks in this form, and many lists have no other.
+        if let Ok(net) = line.parse::<IpNet>()
+            && net.addr().to_canonical() == net.addr()
+            && !is_wide(&net)
+        {
+            entries.push(net.trunc());
+            return Ok(());
+        }
         self.items.clear();
         let result = self.read(line);
         let start = entries.len();
@@ -89,15 +97,16 @@ impl NetworkGrammar {
     fn read(&mut self, line: &str) -> Result<(), Remark> {
         let text = skip_separators(line.split('#').next().unwrap_or_default());
         let (head, tail) = text.split_once(';').unwrap_or((text, ""));
-        let result = self.read_columns(text);
-        let named = match result {
-            _ if split_item(text).is_none_or(|(item, _)| item.starts_with_name()) => {
-                split_named(head).zip(Some(tail)).or_else(|| split_named(line).zip(Some("")))
+        let mut columns = None;
+        let named = if split_item(text).is_none_or(|(item, _)| item.starts_with_name()) {
+            split_named(head).zip(Some(tail)).or_else(|| split_named(line).zip(Some("")))
+        } else {
+            match *columns.insert(self.read_columns(text)) {
+                Err(Remark(Severity::Ambiguous, _)) => split_named(head).zip(Some(tail)),
+                result => return result,
             }
-            Err(Remark(Severity::Ambiguous, _)) => split_named(head).zip(Some(tail)),
-            _ => None,
         };
-        let Some(((name, item), tail)) = named else { return result };
+        let Some(((name, item), tail)) = named else { return columns.unwrap_or_else(|| self.read_columns(text)) };
         let is_range_at = |(at, _)| matches!(split_item(&name[at + 1..]), Some((Item::Range(..), _)));
         let name_has_entry = match item {
             Item::Range(..) if name.trim_end_matches(is_padding).ends_with(':') => {
@@ -106,10 +115,12 @@ impl NetworkGrammar {
             _ => has_other(name, Some(item)),
         };
         if name_has_entry || has_other(tail, Some(item)) {
+            let result = columns.unwrap_or_else(|| self.read_columns(text));
             self.items.push(item);
             return result.or(Err(AMONG_NAMES));
         }
-        self.items = vec![item];
+        self.items.clear();
+        self.items.push(item);
         Ok(())
     }
 
@@ -320,6 +331,9 @@ fn split_named(text: &str) -> Option<(&str, Item)> {
 
 /// Whether `names` has an entry beyond `own`, or something that would be one but for a mistake.
 fn has_other(names: &str, own: Option<Item>) -> bool {
+    if names.is_empty() {
+        return false;
+    }
     let is_own = |(first, last)| own.map(Item::bounds).is_some_and(|own| own.0 <= first && last <= own.1);
     let starts =
         names.match_indices(|it: char| !it.is_ascii_alphanumeric() && it != '.').map(|(at, mark)| at + mark.len());

@@ -20,6 +20,11 @@ impl Grammar for TorrentGrammar {
     type Entry = InfoHash;
 
     fn parse(&mut self, line: &str, entries: &mut Vec<InfoHash>) -> Result<(), Remark> {
+        // Commands send hashes in this form, and most lists have no other.
+        if let Ok(hash) = line.parse() {
+            entries.push(hash);
+            return Ok(());
+        }
         let start = entries.len();
         let mut rest = skip_separators(line);
         while !read_entry(&mut rest, entries) {
