@@ -179,12 +179,11 @@ impl RestoreArgs {
             report += &format!("Restored {}.\n", counted(restored.key_files, "key file", "key files"));
         }
         if let Some(other) = backup.node().filter(|node| *node != settings.node.id) {
-            report += &format!(
-                "The backup has the keys of {other}, which were not restored to {}. To make this host {other}, move {} \
-                 away and restore again.\n",
-                settings.node.id,
-                file.display()
-            );
+            report +=
+                &format!("The backup has the keys of {other}, which were not restored to {}.\n", settings.node.id);
+            if settings.cluster.keys_dir.is_none() {
+                report += &format!("To make this host {other}, move {} away and restore again.\n", file.display());
+            }
         }
         if restored.is_issuer {
             report += "Revoked all join tokens. Unless another node is running, repeat the revocations of nodes made after \
