@@ -295,7 +295,7 @@ fn an_unreadable_file_is_reported() {
         format!("{}: cannot read the configuration file: No such file or directory (os error 2)", path.display())
     );
     assert!(matches!(*load(Some(dir.path()), [], &[]).unwrap_err().problem, Problem::Unreadable(_)));
-    fs::write(&path, b"\xff\xfe").unwrap();
+    fs::write(&path, b"\xff\xff").unwrap();
     assert!(matches!(*load(Some(&path), [], &[]).unwrap_err().problem, Problem::Unreadable(_)));
 }
 

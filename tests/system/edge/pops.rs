@@ -253,6 +253,7 @@ fn keys(dir: &Path, number: usize) -> PathBuf {
 fn start_tracker(number: usize, namespace: &Namespace, dir: &Path) -> Process {
     let mut command = namespace.command(&binary());
     command.args(["serve", "--set", &format!("node.id=pop-{number}"), "--set", "announce.threads=1"]);
+    command.env("TIDINGS_NODE__DATA_DIR", "off");
     let keys = keys(dir, number);
     let cluster = if keys.exists() {
         vec![

@@ -64,7 +64,7 @@ impl<'a> Tracker<'a> {
     /// Starts a tracker with `settings` and waits until it listens on `address`.
     pub fn start_with(host: &'a Namespace, address: SocketAddr, settings: &[String]) -> Self {
         let mut command = host.command(&binary());
-        command.env("TIDINGS_ADMIN__LISTEN", "off");
+        command.env("TIDINGS_ADMIN__LISTEN", "off").env("TIDINGS_NODE__DATA_DIR", "off");
         command.args(["--set", "announce.interval=5s", "--set", "announce.min_interval=2s"]);
         command.settings(settings);
         let process = Process::start("tracker", command);

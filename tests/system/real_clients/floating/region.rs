@@ -85,7 +85,7 @@ impl Region {
             "tls.key_file=key.pem".into(),
         ];
         let mut command = self.hosts[node].command(&std::fs::canonicalize(binary()).unwrap());
-        command.arg("serve").current_dir(&self.directory);
+        command.arg("serve").env("TIDINGS_NODE__DATA_DIR", "off").current_dir(&self.directory);
         command.settings(own.iter().chain(&self.settings));
         Process::start(id, command)
     }
