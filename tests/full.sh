@@ -18,7 +18,7 @@ check_shared_build() {
     product=$(dependency_features --edges normal --features workspace-hack)
     tests=$(dependency_features --workspace --edges normal,dev)
     differing=$(comm -23 <(echo "$product") <(echo "$tests"))
-    [[ -z $differing ]] || fail "the tests enable more features than these; add them to src/workspace-hack:"$'\n'"$differing"
+    [[ -z $differing ]] || fail "the tests enable more features than these; add them to tests/workspace-hack:"$'\n'"$differing"
 }
 
 # Fails if a plain build has tokio's test clock, which takes a lock whenever it is read.

@@ -1,6 +1,6 @@
 //! Simulates clusters of three to nine nodes under client load. A seed selects the faults: crashes, stalls, cuts,
 //! splits, sick nodes and links, packet loss, clock jumps, joins and leaves. The invariants are in
-//! `src/testkit/sim/invariants`.
+//! `tests/testkit/sim/invariants`.
 //!
 //! ```console
 //! $ cargo test --test sim cluster -- --include-ignored                     # 30 seeds, regressions and scenarios

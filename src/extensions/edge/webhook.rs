@@ -179,7 +179,7 @@ mod tests {
         for subject in [Subject::Pop, Subject::Address, Subject::Records, Subject::Certificate, Subject::Plan] {
             let (page, anchor) = subject.section().split_once('#').unwrap();
             let text =
-                std::fs::read_to_string(format!("{}/../../docs/guide/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+                std::fs::read_to_string(format!("{}/../../../docs/guide/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
             let headings =
                 text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' ']));
             assert!(headings.into_iter().any(|line| line.to_lowercase().replace(' ', "-") == anchor), "{anchor}");

@@ -123,7 +123,7 @@ mod tests {
     use utoipa::OpenApi;
     use utoipa::openapi::{Content, Ref, RefOr};
 
-    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../admin/api/openapi.json");
+    const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../admin/api/openapi.json");
 
     #[derive(OpenApi)]
     #[openapi(

@@ -41,7 +41,7 @@ fn recordings_give_their_totals_even_without_recoverable_announces() {
     let mut exact = 0;
     let mut recovered = 0;
     let mut wrong = Vec::new();
-    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/recordings")).unwrap() {
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/recordings")).unwrap() {
         let path = file.unwrap().path();
         let parse = |line| serde_json::from_str::<Value>(line).ok();
         let text = fs::read_to_string(&path).unwrap();

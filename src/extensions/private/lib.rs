@@ -202,5 +202,5 @@ impl Private {
 #[cfg(test)]
 fn proptest_config() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, FileFailurePersistence};
-    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("private/proptest-regressions"))
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("extensions/private/proptest-regressions"))
 }
