@@ -3,13 +3,13 @@
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
 //! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 always set · event in the next three bits · 128 needs follow
-//! needs    = 1 has downloaded · 2 takes both families                                      since version 3
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 ignored · event in the next three bits · 128 needs follow
+//! needs    = 1 has downloaded · 2 takes both families
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
 //! list     = length (u16) · peers
 //! write    = 0 and eight zeros · 1 and a stamp (u64) · 2 and a time (u64)
-//!            plus 64 if the client awaits a seeder · 128 if the other family follows       since version 3
+//!            plus 64 if the client awaits a seeder · 128 if the other family follows
 //! ```
 //!
 //! The index of a reply is the position of its announce in the request. Its peers are in compact form.
@@ -21,18 +21,14 @@ use tidings_swarm::{AddressFamily, HlcTime, Stamp, V4, V6};
 const V6_FLAG: u8 = 1;
 const SEEDER: u8 = 2;
 const USER: u8 = 4;
-/// Makes a node of version 1 or 2 count the `completed` of a peer that it does not know, as later ones always do.
-const MAY_LAG: u8 = 8;
 const NEEDS: u8 = 128;
 const HAS_DOWNLOADED: u8 = 1;
 const BOTH_FAMILIES: u8 = 2;
 const AWAITS_SEEDER: u8 = 64;
 const OTHER_FAMILY: u8 = 128;
-/// The first protocol version that has the needs of a client, and the reply to them.
-const NEEDS_VERSION: u16 = 3;
 
-/// Size of an IPv4 announce without needs or a user.
-pub const MIN_ANNOUNCE_BYTES: usize = 37;
+/// Size of an IPv4 announce without a user.
+pub const MIN_ANNOUNCE_BYTES: usize = 38;
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
 pub(crate) const MAX_ANNOUNCES: usize = 1024;
 
@@ -73,16 +69,13 @@ impl Write {
 #[error("malformed announce batch")]
 pub struct Malformed;
 
-/// Appends an announce for a link with the protocol `version`.
-pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded, version: u16) {
+/// Appends an announce.
+pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     let Forwarded { announce, time, user } = forwarded;
     let key_v4 = V4::key(announce.peer);
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
-    let has_needs = version >= NEEDS_VERSION;
-    out.push(peer_flags | MAY_LAG | (announce.event as u8) << 4 | flag(has_needs, NEEDS));
-    if has_needs {
-        out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
-    }
+    out.push(peer_flags | (announce.event as u8) << 4 | NEEDS);
+    out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
     out.extend_from_slice(&time.to_bits().to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
@@ -134,8 +127,8 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
     Ok(announces)
 }
 
-/// Appends a reply for a link with the protocol `version`. A list of over 3,600 peers is truncated.
-pub fn push_reply(out: &mut Vec<u8>, reply: &RoutedReply<'_>, version: u16) {
+/// Appends a reply. A list of over 3,600 peers is truncated.
+pub fn push_reply(out: &mut Vec<u8>, reply: &RoutedReply<'_>) {
     let RoutedReply { index, write, counts, peers, other_peers, awaits_seeder } = reply;
     out.extend_from_slice(&index.to_be_bytes());
     let (tag, bits) = match write {
@@ -143,9 +136,7 @@ pub fn push_reply(out: &mut Vec<u8>, reply: &RoutedReply<'_>, version: u16) {
         Write::Stored(stamp) => (1, stamp.to_bits()),
         Write::Superseded(time) => (2, time.to_bits()),
     };
-    // An older node does not ask for the other family.
-    let awaits_seeder = *awaits_seeder && version >= NEEDS_VERSION;
-    out.push(tag | flag(awaits_seeder, AWAITS_SEEDER) | flag(!other_peers.is_empty(), OTHER_FAMILY));
+    out.push(tag | flag(*awaits_seeder, AWAITS_SEEDER) | flag(!other_peers.is_empty(), OTHER_FAMILY));
     out.extend_from_slice(&bits.to_be_bytes());
     for count in [counts.seeders, counts.leechers, counts.partial_seeds, counts.completed] {
         out.extend_from_slice(&count.to_be_bytes());
@@ -225,7 +216,6 @@ mod tests {
     use tidings_protocol::PeerAddr;
 
     use super::*;
-    use crate::link::VERSIONS;
     use crate::link::testing::rpc_format;
 
     fn some_announce() -> impl Strategy<Value = Announce> {
@@ -259,7 +249,7 @@ mod tests {
             let list: Vec<_> = list.into_iter().map(forwarded).collect();
             let mut bytes = Vec::new();
             for forwarded in &list {
-                push_announce(&mut bytes, forwarded, VERSIONS[1]);
+                push_announce(&mut bytes, forwarded);
             }
             prop_assert_eq!(announces(&bytes), Ok(list));
         }
@@ -277,7 +267,7 @@ mod tests {
             for (index, bits, counts, peers) in &list {
                 let writes = [Write::Skipped, Write::Stored(Stamp::from_bits(*bits)), Write::Superseded(HlcTime::from_bits(*bits))];
                 let reply = RoutedReply { index: *index, write: writes[usize::from(index % 3)], counts: (*counts).into(), peers, other_peers: &peers[peers.len() / 2..], awaits_seeder: bits % 2 == 0 };
-                push_reply(&mut bytes, &reply, VERSIONS[1]);
+                push_reply(&mut bytes, &reply);
                 expected.push(reply);
             }
             prop_assert_eq!(replies(&bytes).collect::<Result<Vec<_>, _>>(), Ok(expected));
@@ -302,35 +292,24 @@ mod tests {
             Forwarded { announce: Announce { peer: v6_peer, ..announce }, ..plain },
             Forwarded { announce: Announce { seeder: true, ..announce }, ..plain },
             Forwarded { user: Some(UserClient::from_bytes([1, 2, 3, 4, 5, 6, 7, 8])), ..plain },
-            // In the samples of versions 1 and 2, only this one has `MAY_LAG`.
             plain,
         ];
         for event in [Event::Completed, Event::Started, Event::Stopped, Event::Paused] {
             list.push(Forwarded { announce: Announce { event, ..announce }, ..plain });
         }
-        let without_needs = list.len();
         list.push(Forwarded { announce: Announce { has_downloaded: true, ..announce }, ..plain });
         list.push(Forwarded { announce: Announce { takes_both_families: true, ..announce }, ..plain });
-        let encode = |list: &[Forwarded], version| {
-            let mut bytes = Vec::new();
-            for forwarded in list {
-                push_announce(&mut bytes, forwarded, version);
-            }
-            bytes
-        };
-        rpc_format().assert_unchanged("announces.bin", encode(&list, VERSIONS[1]));
-        for sample in rpc_format().samples("announces.bin") {
-            let list = if sample.version < 3 { &list[..without_needs] } else { &list };
-            assert_eq!(announces(&sample.bytes).unwrap(), list);
-            // Each announce starts with its flags, in which `MAY_LAG` is now always set.
-            let version = sample.version as u16;
-            let mut expected = sample.bytes;
-            for count in 0..list.len() {
-                expected[encode(&list[..count], version).len()] |= MAY_LAG;
-            }
-            assert_eq!(encode(list, version), expected);
+        let mut bytes = Vec::new();
+        for forwarded in &list {
+            push_announce(&mut bytes, forwarded);
         }
-        assert_eq!(encode(&[plain], 2).len(), MIN_ANNOUNCE_BYTES);
+        rpc_format().assert_unchanged("announces.bin", &bytes);
+        for sample in rpc_format().samples("announces.bin") {
+            assert_eq!(announces(&sample.bytes).unwrap(), list);
+        }
+        // Release 0.5.0 sets the ignored flag.
+        bytes[0] |= 8;
+        assert_eq!(announces(&bytes[..MIN_ANNOUNCE_BYTES]).unwrap(), [plain]);
     }
 
     #[test]
@@ -353,19 +332,13 @@ mod tests {
             RoutedReply { awaits_seeder: true, ..plain },
             RoutedReply { other_peers: &[8; 18], ..plain },
         ];
-        let encode = |list: &[RoutedReply<'_>], version| {
-            let mut bytes = Vec::new();
-            for reply in list {
-                push_reply(&mut bytes, reply, version);
-            }
-            bytes
-        };
-        rpc_format().assert_unchanged("replies.bin", encode(&list, VERSIONS[1]));
-        for sample in rpc_format().samples("replies.bin") {
-            let list = if sample.version < 3 { &list[..3] } else { &list };
-            assert_eq!(replies(&sample.bytes).map(Result::unwrap).collect::<Vec<_>>(), list);
-            assert_eq!(encode(list, sample.version as u16), sample.bytes);
+        let mut bytes = Vec::new();
+        for reply in &list {
+            push_reply(&mut bytes, reply);
         }
-        assert_eq!(encode(&list[3..4], 2), encode(&[plain], 2), "an older node would reject the flag");
+        rpc_format().assert_unchanged("replies.bin", bytes);
+        for sample in rpc_format().samples("replies.bin") {
+            assert_eq!(replies(&sample.bytes).map(Result::unwrap).collect::<Vec<_>>(), list);
+        }
     }
 }

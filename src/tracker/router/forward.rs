@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_cluster::link::{Class, VERSIONS};
+use tidings_cluster::link::Class;
 use tidings_cluster::rpc::TrackerRequest;
 use tidings_cluster::rpc::announces::{self, Forwarded, MIN_ANNOUNCE_BYTES};
 use tidings_cluster::{NodeId, NodeIndex};
@@ -104,14 +104,14 @@ impl Forwarding {
             let call = Box::new(Call { forwarding: self.clone(), id, holder, link, sent: now, spans: spans_by_slot });
             if let Some(((node, remote), timeout)) = target.zip(timeout) {
                 self.cluster.count_forwarded(routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
-                let mut packed = Vec::with_capacity(forwarded.len() * (MIN_ANNOUNCE_BYTES + 1));
+                let mut packed = Vec::with_capacity(forwarded.len() * MIN_ANNOUNCE_BYTES);
                 for announce in &forwarded {
-                    announces::push_announce(&mut packed, announce, remote.link.version());
+                    announces::push_announce(&mut packed, announce);
                 }
                 let request = TrackerRequest::Announces(packed.into());
                 remote.link.send_traced(Class::Request, &request, &spans, timeout, call);
             } else {
-                self.router.apply_forwarded(forwarded, &spans, VERSIONS[1], call);
+                self.router.apply_forwarded(forwarded, &spans, call);
             }
             batch = self.batch.lock();
         }

@@ -67,7 +67,7 @@ impl TrackerService {
     fn announces(&self, cluster: &ClusterRouting, packed: &[u8], reply: ReplyTo<TrackerReply>) {
         let Ok(announces) = announces::announces(packed) else { return reply.reject(RejectReason::Malformed) };
         let responder = Box::new(Responder(reply.clone()));
-        let served = self.router.apply_forwarded(announces, reply.traces(), reply.version(), responder);
+        let served = self.router.apply_forwarded(announces, reply.traces(), responder);
         cluster.metrics.served.fetch_add(served as u64, Relaxed);
     }
 
@@ -121,14 +121,13 @@ const NOT_HELD: LinkError = LinkError::Rejected(RejectReason::NotHeld);
 impl Router {
     /// Passes forwarded announces to the local owners. Returns how many they took.
     ///
-    /// Each owner gives `completion` its part of the reply, in the protocol `version`. The forwarding router retries the
-    /// announces that are left out. If this node has declined some, the parts are followed by a rejection, so that the
-    /// router can tell a moved partition from a lost announce.
+    /// Each owner gives `completion` its part of the reply. The forwarding router retries the announces that are left
+    /// out. If this node has declined some, the parts are followed by a rejection, so that the router can tell a moved
+    /// partition from a lost announce.
     pub(super) fn apply_forwarded(
         &self,
         announces: Vec<Forwarded>,
         spans: &[(u16, TraceContext)],
-        version: u16,
         completion: Box<impl Completion<Reply = TrackerReply>>,
     ) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
@@ -163,7 +162,7 @@ impl Router {
                 hash,
                 source: Source::Primary,
                 time: Some(time),
-                reply_to: AnnounceReplyTo::Forwarded { index, version },
+                reply_to: AnnounceReplyTo::Forwarded { index },
                 trace,
                 user: user.map(|client| Box::new(UserAnnounce { client, counters: None })),
             })

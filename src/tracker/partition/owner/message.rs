@@ -66,8 +66,6 @@ pub enum AnnounceReplyTo {
     Forwarded {
         /// The announce's position in that attempt.
         index: u16,
-        /// The protocol version of that node's link.
-        version: u16,
     },
     /// A task that awaits the reply: an HTTP or proxied UDP request.
     Channel(Caller, oneshot::Sender<RoutedReply>),

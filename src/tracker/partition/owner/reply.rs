@@ -127,10 +127,10 @@ impl AnnounceRequest {
             return;
         }
         match std::mem::replace(reply_to, AnnounceReplyTo::Answered) {
-            AnnounceReplyTo::Forwarded { index, version } => {
+            AnnounceReplyTo::Forwarded { index } => {
                 let ReplyData { counts, peers, other_peers, awaits_seeder, write, .. } = *answer;
                 let reply = announces::RoutedReply { index, write, counts, peers, other_peers, awaits_seeder };
-                announces::push_reply(&mut out.part, &reply, version);
+                announces::push_reply(&mut out.part, &reply);
                 out.part_traces.extend(trace.take());
             }
             AnnounceReplyTo::Channel(_, waiting) => {

@@ -1,6 +1,5 @@
 //! Node `a` forwards to the holders `b` and `c`, which reply when the test tells them to.
 
-use tidings_cluster::link::VERSIONS;
 use tidings_cluster::link::{Health, Link, ReplyTo};
 use tidings_cluster::rpc::announces::{RoutedReply, Write};
 use tidings_protocol::AnnounceReply;
@@ -81,7 +80,6 @@ fn answer(reply: &ReplyTo<TrackerReply>, seeders: u32, write: Write) {
     announces::push_reply(
         &mut bytes,
         &RoutedReply { index: 0, write, counts, peers: &[], other_peers: &[], awaits_seeder: false },
-        VERSIONS[1],
     );
     reply.send(&TrackerReply::Announces(bytes.into()), true);
 }

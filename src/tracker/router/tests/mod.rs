@@ -258,11 +258,7 @@ async fn forwarded_announces_count_as_shed_or_served() {
     let mut packed = Vec::new();
     // The last one has waited through a long pause.
     for time in [time, time, time, time.minus(3_600_000)] {
-        announces::push_announce(
-            &mut packed,
-            &Forwarded { announce: announce(), time, user: None },
-            tidings_cluster::link::VERSIONS[1],
-        );
+        announces::push_announce(&mut packed, &Forwarded { announce: announce(), time, user: None });
     }
     let request = TrackerRequest::Announces(packed.into());
     let cluster = router.cluster.as_ref().unwrap();
