@@ -5,7 +5,6 @@ use serde_bytes::ByteBuf;
 use tidings_swarm::{Checksum, Partition, Stamp};
 
 use super::message::{Request, ServiceId};
-use crate::NodeId;
 
 /// An upper bound for a window in a request and its checksum in the reply.
 const DIGEST_BYTES_PER_WINDOW: usize = 64;
@@ -38,13 +37,6 @@ pub enum ReplicationRequest {
         /// Packed records, grouped by swarm.
         records: ByteBuf,
     },
-    /// Changes that the receiver is to deliver to a slow replica. Only 0.3.0 and earlier send this, and it is refused.
-    Hint {
-        /// The replica.
-        target: NodeId,
-        /// Packed records, grouped by swarm.
-        records: ByteBuf,
-    },
 }
 
 /// The reply to a [`ReplicationRequest`].
@@ -71,7 +63,7 @@ impl Request for ReplicationRequest {
 
     fn size_hint(&self) -> usize {
         match self {
-            Self::Deltas { records, .. } | Self::Replay { records, .. } | Self::Hint { records, .. } => records.len(),
+            Self::Deltas { records, .. } | Self::Replay { records, .. } => records.len(),
             // Most comparisons end here, and must not open a connection each.
             Self::Pull(_, PullRequest::Digest(windows)) => windows.len() * DIGEST_BYTES_PER_WINDOW,
             // Any other step of a pull may have a large reply.

@@ -1,7 +1,7 @@
 //! Messages of the tracker service, which serves client requests forwarded by other nodes.
 
 use serde::{Deserialize, Serialize};
-use serde_bytes::{ByteArray, ByteBuf};
+use serde_bytes::ByteBuf;
 
 use super::message::{Request, ServiceId};
 
@@ -14,18 +14,6 @@ pub enum TrackerRequest {
     Scrape {
         /// Concatenated 20-byte info hashes.
         info_hashes: ByteBuf,
-    },
-    /// Asks for IPv4 peers for an IPv6 client. Only versions 1 and 2 send it, and later ones reject it.
-    Ipv4Peers {
-        info_hash: ByteArray<20>,
-        /// The client is a seeder or a partial seed, and gets mostly leechers.
-        uploader: bool,
-        num_want: u16,
-        /// The client is on the internet, and must not get private addresses.
-        is_public: bool,
-        /// The event is not `started`, so the client gets fewer peers. Version 1 lacks this field.
-        #[serde(default)]
-        is_follow_up: bool,
     },
     /// Lists the node's swarms, one page at a time. Yields [`TrackerReply::InfoHashes`].
     InfoHashes {
@@ -42,8 +30,6 @@ pub enum TrackerReply {
     Announces(ByteBuf),
     /// Seeders, leechers, partial seeds and completed downloads of each info hash, in request order.
     Counts(Vec<[u32; 4]>),
-    /// Peers in compact form (BEP 23). Only versions 1 and 2 send it.
-    Swarm { peers: ByteBuf },
     /// A page of swarms.
     InfoHashes {
         /// Concatenated 20-byte info hashes.

@@ -88,7 +88,6 @@ impl Service for ReplicationService {
                 });
             }
             // The sender then asks the replica itself.
-            ReplicationRequest::Hint { .. } => reply.reject(RejectReason::NotHeld),
             ReplicationRequest::Replay { dry_run, records } => {
                 let router = self.router.clone();
                 tokio::spawn(async move {

@@ -48,7 +48,6 @@ impl Service for TrackerService {
             }
             TrackerRequest::Announces(packed) => self.announces(cluster, &packed, reply),
             TrackerRequest::Scrape { info_hashes } => self.scrape(&info_hashes, reply),
-            TrackerRequest::Ipv4Peers { .. } => reply.reject(RejectReason::NotHeld),
             TrackerRequest::InfoHashes { v6, cursor } => self.respond(reply, move |router| async move {
                 let (page, next) = router.local_page(family(v6), cursor).await?;
                 let info_hashes: Vec<u8> = page.iter().flat_map(|info_hash| info_hash.0).collect();

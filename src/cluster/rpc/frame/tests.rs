@@ -169,7 +169,6 @@ fn replication_request() -> impl Strategy<Value = ReplicationRequest> {
             waited,
             records
         }),
-        bytes().prop_map(|records| ReplicationRequest::Hint { target: "eu-2".into(), records }),
         (any::<u16>(), any::<[u64; 2]>()).prop_map(|(partition, window)| {
             ReplicationRequest::Pull(Partition(partition), PullRequest::Digest(vec![window.into()]))
         }),
