@@ -59,10 +59,8 @@ pub enum AdvertisedError {
 const HELD: &str = "held";
 const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
-/// Present only once the node is stopping. Version 0.1.0 ignores it.
+/// Present only once the node is stopping.
 const STOPPING: &str = "stopping";
-/// Always empty. Nodes of 0.3.0 ignore a node that lacks this key.
-const SUSPICIONS: &str = "suspicions";
 /// Maximum length of a node id or region name, as enforced by the configuration.
 const MAX_NAME: usize = 64;
 
@@ -89,7 +87,6 @@ impl Advertised {
             ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
-            (SUSPICIONS, String::new()),
         ]
         .into_iter()
         .chain(self.stopping.then(|| (STOPPING, "1".into())))
@@ -268,7 +265,7 @@ mod tests {
     #[test]
     fn distinguishes_missing_and_malformed_keys() {
         let state: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
-        for key in state.keys().filter(|key| *key != SUSPICIONS) {
+        for key in state.keys() {
             let mut keys = state.clone();
             keys.remove(key);
             assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");

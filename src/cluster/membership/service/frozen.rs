@@ -47,8 +47,7 @@ fn keys_and_values() {
             has_lists: None,
         };
         let lines: Vec<String> = state.to_keys().iter().map(|(key, value)| format!("{key}={value}\n")).collect();
-        // 0.3.0 published the nodes that it suspected, and requires the key.
-        format.assert_unchanged(&file, lines.concat().replace("suspicions=\n", "suspicions=eu-2:4:80,us-1:4:55\n"));
+        format.assert_unchanged(&file, lines.concat());
         for sample in format.samples(&file) {
             let text = String::from_utf8(sample.bytes).unwrap();
             let keys: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
