@@ -7,7 +7,6 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::SockRef;
 use tidings_common::clock::{Now, Uptime};
 use tidings_common::coalescing::{Coalescing, MIN_PAUSE, Queue};
 use tidings_common::task::BoxFuture;
@@ -127,8 +126,6 @@ impl UdpFrontend {
         let socket = &sockets[self.index];
         // The service manager may have kept the socket of an overloaded process.
         resize_receive_buffer(socket, self.overload.buffer());
-        // Release 0.3.0 attached a filter to it, which drops connects.
-        let _ = SockRef::from(socket).detach_filter();
         // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
