@@ -107,8 +107,6 @@ pub struct NodeSummary {
     pub changes: Vec<RecentChange>,
     /// Announces by client program since the node started.
     pub programs: Vec<ClientProgram>,
-    /// Always 0. Nodes and clients of 0.3.0 require this field.
-    pub unreplicated_replies: u64,
     /// Resident set size; null if unavailable.
     pub memory_bytes: Option<u64>,
     /// Number of partitions that the node owns in its region.

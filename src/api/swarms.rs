@@ -43,8 +43,6 @@ pub struct WebTorrentSummary {
     pub peers: u64,
     /// Number of peers that are seeders.
     pub seeders: u64,
-    /// Empty, except in the report of a node that runs version 0.1.
-    pub largest: Vec<WebTorrentSwarm>,
 }
 
 /// The WebRTC peers of a torrent. With data residency, each region has a swarm of its own.

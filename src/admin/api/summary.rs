@@ -51,7 +51,6 @@ pub(crate) fn local(context: &Context) -> NodeSummary {
         unserved: context.load.load(MINUTE).requests.unserved().into_iter().map(unserved).collect(),
         changes: changes(context),
         programs: clients::programs(context),
-        unreplicated_replies: 0,
         memory_bytes: process::resident_bytes(),
         listeners: Some(listeners(context)),
         pop: context.pop.lock().clone(),

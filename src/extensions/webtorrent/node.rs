@@ -48,7 +48,7 @@ impl WebTorrentTracker for WebTorrent {
 impl WebRtcSwarms for WebTorrent {
     fn summary(&self) -> WebTorrentSummary {
         let Totals { swarms, peers, seeders } = self.registry.owned();
-        WebTorrentSummary { sockets: self.relay.sockets() as u64, swarms, peers, seeders, largest: Vec::new() }
+        WebTorrentSummary { sockets: self.relay.sockets() as u64, swarms, peers, seeders }
     }
 
     async fn swarm_status(&self, info_hash: InfoHash) -> SwarmStatus {
