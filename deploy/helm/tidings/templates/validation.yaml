@@ -5,10 +5,6 @@
 {{- end }}
 {{- end }}
 
-{{- if regexMatch "^v?0\\.[0-4]\\." (.Values.image.tag | default "") }}
-{{- fail (printf "image.tag is %s, which cannot pause before it stops; set it to %s" .Values.image.tag .Chart.AppVersion) }}
-{{- end }}
-
 {{- range .Values.extraEnv }}
 {{- if eq .name "TIDINGS_PRIVATE__ENABLED" }}
 {{- fail "set private.enabled under settings, because the chart's seeds and volumes depend on it" }}
