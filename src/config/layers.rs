@@ -24,8 +24,8 @@ pub(super) struct Assignment {
 /// `TIDINGS_*` variables that are not settings. `TIDINGS_IMAGE` belongs to the Compose file for production.
 const OTHER_VARIABLES: [&str; 4] = ["TIDINGS_CONFIG", "TIDINGS_IMAGE", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
-/// Settings that have been removed, by section and key. They are still accepted, so that an upgraded node starts.
-pub(super) const OBSOLETE: [(&str, &str); 3] =
+/// Settings that have been removed, by section and key. Their error suggests no other setting.
+const REMOVED: [(&str, &str); 3] =
     [("cluster", "ack"), ("emergency", "region_loss_delay"), ("emergency", "region_loss_min_rate")];
 
 /// Reads a configuration file into assignments, in file order.
@@ -87,9 +87,7 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
             continue;
         }
         let origin = Origin::Variable(name.to_string());
-        let Some((section, key)) = find_variable(&name) else {
-            return Err(Error::new(origin, Problem::UnknownVariable { hint: suggest::variable(&name) }));
-        };
+        let (section, key) = find_variable(&name).map_err(|problem| Error::new(origin.clone(), problem))?;
         let Some(text) = value.to_str() else {
             return Err(Error::new(origin, Problem::NotUtf8));
         };
@@ -100,7 +98,7 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
 
 /// Returns whether `name` is that of a setting with `_` for `__`. Ignoring it could leave a closed tracker open.
 fn lacks_an_underscore(name: &str) -> bool {
-    accepted_keys().any(|(section, key)| suggest::variable_name(section, key).replace("__", "_") == name)
+    known_keys().any(|(section, key)| suggest::variable_name(section, key).replace("__", "_") == name)
 }
 
 /// Returns one warning that names the unknown `TIDINGS_*` variables without `__`, if there are any. They are not
@@ -132,8 +130,7 @@ fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
 
 /// Parses a flag or variable as TOML. Strings need no quotes, so `node.id=7` and `announce.interval=15m` work.
 fn parse_value(section: &str, key: &str, text: &str) -> Value {
-    let takes_string =
-        !OBSOLETE.contains(&(section, key)) && default_of(section, key).as_str().is_some_and(|default| default != AUTO);
+    let takes_string = default_of(section, key).as_str().is_some_and(|default| default != AUTO);
     match text.parse::<Value>() {
         Ok(value) if value.is_str() || !takes_string => value,
         _ => Value::String(text.into()),
@@ -148,16 +145,23 @@ fn find_section(name: &str) -> Result<&'static Section, Problem> {
 }
 
 fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
-    accepted_keys().find(|key| *key == (section.name, name)).map(|(_, key)| key).ok_or_else(|| Problem::UnknownKey {
+    let (_, key) = known_keys().find(|key| *key == (section.name, name)).ok_or_else(|| Problem::UnknownKey {
         name: format!("{}.{name}", section.name),
         hint: suggest::key(section.name, name),
-    })
+    })?;
+    refuse_removed(section.name, key).map(|()| key)
 }
 
-fn find_variable(name: &str) -> Option<(&'static str, &'static str)> {
-    accepted_keys().find(|(section, key)| suggest::variable_name(section, key) == name)
+fn find_variable(name: &str) -> Result<(&'static str, &'static str), Problem> {
+    let found = known_keys().find(|(section, key)| suggest::variable_name(section, key) == name);
+    let (section, key) = found.ok_or_else(|| Problem::UnknownVariable { hint: suggest::variable(name) })?;
+    refuse_removed(section, key).map(|()| (section, key))
 }
 
-fn accepted_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
-    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key))).chain(OBSOLETE)
+fn refuse_removed(section: &str, key: &str) -> Result<(), Problem> {
+    if REMOVED.contains(&(section, key)) { Err(Problem::Removed(format!("{section}.{key}"))) } else { Ok(()) }
+}
+
+fn known_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
+    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key))).chain(REMOVED)
 }

@@ -40,9 +40,6 @@ pub struct Settings {
     pub cluster: Cluster,
     pub telemetry: Telemetry,
     pub slo: Slo,
-    /// The settings of earlier releases that were given, and have been ignored.
-    #[serde(skip)]
-    pub obsolete: Vec<String>,
 }
 
 impl Settings {

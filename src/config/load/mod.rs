@@ -48,12 +48,9 @@ pub fn load_text(file: &Path, text: &str) -> Result<Settings, Error> {
 fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
     let mut table = DEFAULTS.clone();
     let mut settings = Settings::default();
-    let is_obsolete = |made: &&Assignment| layers::OBSOLETE.contains(&(made.section, made.key));
-    for assignment in assignments.iter().filter(|made| !is_obsolete(made)) {
+    for assignment in assignments {
         settings = assign(&mut table, assignment).map_err(|problem| Error::new(assignment.origin.clone(), problem))?;
     }
-    settings.obsolete =
-        assignments.iter().filter(is_obsolete).map(|made| format!("{}.{}", made.section, made.key)).collect();
     settings.validate().map_err(|invalid| {
         // Of the conflicting keys, the one set last is the most likely mistake.
         let origin = assignments

@@ -405,17 +405,14 @@ proptest! {
 }
 
 #[test]
-fn obsolete_settings_are_ignored_with_a_warning() {
+fn removed_settings_are_errors_that_say_to_remove_them() {
     let from_file = |text| layers::parse_file(Path::new("f"), text).and_then(|assignments| apply(&assignments));
     for loaded in [
-        from_file("[emergency]\nregion_loss_delay = \"2m\""),
+        from_file("[cluster]\nack = \"replica\""),
         load(None, [("TIDINGS_EMERGENCY__REGION_LOSS_DELAY".into(), "0s".into())], &[]),
         load(None, [], &["emergency.region_loss_min_rate=20".into()]),
     ] {
-        let settings = loaded.unwrap();
-        assert_eq!(settings.entries(), Settings::default().entries());
-        assert!(settings.advice()[0].starts_with("emergency.region_loss_"));
+        let error = loaded.unwrap_err().to_string();
+        assert!(error.ends_with("no longer exists: remove it from the settings"), "{error}");
     }
-    assert!(from_file("[cluster]\nack = \"replica\"").unwrap().advice()[0].starts_with("cluster.ack"));
-    assert!(from_file("[emergency]\nregion_loss_min_rate = 99999999999999999999").is_err());
 }

@@ -51,9 +51,6 @@ impl Settings {
     /// Returns warnings about settings that are valid but probably unintended.
     pub fn advice(&self) -> Vec<String> {
         let mut advice = Vec::new();
-        for name in &self.obsolete {
-            advice.push(format!("{name} no longer exists and is ignored; remove it from the settings"));
-        }
         if !(300..=10_800).contains(&self.announce.interval_secs()) {
             let interval = format_duration(self.announce.interval);
             advice.push(format!("announce.interval is {interval}, but clients expect 5m to 3h"));
