@@ -10,6 +10,9 @@ use super::context::Context;
 pub(crate) fn list(context: &Context) -> Vec<MemberStatus> {
     let Some(view) = &context.cluster else { return Vec::new() };
     let mut members = view.status.now.load().members.clone();
+    for member in &mut members {
+        member.demoted = crate::health::demotion::is_demoted(context, view, &member.id, &member.region);
+    }
     for (id, expectation) in context.tables.roster.list() {
         match (members.iter_mut().find(|member| member.id == id), expectation) {
             (Some(member), Expectation::Removed) if member.state == MemberState::Down => {

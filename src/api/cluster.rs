@@ -116,7 +116,7 @@ pub struct MemberStatus {
     pub replicate: Replicate,
     /// Start time of the member, in milliseconds since the Unix epoch; 0 once gossip has forgotten it.
     pub incarnation: u64,
-    /// Always false. Clients of 0.3.0 require this field. A demoted node raises the condition `demoted`.
+    /// Whether the member is starved of CPU while another can take its clients. Only its own report is exact.
     pub demoted: bool,
     /// Number of partitions that the member owns in its region.
     pub owned: usize,

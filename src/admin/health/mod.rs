@@ -6,7 +6,7 @@
 mod causes;
 mod certificate;
 mod cluster;
-mod demotion;
+pub(crate) mod demotion;
 mod kind;
 mod merge;
 mod node;

@@ -90,6 +90,7 @@ pub(super) fn member_statuses(routes: &Routes, members: &Members, owned: &[usize
             state,
             replicate: node.replicate,
             incarnation: node.incarnation,
+            // The admin API fills this in, because the manager does not know which other nodes are starved.
             demoted: false,
             owned: owned.get(at.index()).copied().unwrap_or_default(),
             held: member.filter(|_| node.alive).map_or(0, |member| member.held.len()),
