@@ -6,24 +6,10 @@
 //! 1.2 times its share of the copies.
 //!
 //! The bound increases data movement, because overflow spills to the next node. Even spacing reduces that: with hashed
-//! positions, chance alone would fill some nodes. The table shows the worst of 400 random sets of node names (100 sets
-//! for 100 nodes) with R = 2. Each cell has the maximum copies and maximum primaries per node, both relative to the
-//! mean, and the copies moved by a join or leave, relative to 1/N.
-//!
-//! | nodes | partitions | hashed, bound 1.2 | even, bound 1.15 | even, bound 1.2 | even, bound 1.25 |
-//! |---|---|---|---|---|---|
-//! | 3 | 256 | 1.20 1.21 1.20 | 1.15 1.21 1.16 | 1.17 1.21 1.18 | 1.17 1.21 1.18 |
-//! | 10 | 256 | 1.21 1.29 1.33 | 1.15 1.25 1.31 | 1.21 1.25 1.27 | 1.25 1.25 1.27 |
-//! | 10 | 1024 | 1.20 1.22 1.28 | 1.15 1.20 1.23 | 1.20 1.20 1.23 | 1.23 1.20 1.21 |
-//! | 100 | 4096 | 1.21 1.27 1.30 | 1.16 1.25 1.22 | 1.21 1.25 1.22 | 1.26 1.25 1.23 |
-//! | 100 | 8192 | 1.20 1.23 1.26 | 1.15 1.22 1.17 | 1.20 1.23 1.20 | 1.25 1.23 1.23 |
-//!
-//! Filling in R rounds, a hashed order of the partitions, or letting each node keep those nearest to it (deferred
-//! acceptance) differ from the fifth column by less than 0.03. Twice the virtual nodes take twice the time and gain
-//! little, except at 10 nodes and 1024 partitions, where a join moves 1.13. None of this depends on the machine.
-//! To evaluate another bound, change `LOAD_FACTOR` and run `cargo bench --bench placement`.
+//! positions, chance alone would fill some nodes. `cargo bench --bench placement` measures the balance and the movement.
 
-use std::hash::{BuildHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
+use std::iter::successors;
 
 use hashring::{DefaultHashBuilder, HashRing};
 use tidings_swarm::{Partition, PartitionCount};
@@ -110,25 +96,45 @@ impl Placement {
     }
 }
 
-/// Implements `Hash` manually, because the derived output varies between platforms and Rust versions.
-struct VirtualNode<'a> {
+/// A region's virtual nodes. Its keys are positions, so that a lookup can continue behind the node that it has found.
+type Ring = HashRing<VirtualNode, BuildHasherDefault<Position>>;
+
+struct VirtualNode {
+    position: u64,
     node: u16,
-    number: u32,
-    id: &'a str,
 }
 
-impl Hash for VirtualNode<'_> {
+impl Hash for VirtualNode {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let mut bytes = Vec::with_capacity(4 + self.id.len());
-        bytes.extend_from_slice(&self.number.to_le_bytes());
-        bytes.extend_from_slice(self.id.as_bytes());
-        state.write(&bytes);
+        self.position.hash(state);
     }
 }
 
-/// The ring's hash: SipHash-2-4 with a fixed key. It need not be secret, as operators choose the names of nodes.
-fn hash(item: impl Hash) -> u64 {
-    DefaultHashBuilder.hash_one(item)
+/// Passes a `u64` through.
+#[derive(Default)]
+struct Position(u64);
+
+impl Hasher for Position {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.try_into().map_or(0, u64::from_ne_bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// SipHash-2-4 with a fixed key, which need not be secret, as operators choose the names of nodes. It takes bytes,
+/// because the output of `Hash` varies between platforms and Rust versions.
+fn hash(bytes: &[u8]) -> u64 {
+    let mut hasher = DefaultHashBuilder.build_hasher();
+    hasher.write(bytes);
+    hasher.finish()
+}
+
+/// Returns the position of a node's virtual node with this `number`.
+fn position(id: &str, number: u32) -> u64 {
+    hash(&[&number.to_le_bytes(), id.as_bytes()].concat())
 }
 
 /// Assigns all partitions within one region.
@@ -148,27 +154,17 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
     let max_owned = bounds(&weights, u64::from(partitions.get()), 1);
     let mut held = vec![0u64; members.len()];
     let mut owned = vec![0u64; members.len()];
-    let mut start = 0;
     for partition in partitions.iter() {
         let place = ((u128::from(partition.0) << 64) / u128::from(partitions.get())) as u64;
-        start += ring[start..].iter().take_while(|(at, _)| *at < place).count();
         let at = table.len();
-        let walk = || ring[start..].iter().chain(&ring[..start]).map(|(_, node)| *node);
-        for node in walk() {
-            if table.len() == at + copies {
-                break;
-            }
-            if held[usize::from(node)] < max_held[usize::from(node)] && !table[at..].contains(&node) {
-                table.push(node);
-            }
-        }
-        // Near the end, every node with spare capacity may already be in the list.
-        for node in walk() {
-            if table.len() == at + copies {
-                break;
-            }
+        // Near the end, every node with spare capacity may already be in the list. A second lap then takes full ones.
+        let with_room = walk(&ring, place).filter(|node| held[usize::from(*node)] < max_held[usize::from(*node)]);
+        for node in with_room.chain(walk(&ring, place)) {
             if !table[at..].contains(&node) {
                 table.push(node);
+            }
+            if table.len() == at + copies {
+                break;
             }
         }
         let list = &mut table[at..];
@@ -185,17 +181,20 @@ fn place(members: &[StableMember], partitions: PartitionCount, replicas: u8) -> 
     RegionPlacement { region, nodes, copies, table }
 }
 
-/// The virtual nodes of a region's members in the order of their positions.
-fn ring(members: &[StableMember]) -> Vec<(u64, u16)> {
+fn ring(members: &[StableMember]) -> Ring {
     let virtual_nodes = (0..).zip(members).flat_map(|(node, member)| {
         let count = u32::from(member.weight.min(MAX_WEIGHT)) * VIRTUAL_NODES;
-        (0..count).map(move |number| VirtualNode { node, number, id: member.id.as_str() })
+        (0..count).map(move |number| VirtualNode { position: position(member.id.as_str(), number), node })
     });
-    let mut ring = HashRing::new();
-    // Hash collisions keep insertion order, which is by node id.
+    let mut ring = Ring::with_hasher(BuildHasherDefault::default());
     ring.batch_add(virtual_nodes.collect());
-    // `HashRing` lookups either clone the ring or return a single node, so it is walked as a vector instead.
-    ring.into_iter().map(|node| (hash(&node), node.node)).collect()
+    ring
+}
+
+/// Returns the nodes of one lap around the ring, from the position `start`.
+fn walk(ring: &Ring, start: u64) -> impl Iterator<Item = u16> {
+    let lap = successors(ring.get(&start), |found| ring.get(&found.position.wrapping_add(1)));
+    lap.take(ring.len()).map(|found| found.node)
 }
 
 /// Returns node capacities: [`LOAD_FACTOR`] times the weighted share of `copies` × `partitions`. A node whose share
@@ -220,12 +219,6 @@ fn bounds(weights: &[u64], partitions: u64, copies: u64) -> Vec<u64> {
 }
 
 fn fingerprint(stable: &StableMembers, partitions: PartitionCount, replicas: u8) -> u64 {
-    struct Bytes(Vec<u8>);
-    impl Hash for Bytes {
-        fn hash<H: Hasher>(&self, state: &mut H) {
-            state.write(&self.0);
-        }
-    }
     let mut bytes = ALGORITHM.to_vec();
     bytes.extend_from_slice(&partitions.get().to_le_bytes());
     bytes.push(replicas);
@@ -236,5 +229,5 @@ fn fingerprint(stable: &StableMembers, partitions: PartitionCount, replicas: u8)
         }
         bytes.extend_from_slice(&member.weight.to_le_bytes());
     }
-    hash(Bytes(bytes))
+    hash(&bytes)
 }

@@ -42,10 +42,10 @@ fn moved(before: &[Vec<String>], after: &[Vec<String>], nodes: usize) -> f64 {
 
 #[test]
 fn virtual_node_hashes_are_stable() {
-    let at = |id, number| hash(VirtualNode { node: 0, number, id });
     // SipHash-2-4 with an all-zero key; the first input is `00000000 6e6f64652d31`.
     assert_eq!(
-        [at("node-1", 0), at("node-1", 1), at("node-1", 0x0102_0304), at("", 0)].map(|at| format!("{at:016x}")),
+        [position("node-1", 0), position("node-1", 1), position("node-1", 0x0102_0304), position("", 0)]
+            .map(|at| format!("{at:016x}")),
         ["d59e3a2d73dd1446", "2b4bc454c563481f", "be02f07a564d8a88", "7bf55e51b22b9698"]
     );
 }
