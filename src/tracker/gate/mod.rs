@@ -1,8 +1,8 @@
 //! The one path by which a client's request enters a node, whatever its transport.
 //!
 //! [`Gate::admit`] charges the request, applies the access rules, asks the [`Authorizer`], if any, and samples its trace. It
-//! records a refusal itself. Otherwise the [`Exchange`] that it returns records the outcome. Only public announces that
-//! arrive in UDP batches skip the exchange, because their owners reply and record.
+//! records a refusal itself. Otherwise the [`Exchange`] that it returns records the outcome. Public announces that arrive
+//! in UDP batches take the same steps through `Gate::admit_batched`, but get no exchange: their owners reply and record.
 
 mod authorizer;
 mod exchange;
@@ -13,7 +13,7 @@ use tidings_common::clock::Uptime;
 use tidings_protocol::{Announce, InfoHash, health_check};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::key;
-use tidings_telemetry::trace::{BatchTimes, Caller, Parent, Transport};
+use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent, Transport};
 
 pub use self::authorizer::{
     AnnounceUrl, Authorization, Authorizer, Channel, ClientAnnounce, ClientCertificate, Credential, Permit, Served,
@@ -30,6 +30,8 @@ pub struct Gate<'a> {
     outcomes: &'a Arc<Outcomes>,
     authorizer: Option<&'a Arc<dyn Authorizer>>,
     received: Uptime,
+    /// A watch is active, or the minimum rate of traces calls for another. A batch asks once for all its announces.
+    seeks_trace: bool,
 }
 
 /// What a transport knows about the sender of a request.
@@ -91,14 +93,16 @@ impl<'a> Gate<'a> {
         authorizer: Option<&'a Arc<dyn Authorizer>>,
         received: Uptime,
     ) -> Self {
-        Self { access, admission: Admission::new(access, received), outcomes, authorizer, received }
+        Self { access, admission: Admission::new(access, received), outcomes, authorizer, received, seeks_trace: true }
     }
 
-    /// Dates the requests back to the uptime `received`. Rate limits keep the present time, because they would take the
-    /// wait for a debt.
+    /// Prepares for a batch, and dates its requests back to the uptime `received`. Rate limits keep the present time,
+    /// because they would take the wait for a debt.
     #[inline]
-    pub(crate) fn received_at(self, received: Uptime) -> Self {
-        Self { received, ..self }
+    pub(crate) fn for_batch(self, received: Uptime) -> Self {
+        let now = self.received;
+        let seeks_trace = self.outcomes.watches.any(now) || self.outcomes.traces().is_sample_due(now);
+        Self { received, seeks_trace, ..self }
     }
 
     #[inline]
@@ -119,7 +123,7 @@ impl<'a> Gate<'a> {
         match verdict {
             Ok(permit) => {
                 if let Some((announce, raw)) = request.announce.as_ref().zip(raw) {
-                    self.admission.note_source(caller, sender.address == Address::UntrustedProxy, announce, raw);
+                    self.note_source(caller, sender.address, announce, raw);
                 }
                 let chosen = request.action == Action::Announce && self.outcomes.traces().sample();
                 let trace = self.start_trace(&request, sender, chosen);
@@ -127,6 +131,29 @@ impl<'a> Gate<'a> {
             }
             Err(refusal) => Err(self.record(&request, &Sender { raw, ..*sender }, refusal)),
         }
+    }
+
+    /// Admits a public announce whose batch records its outcome, and returns its trace. The `countdown` samples it.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    // Forced, so that the batch loop describes only the few announces that are refused or traced.
+    #[inline(always)]
+    pub(crate) fn admit_batched(
+        &self,
+        sender: &Sender<'_>,
+        announce: &Announce,
+        raw: RawAnnounce<'_>,
+        countdown: &mut Countdown,
+    ) -> Result<TraceSlot, Refusal> {
+        let describe = || self.describe(sender, &Operation::Announce(announce, raw));
+        if let Err(refusal) = self.check_public(sender, announce, raw) {
+            return Err(self.record(&describe(), &Sender { raw: Some(raw), ..*sender }, refusal));
+        }
+        self.note_source(sender.caller, sender.address, announce, raw);
+        let chosen = countdown.hit();
+        let may_be_traced = chosen || self.seeks_trace || sender.parent.is_some();
+        Ok(if may_be_traced { self.start_trace(&describe(), sender, chosen) } else { TraceSlot::Unsampled })
     }
 
     /// Admits a request that is served at once, and counts it.
@@ -182,7 +209,7 @@ impl<'a> Gate<'a> {
 
     /// Returns the trace of an admitted request, if it is `chosen`, asked for, has a warning, or is the first announce
     /// in a while.
-    pub(crate) fn start_trace(&self, request: &Request, sender: &Sender<'_>, chosen: bool) -> TraceSlot {
+    fn start_trace(&self, request: &Request, sender: &Sender<'_>, chosen: bool) -> TraceSlot {
         let mut trace = match request.action {
             Action::Announce => {
                 let is_due = !request.is_health_check() && self.outcomes.traces().take_due_sample(self.received);
@@ -273,11 +300,18 @@ impl<'a> Gate<'a> {
         if info_hashes.iter().all(health_check::is_reserved) { None } else { Some(authorizer) }
     }
 
+    #[inline(always)]
+    fn note_source(&self, caller: Caller, address: Address, announce: &Announce, raw: RawAnnounce<'_>) {
+        self.admission.note_source(caller, address == Address::UntrustedProxy, announce, raw);
+    }
+
+    #[inline(always)]
     fn check_public(&self, sender: &Sender<'_>, announce: &Announce, raw: RawAnnounce<'_>) -> Result<(), Refusal> {
         self.charge(sender, Cost::of_announce(announce.event))?;
         self.admission.check_announce(sender.caller.ip, &announce.info_hash, announce.event, raw)
     }
 
+    #[inline(always)]
     fn charge(&self, sender: &Sender<'_>, cost: Cost) -> Result<(), Refusal> {
         let payer = match sender.address {
             Address::Client | Address::UntrustedProxy => Payer::Host,

@@ -37,8 +37,6 @@ pub(super) struct Handler<'a> {
     max_reply_bytes: usize,
     /// Some clients are trusted to request traces.
     has_probes: bool,
-    /// A watch is active, or the minimum rate of traces calls for another.
-    seeks_trace: bool,
 }
 
 /// The frontend's next step for a datagram.
@@ -94,12 +92,11 @@ impl<'a> Handler<'a> {
             context,
             connection_ids: context.connection_ids.load(),
             gate: Gate::new(&context.access, &context.outcomes, context.authorizer.as_ref(), now.uptime)
-                .received_at(received),
+                .for_batch(received),
             now,
             received,
             max_reply_bytes,
             has_probes: context.traces.has_probes(),
-            seeks_trace: context.outcomes.watches.any(now.uptime) || context.traces.is_sample_due(now.uptime),
         }
     }
 
@@ -175,7 +172,11 @@ impl<'a> Handler<'a> {
     #[cold]
     fn record_repeat(&self, datagram: &[u8], ip: IpAddr, weight: u64) {
         let request = match udp::parse_request(datagram) {
-            Ok(Request::Announce(announce)) => self.describe(&announce, ip),
+            Ok(Request::Announce(announce)) => outcomes::Request::announce(
+                Caller::udp(ip),
+                self.normalize(&announce, ip),
+                BatchTimes::at(self.received),
+            ),
             _ => outcomes::Request::other(Action::Connect, Caller::udp(ip), self.received),
         };
         self.context.outcomes.warn_of_retransmission(&request, weight);
@@ -190,7 +191,6 @@ impl<'a> Handler<'a> {
         Disposition::Connect(transaction_id, self.connection_ids.issue(ip, self.now.wall_seconds()))
     }
 
-    /// Does what [`Gate::admit`] does for a public announce, but leaves the record of its outcome to its batch.
     #[inline(always)]
     fn batch(
         &self,
@@ -200,30 +200,11 @@ impl<'a> Handler<'a> {
         countdown: &mut Countdown,
     ) -> Disposition {
         let transaction_id = request.transaction_id;
-        let raw = RawAnnounce::Udp { datagram };
-        if let Err(refusal) = self.check_public(request, raw, ip) {
-            let sender = Sender { raw: Some(raw), ..self.sender(request, ip) };
-            self.gate.record(&self.describe(request, ip), &sender, refusal);
-            return error(Action::Announce, refusal, transaction_id, datagram.len());
-        }
-        let chosen = countdown.hit();
-        let may_be_traced = chosen || self.seeks_trace || self.may_have_parent(request);
-        let trace = if may_be_traced {
-            self.gate.start_trace(&self.describe(request, ip), &self.sender(request, ip), chosen)
-        } else {
-            TraceSlot::Unsampled
-        };
         let announce = self.normalize(request, ip);
-        self.gate.admission().note_source(Caller::udp(ip), false, &announce, raw);
-        Disposition::Batch(BatchedAnnounce { transaction_id, announce, trace })
-    }
-
-    /// Charges a public announce, and applies the access rules.
-    #[inline(always)]
-    fn check_public(&self, request: &udp::Announce<'_>, raw: RawAnnounce<'_>, ip: IpAddr) -> Result<(), Refusal> {
-        let admission = self.gate.admission();
-        admission.charge(ip, Payer::Host, Cost::of_announce(request.event))?;
-        admission.check_announce(ip, &request.info_hash, request.event, raw)
+        match self.gate.admit_batched(&self.sender(request, ip), &announce, RawAnnounce::Udp { datagram }, countdown) {
+            Ok(trace) => Disposition::Batch(BatchedAnnounce { transaction_id, announce, trace }),
+            Err(refusal) => error(Action::Announce, refusal, transaction_id, datagram.len()),
+        }
     }
 
     /// Of the common clients, only libtorrent sends the URL with its credential (BEP 41).
@@ -266,17 +247,9 @@ impl<'a> Handler<'a> {
         })
     }
 
-    fn describe(&self, request: &udp::Announce<'_>, ip: IpAddr) -> outcomes::Request {
-        outcomes::Request::announce(Caller::udp(ip), self.normalize(request, ip), BatchTimes::at(self.received))
-    }
-
-    #[inline]
-    fn may_have_parent(&self, request: &udp::Announce<'_>) -> bool {
-        self.has_probes && !request.options.as_bytes().is_empty()
-    }
-
+    #[inline(always)]
     fn sender(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Sender<'static> {
-        let is_trusted = self.may_have_parent(request) && self.context.traces.trusts(ip);
+        let is_trusted = self.has_probes && !request.options.as_bytes().is_empty() && self.context.traces.trusts(ip);
         let parent = if is_trusted { Parent::in_url(request.options.url_data()) } else { None };
         Sender { parent, ..Sender::new(Caller::udp(ip)) }
     }
