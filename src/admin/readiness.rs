@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tidings_protocol::{InfoHash, health_check};
 use tidings_tracker::net::families;
-use tidings_tracker::partition::OwnerIndex;
+use tidings_tracker::partition::{OwnerIndex, query};
 use tokio::time::timeout;
 
 use super::context::Context;
@@ -90,8 +90,8 @@ impl Readiness {
             checks.push(Box::pin(self.check(format!("http://{addr}"), self.announced(probe))));
         }
         for owner in 0..self.context.router.owners().load().len() {
-            let visit = async move { Ok(self.context.router.visit_owner(OwnerIndex(owner), |_, _| ()).await?) };
-            checks.push(Box::pin(self.check(format!("owner {owner}"), visit)));
+            let ping = async move { Ok(self.context.router.ask_owner(OwnerIndex(owner), query::ping()).await?) };
+            checks.push(Box::pin(self.check(format!("owner {owner}"), ping)));
         }
         let mut checks = join_all(checks).await;
         let mut conditions = BTreeSet::new();

@@ -2,11 +2,11 @@
 
 use axum::response::Response;
 use futures_util::future::join_all;
-use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, RegionHolders, SwarmPeers, SwarmReport, WebTorrentSwarm};
+use tidings_api::{MAX_COUNTED_TORRENTS, RegionCounts, RegionHolders, SwarmReport, WebTorrentSwarm};
 use tidings_cluster::RoutingTable;
 use tidings_protocol::{Counts, InfoHash};
-use tidings_swarm::{AddressFamily, Partition, Record, Role, Second, Store, SwarmKey};
-use tidings_tracker::partition::Partitions;
+use tidings_swarm::Partition;
+use tidings_tracker::partition::query;
 
 use super::{ApiError, Segment};
 use crate::context::Context;
@@ -14,9 +14,6 @@ use crate::fanout;
 use crate::features::SwarmStatus;
 use crate::response::ok;
 use crate::state::SharedState;
-
-/// Maximum number of evenly spaced records whose age is read. The owner serves no announces during the scan.
-const MAX_AGE_SAMPLES: usize = 10_000;
 
 /// Get the counts and holders of a swarm.
 #[utoipa::path(
@@ -56,16 +53,11 @@ pub(super) async fn get_counts(state: SharedState, Segment(list): Segment) -> Re
 async fn find(context: &Context, hex: &str) -> Result<SwarmReport, ApiError> {
     let info_hash: InfoHash = hex.parse()?;
     let owners = context.router.owners();
-    let hash = owners.hash(&info_hash);
-    let found = context.router.visit(&info_hash, move |partitions, now| {
-        let now = Second::new(now.uptime.as_secs());
-        let families = peers_by_family(partitions, hash, &info_hash, now);
-        let known = families.iter().any(|it| it.seeders > 0 || it.leechers > 0 || it.stopped > 0);
-        (known, families, partitions.counts(&SwarmKey { hash, info_hash }))
-    });
-    let (known, [ipv4, ipv6], counts) = found.await?;
-    let owner = owners.owner_of_swarm(hash).0;
-    let partition = owners.partition(hash);
+    let key = owners.key(info_hash);
+    let ([ipv4, ipv6], counts) = context.router.ask(&key, query::swarm(key)).await?;
+    let known = [&ipv4, &ipv6].iter().any(|it| it.seeders > 0 || it.leechers > 0 || it.stopped > 0);
+    let owner = owners.owner_of_swarm(key.hash).0;
+    let partition = owners.partition(key.hash);
     let table = context.router.routes().map(|routes| holders(&routes.table, partition));
     let (held_here, mut regions) = table.unwrap_or((true, Vec::new()));
     join_all(regions.iter_mut().map(|region| fill_counts(region, context, &info_hash, counts))).await;
@@ -127,37 +119,4 @@ pub(super) fn holders(table: &RoutingTable, partition: Partition) -> (bool, Vec<
         }
     }
     (table.is_held_here(partition), regions)
-}
-
-/// Describes the IPv4 and the IPv6 swarm of an info hash.
-pub(super) fn peers_by_family(
-    partitions: &Partitions,
-    hash: u64,
-    info_hash: &InfoHash,
-    now: Second,
-) -> [SwarmPeers; 2] {
-    let Partitions { v4, v6, user_v4, user_v6, .. } = partitions;
-    if user_v4.records(info_hash).is_empty() && user_v6.records(info_hash).is_empty() {
-        [peers(v4, hash, info_hash, now), peers(v6, hash, info_hash, now)]
-    } else {
-        [peers(user_v4, hash, info_hash, now), peers(user_v6, hash, info_hash, now)]
-    }
-}
-
-fn peers<F: AddressFamily>(store: &Store<F>, hash: u64, info_hash: &InfoHash, now: Second) -> SwarmPeers {
-    let Counts { seeders, leechers, partial_seeds, completed } = store.counts(hash, info_hash);
-    let records = store.records(info_hash);
-    let is_active = |record: &&Record<F>| record.stamp.role() != Role::Stopped;
-    let step = records.len() / MAX_AGE_SAMPLES + 1;
-    let sample = records.iter().step_by(step).filter(is_active);
-    let ages = sample.map(|record| record.seen.age(now));
-    SwarmPeers {
-        seeders,
-        leechers,
-        partial_seeds,
-        completed,
-        stopped: records.len().saturating_sub(seeders as usize + leechers as usize),
-        min_age_seconds: ages.clone().min(),
-        max_age_seconds: ages.max(),
-    }
 }

@@ -6,8 +6,7 @@ use axum::response::Response;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tidings_api::{BusySwarm, SwarmsReport, WebTorrentSummary};
-use tidings_swarm::SwarmKey;
-use tidings_tracker::partition::{OwnerIndex, Partitions};
+use tidings_tracker::partition::{OwnerIndex, query};
 use tokio::time::timeout;
 
 use super::webtorrent;
@@ -35,14 +34,8 @@ pub(crate) struct LocalSwarms {
 impl LocalSwarms {
     /// Queries this node's owners. Returns `None` if one fails or times out.
     pub(crate) async fn find(context: &Context) -> Option<Self> {
-        let owners = context.router.owners();
-        let requests = (0..owners.load().len()).map(|owner| {
-            let keys = owners.clone();
-            context.router.visit_owner(OwnerIndex(owner), move |partitions, now| {
-                let busiest = partitions.busiest.list(now.uptime.since_start(), MAX_SWARMS).into_iter();
-                busiest.map(|(info_hash, rate)| busy_swarm(partitions, &keys.key(info_hash), rate)).collect::<Vec<_>>()
-            })
-        });
+        let owners = (0..context.router.owners().load().len()).map(OwnerIndex);
+        let requests = owners.map(|owner| context.router.ask_owner(owner, query::busiest(MAX_SWARMS)));
         let swarms = timeout(fanout::LOCAL_TIMEOUT, try_join_all(requests)).await.ok()?.ok()?;
         Some(Self { swarms: merged(swarms.into_iter().flatten().collect()), webtorrent: webtorrent::local(context) })
     }
@@ -55,16 +48,6 @@ pub(crate) async fn gather(context: &Context) -> SwarmsReport {
     let webtorrent = webtorrent::sum(parts.iter().filter_map(|part| part.webtorrent.as_ref()));
     let swarms = merged(parts.into_iter().flat_map(|part| part.swarms).collect());
     SwarmsReport { swarms, webtorrent, missing }
-}
-
-fn busy_swarm(partitions: &Partitions, key: &SwarmKey, announces_per_second: f64) -> BusySwarm {
-    let counts = partitions.counts(key);
-    BusySwarm {
-        info_hash: key.info_hash.to_string(),
-        announces_per_second,
-        seeders: counts.seeders.into(),
-        leechers: counts.leechers.into(),
-    }
 }
 
 /// Merges duplicates and keeps the busiest swarms. Rates are summed, as each announce is counted by one owner. Peer

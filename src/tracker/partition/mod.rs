@@ -30,7 +30,7 @@ pub(crate) use owner::{
 };
 pub use owner::{
     HiddenSeeder, OwnerContext, OwnerHandle, OwnerIndex, OwnerThread, Owners, Partitions, Supervisor,
-    SupervisorArguments, SupervisorMessage, UdpClient,
+    SupervisorArguments, SupervisorMessage, UdpClient, query,
 };
 pub use replication::Replication;
 pub(crate) use replication::{DeltaQueue, routes};

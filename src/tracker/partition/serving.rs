@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use tidings_cluster::rpc::RejectReason;
 use tidings_common::clock::{Clock, Now};
-use tidings_swarm::{KeyedHash, Partition};
+use tidings_swarm::Partition;
 use tidings_telemetry::trace::Steps;
 
 use crate::partition::anti_entropy::scan::{LocalCopy, OwnerUnavailable};
-use crate::partition::merge::{self, MergeCounts};
 use crate::partition::owner::{DeltaAck, DeltaBatch, OwnerMessage, Owners, Partitions};
 use crate::partition::record_codec::{self, Malformed, RecordBatch};
 
@@ -67,28 +66,6 @@ pub(crate) fn merge_deltas(
         // A batch that is shed fails the acknowledgement.
         let _ = handle.send(OwnerMessage::Deltas(Box::new(deltas)));
     }
-}
-
-/// Merges records from a handover or the event stream, or only counts what they would change. On a clustered node, `replicate_with`
-/// is its hasher, and changes are replicated like those of announces.
-pub(crate) fn replay(
-    batch: &RecordBatch,
-    dry_run: bool,
-    replicate_with: Option<KeyedHash>,
-    partitions: &mut Partitions,
-    now: Now,
-) -> MergeCounts {
-    if dry_run {
-        return merge::preview_deltas(batch.checked(), partitions, now);
-    }
-    let mut changed = Vec::new();
-    let counts = merge::merge_deltas(batch.checked(), 0, partitions, now, |info_hash, record| {
-        changed.extend(replicate_with.map(|hasher| (hasher.info_hash(info_hash), *info_hash, record)));
-    });
-    for (hash, info_hash, record) in changed {
-        partitions.queue_change(hash, info_hash, record, false);
-    }
-    counts
 }
 
 /// The local copy of a partition, accessed through its owner.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Route, Router, Unavailable};
 use crate::access::Refusal;
-use crate::partition::{OwnerIndex, Partitions};
+use crate::partition::{OwnerIndex, query};
 use crate::workers::run_blocking;
 
 /// Swarms per batch; takes owners a few dozen microseconds.
@@ -190,11 +190,8 @@ impl Router {
                 return Ok((page, Some(cursor)));
             }
             // Descending order, so that concurrent removals skip no swarm (`Store::list`).
-            let list = move |partitions: &mut Partitions, _| match family {
-                Family::V4 => partitions.v4.list(cursor.end, BATCH_SIZE),
-                Family::V6 => partitions.v6.list(cursor.end, BATCH_SIZE),
-            };
-            let (found, end) = self.visit_owner(OwnerIndex(cursor.owner), list).await?;
+            let list = query::list(family, cursor.end, BATCH_SIZE);
+            let (found, end) = self.ask_owner(OwnerIndex(cursor.owner), list).await?;
             page.extend(found);
             cursor = match end {
                 0 => ListCursor { owner: cursor.owner + 1, ..ListCursor::START },

@@ -33,7 +33,7 @@ pub use stale::StaleCache;
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::{InfoHash, LocalNetworks};
-use tidings_swarm::HlcTime;
+use tidings_swarm::{HlcTime, SwarmKey};
 use tidings_telemetry::trace::Traces;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
@@ -42,9 +42,10 @@ use tokio::time::timeout;
 use crate::access::{Emergency, Refusal};
 use crate::net::yield_once;
 use crate::outcomes::Outcomes;
+use crate::partition::query::Query;
 pub use crate::partition::routes::{Route, Routes, SharedRoutes};
 use crate::partition::{
-    AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, Partitions, backdate,
+    AnnounceClock, AnnounceSink, Overloaded, OwnerHandle, OwnerIndex, OwnerMessage, Owners, backdate,
 };
 
 /// Timeout for requests to a local owner.
@@ -144,34 +145,48 @@ impl Router {
         self.cluster.as_ref()
     }
 
-    /// Runs a closure on the local owner of an info hash, and returns its result.
+    /// Asks the local owner of a swarm.
     ///
     /// # Errors
-    /// [`Unavailable`] if the owner is overloaded or does not reply within 250 ms.
-    pub async fn visit<T: Send + 'static>(
-        &self,
-        info_hash: &InfoHash,
-        visit: impl FnOnce(&mut Partitions, tidings_common::clock::Now) -> T + Send + 'static,
-    ) -> Result<T, Unavailable> {
-        self.visit_owner(self.owners.owner_of_swarm(self.owners.hash(info_hash)), visit).await
+    /// As for [`Self::ask_owner`].
+    pub async fn ask<T: Send + 'static>(&self, swarm: &SwarmKey, query: Query<T>) -> Result<T, Unavailable> {
+        self.ask_owner(self.owners.owner_of_swarm(swarm.hash), query).await
     }
 
-    /// Runs a closure on a local owner, and returns its result.
+    /// Asks a local owner.
     ///
     /// # Errors
     /// [`Unavailable`] if the owner does not exist, is overloaded or does not reply within 250 ms.
+    pub async fn ask_owner<T: Send + 'static>(&self, owner: OwnerIndex, query: Query<T>) -> Result<T, Unavailable> {
+        let (message, mut receiver) = query.into_message();
+        self.send(self.owners.load().get(owner.0).ok_or(Unavailable)?, message)?;
+        receive(&mut receiver, OWNER_TIMEOUT).await
+    }
+
+    /// Runs a test's closure on the local owner of an info hash.
+    ///
+    /// # Errors
+    /// As for [`Self::ask_owner`].
+    #[cfg(any(test, feature = "test-util"))]
+    pub async fn visit<T: Send + 'static>(
+        &self,
+        info_hash: &InfoHash,
+        visit: impl FnOnce(&mut crate::partition::Partitions, tidings_common::clock::Now) -> T + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        self.ask(&self.owners.key(*info_hash), Query::for_test(visit)).await
+    }
+
+    /// Runs a test's closure on a local owner.
+    ///
+    /// # Errors
+    /// As for [`Self::ask_owner`].
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn visit_owner<T: Send + 'static>(
         &self,
         owner: OwnerIndex,
-        visit: impl FnOnce(&mut Partitions, tidings_common::clock::Now) -> T + Send + 'static,
+        visit: impl FnOnce(&mut crate::partition::Partitions, tidings_common::clock::Now) -> T + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let (reply, mut receiver) = oneshot::channel();
-        let visit = OwnerMessage::Visit(Box::new(move |partitions, now| {
-            // The caller may have timed out.
-            let _ = reply.send(visit(partitions, now));
-        }));
-        self.send(self.owners.load().get(owner.0).ok_or(Unavailable)?, visit)?;
-        receive(&mut receiver, OWNER_TIMEOUT).await
+        self.ask_owner(owner, Query::for_test(visit)).await
     }
 
     /// Loads the current routes; `None` on a standalone node.

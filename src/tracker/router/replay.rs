@@ -15,7 +15,7 @@ use tidings_swarm::{AddressFamily, Layout, MAX_SKEW, Record, Second, Stamp};
 use super::{Route, Router, Unavailable};
 use crate::partition::merge::MergeCounts;
 use crate::partition::record_codec::{self, RecordBatch};
-use crate::partition::{serving, with_layout};
+use crate::partition::{query, with_layout};
 
 /// Timeout of one attempt, before the allowance for the link.
 const RPC_TIMEOUT: Duration = Duration::from_secs(4);
@@ -153,9 +153,7 @@ impl Router {
         }
         let replicate_with = self.cluster.is_some().then(|| owners.hasher());
         for (partition, batch) in visits.into_values().flatten() {
-            let merged = owners.visit(partition, move |partitions, now| {
-                serving::replay(&batch, dry_run, replicate_with, partitions, now)
-            });
+            let merged = owners.ask(partition, query::replay(batch, dry_run, replicate_with));
             counts += merged.await.ok_or(RejectReason::Overloaded)?;
             // The last holder is handing the partition over. Its records are newer than any of its cached replies.
             if let Some(cluster) = &self.cluster

@@ -7,22 +7,17 @@ use serde::{Deserialize, Serialize};
 use tidings_api::{Answer, AnswerInterval, LookupReport, SwarmConcentration, SwarmPeers, WithheldPeers};
 use tidings_protocol::private::UserClient;
 use tidings_protocol::{Family, InfoHash, PeerAddr, Source};
-use tidings_swarm::{
-    AddressFamily, Explanation, FoundPeer, PeerCount, Requester, Role, Second, Stage, Store, SwarmKey, Withheld,
-};
+use tidings_swarm::{Explanation, FoundPeer, PeerCount, Requester, Role, Stage, SwarmKey, Withheld};
 use tidings_telemetry::outcome::{Outcome, Reason};
 use tidings_tracker::access::ReplyKind;
 use tidings_tracker::outcomes::Subject;
+use tidings_tracker::partition::query;
 use tokio::time::timeout;
 
 use super::local::{LocalLookup, is_confined};
 use super::search;
-use crate::api::swarm;
 use crate::context::Context;
 use crate::fanout::{LOCAL_TIMEOUT, LookupRequest};
-
-/// Bounds the records of each role that are read. The owner serves no announces meanwhile.
-const SAMPLES: usize = 2048;
 
 /// A torrent's swarm on one node.
 #[derive(Debug, Deserialize, Serialize)]
@@ -34,12 +29,6 @@ pub(super) struct LocalSwarm {
     confined_peers: usize,
     /// How many of them are seeders.
     confined_seeders: usize,
-}
-
-/// What the owner reads of a swarm, for IPv4 and IPv6.
-struct Preview {
-    peers: [SwarmPeers; 2],
-    explanations: [Explanation; 2],
 }
 
 /// The peer whose announce is explained.
@@ -91,18 +80,12 @@ impl Asker {
         }
     }
 
-    fn preview<F: AddressFamily>(
-        self,
-        store: &mut Store<F>,
-        swarm: &SwarmKey,
-        want: usize,
-        now: Second,
-    ) -> Explanation {
-        let client = F::LAYOUT.has_user().then_some(self.client);
+    fn requester(self, context: &Context, swarm: &SwarmKey) -> Requester {
+        let client = context.users.is_some().then_some(self.client);
+        let want = usize::from(context.settings.announce.default_numwant());
         let stage = if self.origin == Origin::Stored { Stage::Returning } else { Stage::Starting };
         // Not random, so that equal copies give equal answers.
-        let requester = Requester { peer: self.peer, client, role: self.role, stage, want, random: swarm.hash };
-        store.explain(swarm, &requester, now, SAMPLES)
+        Requester { peer: self.peer, client, role: self.role, stage, want, random: swarm.hash }
     }
 
     /// Returns `None` if the peer only stands in.
@@ -132,23 +115,8 @@ impl LocalSwarm {
         let own = search::in_swarm(context, key, request.subject).await;
         let askers =
             [Family::V4, Family::V6].map(|family| Asker::new(family, context, request.subject, own.as_deref()));
-        let want = usize::from(context.settings.announce.default_numwant());
-        let is_private = context.users.is_some();
-        let visit = context.router.visit(&key.info_hash, move |partitions, now| {
-            let now = Second::new(now.uptime.as_secs());
-            let [v4, v6] = askers;
-            let explanations = if is_private {
-                [
-                    v4.preview(&mut partitions.user_v4, &key, want, now),
-                    v6.preview(&mut partitions.user_v6, &key, want, now),
-                ]
-            } else {
-                [v4.preview(&mut partitions.v4, &key, want, now), v6.preview(&mut partitions.v6, &key, want, now)]
-            };
-            Preview { peers: swarm::peers_by_family(partitions, key.hash, &key.info_hash, now), explanations }
-        });
-        let preview = timeout(LOCAL_TIMEOUT, visit).await.ok()?.ok()?;
-        let [mut v4, mut v6] = preview.explanations;
+        let preview = query::preview(key, askers.map(|asker| asker.requester(context, &key)));
+        let (peers, [mut v4, mut v6]) = timeout(LOCAL_TIMEOUT, context.router.ask(&key, preview)).await.ok()?.ok()?;
         v4.withhold(Withheld::OtherFamily, v6.stored);
         v6.withhold(Withheld::OtherFamily, v4.stored);
         let mut all = v4.stored;
@@ -162,7 +130,7 @@ impl LocalSwarm {
                 answers.extend(answer(context, request, verdicts, asker, &explanation, all));
             }
         }
-        Some(Self { peers: preview.peers, answers, confined_peers: confined.peers, confined_seeders: confined.seeders })
+        Some(Self { peers, answers, confined_peers: confined.peers, confined_seeders: confined.seeders })
     }
 }
 

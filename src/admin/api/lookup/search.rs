@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tidings_api::{ClientSwarm, ClientSwarms, LookupReport, SubjectKind};
 use tidings_protocol::{Counts, Family, InfoHash, is_private};
-use tidings_swarm::{FoundPeer, Layout, PeersOf, Role, SearchCursor, Second, SwarmKey};
+use tidings_swarm::{FoundPeer, Layout, PeersOf, Role, SearchCursor, SwarmKey};
 use tidings_tracker::outcomes::Subject;
-use tidings_tracker::partition::{OwnerIndex, Partitions};
+use tidings_tracker::partition::{OwnerIndex, query};
 use tidings_tracker::router::Unavailable;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -17,7 +17,6 @@ use super::local::{LocalLookup, is_confined};
 use crate::context::Context;
 use crate::fanout::{LookupRequest, SEARCH_TIMEOUT};
 
-const RECORDS_PER_STEP: usize = 8192;
 const MAX_SWARMS: usize = 200;
 
 /// The swarms of a client or user on one node.
@@ -60,20 +59,6 @@ struct Group {
     counts: Counts,
 }
 
-/// The result of one step of an owner's search.
-struct Step {
-    /// Each peer with the counts of its swarm.
-    found: Vec<(FoundPeer, Counts)>,
-    next: Option<SearchCursor>,
-}
-
-impl Step {
-    fn new(partitions: &Partitions, (found, next): (Vec<FoundPeer>, Option<SearchCursor>)) -> Self {
-        let with_counts = |found: FoundPeer| (found, counts(partitions, found.info_hash));
-        Self { found: found.into_iter().map(with_counts).collect(), next }
-    }
-}
-
 type Groups = BTreeMap<(InfoHash, IpAddr, &'static str), Group>;
 
 /// Returns the address under which the peers of the client at `ip` are stored.
@@ -101,10 +86,7 @@ pub(super) async fn in_swarm(context: &Context, swarm: SwarmKey, subject: Subjec
         for layout in layouts {
             let mut next = Some(0);
             while let Some(from) = next {
-                let step = context.router.visit(&swarm.info_hash, move |partitions, now| {
-                    let now = Second::new(now.uptime.as_secs());
-                    partitions.search_swarm(layout, &swarm, whose, from..from + RECORDS_PER_STEP, now)
-                });
+                let step = context.router.ask(&swarm, query::search_swarm(layout, swarm, whose, from));
                 let Ok((found, rest)) = step.await else { return None };
                 own.extend(found.into_iter().filter(|found| found.role != Role::Stopped));
                 next = rest;
@@ -156,12 +138,8 @@ async fn search_owner(
     for &layout in layouts {
         let mut next = Some(SearchCursor::default());
         while let Some(cursor) = next {
-            let step = context.router.visit_owner(owner, move |partitions, now| {
-                let now = Second::new(now.uptime.as_secs());
-                Step::new(partitions, partitions.search(layout, whose, cursor, RECORDS_PER_STEP, now))
-            });
-            let step = step.await?;
-            for (found, counts) in step.found {
+            let (peers, rest) = context.router.ask_owner(owner, query::search(layout, whose, cursor)).await?;
+            for (found, counts) in peers {
                 let key = (found.info_hash, found.peer.ip(), found.role.into_str());
                 let group = groups.entry(key).or_insert(Group { latest: found, peers: 0, counts });
                 group.peers += 1;
@@ -172,14 +150,10 @@ async fn search_owner(
                     return Err(Gap::TooMany);
                 }
             }
-            next = step.next;
+            next = rest;
         }
     }
     Ok(())
-}
-
-fn counts(partitions: &Partitions, info_hash: InfoHash) -> Counts {
-    partitions.counts(&SwarmKey { hash: partitions.v4.hash(&info_hash), info_hash })
 }
 
 fn describe(context: &Context, whose: PeersOf, Group { latest, peers, counts }: &Group) -> ClientSwarm {

@@ -152,7 +152,7 @@ impl Actor for Owner {
                 state.tick(event_loop, now);
             }
             OwnerMessage::Visit(visit) => {
-                visit(&mut state.partitions, now);
+                visit.0(&mut state.partitions, now);
                 if state.has_unpublished_totals() {
                     event_loop.mark_busy();
                 }

@@ -19,10 +19,11 @@ use tokio::time::timeout;
 use super::actor::OwnerState;
 use super::message::OwnerMessage;
 use super::partitions::Partitions;
+use super::query::Query;
 use crate::partition::merge::MergeTotals;
 use crate::partition::unconfirmed::Unconfirmed;
 
-/// Timeout for [`Owners::visit`].
+/// Timeout for [`Owners::ask`].
 const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum wait behind other visits. Hundreds of pulls may share an owner after a network partition.
@@ -236,19 +237,31 @@ impl Owners {
         self.partitions.partition(hash)
     }
 
-    /// Runs a closure on a partition's owner. Returns `None` if the owner has stopped or takes over two seconds.
-    ///
-    /// Bypasses the in-flight limit so that anti-entropy progresses under load. Concurrent calls take turns.
+    /// Runs a closure on a partition's owner, as [`Self::ask`] does a query.
+    #[cfg(not(any(test, feature = "test-util")))]
+    pub(in crate::partition) async fn visit<T: Send + 'static>(
+        &self,
+        partition: Partition,
+        visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.ask(partition, Query::new(visit)).await
+    }
+
+    /// Runs a closure on a partition's owner. Outside `partition`, only tests may do so.
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn visit<T: Send + 'static>(
         &self,
         partition: Partition,
         visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
     ) -> Option<T> {
-        let (reply, receiver) = oneshot::channel();
-        let visit = OwnerMessage::Visit(Box::new(move |partitions, now| {
-            // The caller may have timed out.
-            let _ = reply.send(visit(partitions, now));
-        }));
+        self.ask(partition, Query::new(visit)).await
+    }
+
+    /// Asks a partition's owner. Returns `None` if the owner has stopped or takes over two seconds.
+    ///
+    /// Bypasses the in-flight limit so that anti-entropy progresses under load. Concurrent calls take turns.
+    pub(crate) async fn ask<T: Send + 'static>(&self, partition: Partition, query: Query<T>) -> Option<T> {
+        let (visit, receiver) = query.into_message();
         let handles = self.handles.load_full();
         let handle = handles.get(self.owner_of(partition, handles.len()).0)?;
         let _turn = match handle.status.records() {

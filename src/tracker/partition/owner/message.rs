@@ -31,14 +31,16 @@ pub enum OwnerMessage {
     Scrape(Vec<SwarmKey>, oneshot::Sender<Vec<Counts>>),
     /// Flushes deltas and expires peers.
     Tick,
-    /// Runs a closure. Used by the scans and queries of anti-entropy, event replay, snapshots and the admin API.
+    /// Runs a [query](super::query), or a step of anti-entropy, a handover or a snapshot.
     Visit(Visit),
     /// Gives the owner's state to the actor that replaces this one on another thread. No message follows it.
     Migrate(oneshot::Sender<Box<OwnerState>>),
 }
 
-/// A closure that runs on an owner's thread with access to its partitions.
-pub(crate) type Visit = Box<dyn FnOnce(&mut Partitions, Now) + Send>;
+/// A closure that runs on an owner's thread with access to its partitions. Only `partition` can create one.
+pub struct Visit(pub(in crate::partition) Box<Closure<()>>);
+
+pub(super) type Closure<T> = dyn FnOnce(&mut Partitions, Now) -> T + Send;
 
 /// An in-flight announce and the destination of its reply.
 ///

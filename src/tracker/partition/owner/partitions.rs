@@ -1,13 +1,12 @@
 //! The partitions that one owner holds.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{
-    Busiest, ClockAhead, FoundPeer, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, PeersOf, Quota, Reply, Requester,
-    Sampler, SearchCursor, Second, Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
+    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, Quota, Reply, Requester, Sampler, Second,
+    Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
 };
 
 use crate::access::Emergency;
@@ -118,30 +117,6 @@ impl Partitions {
     /// Returns a time later than every stamp this owner has issued or observed.
     pub fn tick(&mut self, now: Now) -> HlcTime {
         self.hlc.tick(now.wall_millis)
-    }
-
-    /// [`Store::search`] in the store with `layout`.
-    pub fn search(
-        &self,
-        layout: Layout,
-        whose: PeersOf,
-        cursor: SearchCursor,
-        budget: usize,
-        now: Second,
-    ) -> (Vec<FoundPeer>, Option<SearchCursor>) {
-        with_layout!(layout, F => F::store(self).search(whose, cursor, budget, now))
-    }
-
-    /// [`Store::search_swarm`] in the store with `layout`.
-    pub fn search_swarm(
-        &self,
-        layout: Layout,
-        swarm: &SwarmKey,
-        whose: PeersOf,
-        positions: Range<usize>,
-        now: Second,
-    ) -> (Vec<FoundPeer>, Option<usize>) {
-        with_layout!(layout, F => F::store(self).search_swarm(swarm, whose, positions, now))
     }
 
     /// Counts the clients of a torrent. Every announce, scrape and report gets its counts here, whichever address family

@@ -127,7 +127,9 @@ impl TestOwner {
     /// Waits for the mailbox to drain, and returns the number of stored records.
     async fn records(&self) -> usize {
         let (reply, receiver) = oneshot::channel();
-        let visit = OwnerMessage::Visit(Box::new(move |partitions, _| _ = reply.send(partitions.v4.totals().leechers)));
+        let visit = OwnerMessage::Visit(super::Visit(Box::new(move |partitions, _| {
+            _ = reply.send(partitions.v4.totals().leechers)
+        })));
         self.handle.send_beyond_limit(visit).unwrap();
         receiver.await.unwrap()
     }

@@ -179,15 +179,15 @@ fn records(totals: Totals) -> u64 {
 /// Runs a closure on an owner and blocks for its result; `None` if the owner fails.
 ///
 /// Unlike [`Owners::visit`], this needs no runtime and never switches to a restarted owner in the middle of a copy.
-pub(crate) fn visit_blocking<T: Send + 'static>(
+fn visit_blocking<T: Send + 'static>(
     handle: &OwnerHandle,
     visit: impl FnOnce(&mut Partitions, Now) -> T + Send + 'static,
 ) -> Option<T> {
     let (reply, receiver) = std::sync::mpsc::sync_channel(1);
-    let message = OwnerMessage::Visit(Box::new(move |partitions, now| {
+    let message = OwnerMessage::Visit(super::owner::Visit(Box::new(move |partitions, now| {
         // The caller may have timed out.
         let _ = reply.send(visit(partitions, now));
-    }));
+    })));
     handle.send_beyond_limit(message).ok()?;
     receiver.recv_timeout(VISIT_TIMEOUT).ok()
 }

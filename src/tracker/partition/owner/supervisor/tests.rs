@@ -42,7 +42,9 @@ impl Fixture {
 
     /// Runs `visit` on the second owner, which is the one that moves.
     fn send(&self, visit: impl FnOnce() + Send + 'static) {
-        self.owners.load()[1].send(OwnerMessage::Visit(Box::new(|_, _| visit()))).unwrap();
+        self.owners.load()[1]
+            .send(OwnerMessage::Visit(crate::partition::owner::Visit(Box::new(|_, _| visit()))))
+            .unwrap();
     }
 
     async fn thread_of(&self, owner: u16) -> Option<ThreadId> {
