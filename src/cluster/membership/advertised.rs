@@ -202,6 +202,26 @@ fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
 }
 
 #[cfg(test)]
+impl NodeDescriptor {
+    pub(super) fn example(id: &str, incarnation: u64) -> Self {
+        Self {
+            id: id.into(),
+            region: "eu".into(),
+            incarnation,
+            link: ([127, 0, 0, 1], 7072).into(),
+            weight: 1,
+            replicate: Replicate::default(),
+            partitions: 256,
+            replicas: 2,
+            peer_ttl: 2400,
+            secret: 1,
+            label: Label::default(),
+            versions: [1, 2],
+        }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
@@ -212,18 +232,12 @@ mod tests {
 
     fn advertised(partitions: u16, held: PartitionSet) -> Advertised {
         let me = NodeDescriptor {
-            id: "a".into(),
-            region: "eu".into(),
-            incarnation: 1_700_000_000_000,
             link: "[2001:db8::1]:7072".parse().unwrap(),
-            weight: 1,
             replicate: Replicate::Counts,
             partitions,
-            replicas: 2,
-            peer_ttl: 2400,
             secret: 0xfedc_ba98_7654_3210,
             label: Label { id: ClusterId(0x0123_4567_89ab_cdef), mode: Mode::Private },
-            versions: [1, 2],
+            ..NodeDescriptor::example("a", 1_700_000_000_000)
         };
         Advertised { leaving: true, held, ..Advertised::new(me) }
     }

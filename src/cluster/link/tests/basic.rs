@@ -4,9 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn all_classes_carry_requests() {
-    let a = Node::start(config("a")).await;
-    let b = Node::start(config("b")).await;
-    let link = up(&a.links, b.target("b")).await;
+    let (a, b, link) = linked().await;
     for class in [Class::Request, Class::Bulk, Class::Deltas] {
         assert_eq!(
             link.call(class, &announces(b"who"), TEST_TIMEOUT).await,
@@ -27,9 +25,7 @@ async fn all_classes_carry_requests() {
 
 #[tokio::test]
 async fn delivers_partial_and_reordered_replies() {
-    let a = Node::start(config("a")).await;
-    let b = Node::start(config("b")).await;
-    let link = up(&a.links, b.target("b")).await;
+    let (_a, b, link) = linked().await;
     let recorder: [Recorder; 3] = Default::default();
     for recorder in &recorder {
         link.send(Class::Request, &announces(b"keep"), TEST_TIMEOUT, Box::new(recorder.clone()));

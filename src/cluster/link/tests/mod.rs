@@ -78,6 +78,14 @@ async fn up(from: &Links, to: RemoteNode) -> Arc<Link> {
     link
 }
 
+/// Starts the nodes `a` and `b`, and returns them with the link from the first to the second.
+async fn linked() -> (Node, Node, Arc<Link>) {
+    let a = Node::start(config("a")).await;
+    let b = Node::start(config("b")).await;
+    let link = up(&a.links, b.target("b")).await;
+    (a, b, link)
+}
+
 fn announces(bytes: &[u8]) -> TrackerRequest {
     TrackerRequest::Announces(ByteBuf::from(bytes))
 }

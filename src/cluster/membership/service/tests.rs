@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, TransportExt};
 use tidings_common::clock::{Now, SystemClock};
-use tidings_common::identity::Label;
 use tidings_swarm::Partition;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -46,20 +45,7 @@ fn free_addr() -> SocketAddr {
 /// `seed` is another node's gossip address, and `interval` is in milliseconds.
 fn config(id: &str, seed: Option<SocketAddr>, interval: u64) -> MembershipConfig {
     static INCARNATION: AtomicU64 = AtomicU64::new(1_700_000_000_000);
-    let me = NodeDescriptor {
-        id: id.into(),
-        region: "eu".into(),
-        incarnation: INCARNATION.fetch_add(1, Ordering::Relaxed),
-        link: ([127, 0, 0, 1], 7072).into(),
-        weight: 1,
-        replicate: Default::default(),
-        partitions: 256,
-        replicas: 2,
-        peer_ttl: 2400,
-        secret: 1,
-        label: Label::default(),
-        versions: [1, 1],
-    };
+    let me = NodeDescriptor::example(id, INCARNATION.fetch_add(1, Ordering::Relaxed));
     let addr = free_addr();
     MembershipConfig {
         cluster: "test".into(),

@@ -1,4 +1,4 @@
-use tidings_common::identity::{Label, Mode};
+use tidings_common::identity::Mode;
 use tidings_config::Replicate;
 use tidings_swarm::Partition;
 
@@ -12,21 +12,7 @@ fn gossip(host: u8) -> SocketAddr {
 }
 
 fn state(id: &str, incarnation: u64) -> Advertised {
-    let me = NodeDescriptor {
-        id: id.into(),
-        region: "eu".into(),
-        incarnation,
-        link: ([10, 0, 0, 1], 7072).into(),
-        weight: 1,
-        replicate: Default::default(),
-        partitions: 256,
-        replicas: 2,
-        peer_ttl: 2400,
-        secret: 1,
-        label: Label::default(),
-        versions: [1, 2],
-    };
-    Advertised::new(me)
+    Advertised::new(NodeDescriptor { link: ([10, 0, 0, 1], 7072).into(), ..NodeDescriptor::example(id, incarnation) })
 }
 
 fn observation(id: &str, generation: u64, host: u8, alive: bool, heartbeat: u64) -> ObservedNode {

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tidings_cluster::gossip_transport::clocks::Clocks;
-use tidings_cluster::link::net::SystemNet;
-use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, VERSIONS};
+use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, testing};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember};
 use tidings_common::clock::{SystemClock, Uptime};
-use tidings_common::identity::Label;
 use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
@@ -72,22 +70,9 @@ impl Service for Done {
 
 /// Starts the links of one node incarnation.
 pub(crate) async fn links(node: &str, incarnation: u64) -> Arc<Links> {
-    let hello = Hello {
-        cluster: "test".into(),
-        node: node.into(),
-        region: node[..2].into(),
-        incarnation,
-        versions: VERSIONS,
-        partitions: PARTITIONS.get(),
-        replicas: 2,
-        peer_ttl: 2400,
-        secret: 1,
-        label: Label::default(),
-    };
+    let hello = Hello { region: node[..2].into(), incarnation, partitions: PARTITIONS.get(), ..testing::hello(node) };
     let config = LinkConfig { hello, security: Security::Plain, limits: LinkLimits::default() };
-    let any = ([127, 0, 0, 1], 0).into();
-    let clock = Arc::new(SystemClock::start());
-    Links::start(any, config, Arc::new(SystemNet), clock, Arc::new(Done)).await.unwrap()
+    testing::start(config, Arc::new(Done)).await
 }
 
 /// Waits up to a minute for a condition.

@@ -15,6 +15,7 @@ use super::format::{AppendPosition, DataFrame, FrameReader, SnapshotError};
 use super::log::{BaseCursor, MAX_LOG_BUFFER, MAX_STEP};
 use super::restore::{FileClock, ReplayBatch};
 use crate::partition::record_codec::{self, CheckedBatch, RecordBatch};
+use crate::partition::testing::info_hash;
 use crate::partition::{Partitions, merge, testing};
 
 const TTL: u16 = 2_700;
@@ -151,12 +152,6 @@ fn collect<F: AddressFamily>(store: &Store<F>, now: Second, records: &mut Record
         completed.insert((F::FAMILY.stride() > 6, info_hash), counts.completed);
         records.extend(swarm.iter().map(|it| ((info_hash, F::peer(it.key)), (it.stamp, it.seen.age(now)))));
     }
-}
-
-fn info_hash(swarm: u32) -> InfoHash {
-    let mut bytes = [7; 20];
-    bytes[..4].copy_from_slice(&swarm.to_be_bytes());
-    InfoHash(bytes)
 }
 
 fn event() -> impl Strategy<Value = Event> {
