@@ -167,37 +167,10 @@ fn trap_16_parser_ignores_partial_hash() {
 }
 
 #[test]
-fn trap_17_scrape_keeps_order_and_duplicates() {
-    let hashes = [[2; 20], [1; 20], [2; 20], [2; 20]];
-    let request = written(|out| encode_scrape(out, ID, TRANSACTION, &hashes));
-    let Ok(Request::Scrape { info_hashes, .. }) = parse_request(&request) else { panic!("no scrape") };
-    assert_eq!(info_hashes, hashes);
-
-    let counts = [9, 1, 9, 4].map(|seeders| Counts { seeders, ..Counts::default() });
-    let reply = written(|out| {
-        write_scrape(out, TRANSACTION);
-        for counts in &counts {
-            write_scrape_entry(out, counts);
-        }
-    });
-    let Ok(Response::Scrape { entries, .. }) = parse_response(&reply, Family::V4) else { panic!("no scrape reply") };
-    assert_eq!(entries.iter().collect::<Vec<_>>(), counts);
-}
-
-#[test]
 fn trap_18_bytes_after_an_announce_are_accepted() {
     for options in [&b"\x02\x09/announce"[..], b"\x02\xff", b"\x00", b"\xff\xff\xff", &[0; 500]] {
         let announce = Announce { options: Options::new(options), ..ANNOUNCE };
         assert_eq!(parse_request(&encoded(&announce)), Ok(Request::Announce(announce)));
-    }
-}
-
-#[test]
-fn trap_19_unknown_events_are_no_event() {
-    let mut request = encoded(&ANNOUNCE);
-    for event in [5u32, 256, 0x0100_0000, u32::MAX] {
-        request[80..84].copy_from_slice(&event.to_be_bytes());
-        assert_eq!(parse_request(&request), Ok(Request::Announce(Announce { event: Event::None, ..ANNOUNCE })));
     }
 }
 

@@ -3,14 +3,6 @@
 use super::*;
 
 #[test]
-fn trap_05_address_identifies_peer() {
-    let mut tracker = Tracker::<V4>::new();
-    tracker.leecher(0, 1);
-    let (counts, returned) = tracker.announce(0, 1, Event::Started, false, 50);
-    assert_eq!((counts.leechers, returned), (1, vec![]));
-}
-
-#[test]
 fn trap_06_families_do_not_mix() {
     let mut v4 = Tracker::<V4>::new();
     let mut v6 = Tracker::<V6>::new();

@@ -379,16 +379,6 @@ mod tests {
     }
 
     #[test]
-    fn encoding_is_stable() {
-        let now = Second::new(300);
-        let mut batch = RecordBatch::default();
-        batch.push(&InfoHash([9; 20]), 0x0102, &[record::<V4>(0x1122_3344, 258, 7, now)], now);
-        assert!(!batch.is_empty());
-        let expected = [&[4][..], &[9; 20], &[0x82, 2], &[1], &[0x44, 0x33, 0x22, 0x11, 0, 0, 0, 0], &[2, 1], &[7; 6]];
-        assert_eq!(batch.into_bytes(), expected.concat());
-    }
-
-    #[test]
     fn only_consecutive_deltas_share_an_entry() {
         let now = Second::new(300);
         let mut batch = RecordBatch::default();

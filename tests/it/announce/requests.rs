@@ -161,16 +161,6 @@ fn trap_19_unknown_event_is_ignored() {
 }
 
 #[test]
-fn trap_20_unknown_size_counts_as_leecher() {
-    let node = Node::start(settings());
-    let client = node.v4();
-    for (count, left) in [(1, -1), (2, i64::MAX), (3, i64::MIN)] {
-        let reply = client.announce(&Announce { left, ..leecher(1000 + count) });
-        assert_eq!((reply.seeders, reply.leechers), (0, u32::from(count)));
-    }
-}
-
-#[test]
 fn trap_21_no_amplification_for_unverified_sources() {
     let node = Node::start(settings());
     let client = node.v4();

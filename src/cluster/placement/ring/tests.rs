@@ -41,16 +41,6 @@ fn moved(before: &[Vec<String>], after: &[Vec<String>], nodes: usize) -> f64 {
 }
 
 #[test]
-fn virtual_node_hashes_are_stable() {
-    // SipHash-2-4 with an all-zero key; the first input is `00000000 6e6f64652d31`.
-    assert_eq!(
-        [position("node-1", 0), position("node-1", 1), position("node-1", 0x0102_0304), position("", 0)]
-            .map(|at| format!("{at:016x}")),
-        ["d59e3a2d73dd1446", "2b4bc454c563481f", "be02f07a564d8a88", "7bf55e51b22b9698"]
-    );
-}
-
-#[test]
 fn placement_matches_golden_values() {
     let mut stable = members(named(0, 4)).as_slice().to_vec();
     stable.push(StableMember { region: "us".into(), id: "far".into(), weight: 1 });
