@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use chitchat::transport::ChannelTransport;
 use tidings_cluster::gossip_transport::seal::MAX_PAYLOAD;
+use tidings_cluster::membership::Gossip;
 use tidings_cluster::{
     Members, Membership, MembershipConfig, NodeDescriptor, PartitionSet, Placement, StableMember, StableMembers,
 };
@@ -178,7 +179,7 @@ async fn measure(nodes: usize, partitions: u16) -> String {
     let join = cluster.until_alive(|_| true).await;
 
     let leaving = name(nodes);
-    cluster.nodes[nodes].as_ref().expect("the node is running").membership.set_leaving();
+    cluster.nodes[nodes].as_ref().expect("the node is running").membership.set_leaving(true);
     let left = |member: &tidings_cluster::Member| member.id.as_str() == leaving && member.leaving;
     let leave = cluster.until(|members| members.0.iter().any(left)).await;
 

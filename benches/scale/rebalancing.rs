@@ -9,9 +9,8 @@ use std::time::Duration;
 use tidings_api::MemberState;
 use tidings_common::clock::Uptime;
 use tidings_testkit::sim::World;
-use tidings_testkit::sim::chaos::Chaos;
 use tidings_testkit::sim::plan::{Event, NodeSpec, Plan, Profile};
-use tidings_testkit::sim::run::hosts;
+use tidings_testkit::sim::run::Simulation;
 use tidings_testkit::sim::wan::Path;
 use tidings_tracker::partition::SharedStatus;
 
@@ -65,25 +64,17 @@ fn is_rebalanced(world: &World, nodes: usize) -> bool {
 
 struct Run {
     world: Arc<World>,
-    sim: turmoil::Sim<'static>,
-    chaos: Chaos,
+    simulation: Simulation,
 }
 
 impl Run {
-    fn step(&mut self) {
-        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
-        self.chaos.step(&mut self.sim);
-        self.sim.step().expect("no host fails");
-        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
-    }
-
     /// Runs the simulation until a cluster of `nodes` nodes has finished rebalancing.
     fn settle(&mut self, nodes: usize) -> Times {
-        let began = self.sim.elapsed();
+        let began = self.world.now().since_start();
         let mut routed = None;
         loop {
-            self.step();
-            let time = self.sim.elapsed() - began;
+            self.simulation.step();
+            let time = self.world.now().since_start() - began;
             assert!(
                 time < CONVERGENCE_TIMEOUT,
                 "{nodes} nodes did not finish rebalancing: {:#?}",
@@ -99,9 +90,9 @@ impl Run {
     }
 
     fn advance(&mut self, time: Duration) {
-        let until = self.sim.elapsed() + time;
-        while self.sim.elapsed() < until {
-            self.step();
+        let until = self.world.now().since_start() + time;
+        while self.world.now().since_start() < until {
+            self.simulation.step();
         }
     }
 }
@@ -117,10 +108,8 @@ pub fn rows(nodes: usize, partitions: u16) -> String {
     (plan.faults_end, plan.end) = (Uptime::from_secs(3000), Uptime::from_secs(3000));
     // Events are injected manually below.
     plan.events = Vec::new();
-    let world = World::new(plan);
-    let sim = hosts(&world);
-    let chaos = Chaos::new(&world);
-    let mut run = Run { world, sim, chaos };
+    let simulation = Simulation::new(plan);
+    let mut run = Run { world: simulation.world.clone(), simulation };
     run.settle(nodes);
     run.advance(Duration::from_secs(30));
 
@@ -128,7 +117,7 @@ pub fn rows(nodes: usize, partitions: u16) -> String {
     // `region_size` includes the affected node. `nodes_after` is the cluster size after the event.
     let mut apply = |what: &str, event: Event, region_size: usize, nodes_after: usize| {
         let before = pulled(&run.world);
-        run.chaos.apply(&mut run.sim, event);
+        run.simulation.apply(event);
         run.advance(Duration::from_millis(100));
         let times = run.settle(nodes_after);
         let moved = pulled(&run.world).into_iter().fold([0; 2], |sum, (node, after)| {

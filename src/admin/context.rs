@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tidings_api::{PopReport, ReplayCounts};
 use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::Links;
-use tidings_cluster::{Conflict, Membership, NodeId, NodeVerifier, SealedTransport};
+use tidings_cluster::{Conflict, Members, Membership, NodeId, NodeVerifier, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
 use tidings_config::Settings;
@@ -18,6 +18,8 @@ use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tidings_tracker::frontend::http::{HttpContext, SharedCertificate};
 use tidings_tracker::frontend::udp::UdpContext;
+use tidings_tracker::lifecycle::{Phase, SharedLifecycle};
+use tidings_tracker::metadata::MetadataService;
 use tidings_tracker::net::outbox::Outbox;
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
@@ -25,7 +27,7 @@ use tidings_tracker::partition::{Replication, SharedStatus};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::WorkerRegistry;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::features::{Feature, Users, WebRtcSwarms};
 use super::health::Health;
@@ -70,8 +72,7 @@ pub struct Context {
     pub certificate: Arc<SharedCertificate>,
     /// Last report of the PoP's edge agent.
     pub pop: Mutex<Option<PopReport>>,
-    /// Notified by a request to leave the cluster.
-    pub leave: Arc<Notify>,
+    pub lifecycle: SharedLifecycle,
     pub clock: Arc<dyn Clock>,
     /// Identifies this run of the node.
     pub incarnation: u64,
@@ -86,6 +87,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// Whether the node has begun to stop. Health checks then fail, so that load balancers drain it.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.lifecycle.borrow().status().phase >= Phase::HandingOver
+    }
+
     /// Returns the optional features that run on this node.
     pub(crate) fn features(&self) -> impl Iterator<Item = Arc<dyn Feature>> {
         let users = self.users.clone().map(|it| it as _);
@@ -107,10 +113,15 @@ pub struct Addrs {
 }
 
 /// The components that connect a node to its cluster.
+#[derive(Clone)]
 pub struct ClusterView {
     /// Status published by the partition manager.
     pub status: Arc<SharedStatus>,
     pub links: Arc<Links>,
+    /// The members as gossip lists them.
+    pub members: watch::Receiver<Arc<Members>>,
+    /// Knows how the tables of the other nodes compare with this one's.
+    pub tables: MetadataService,
     /// Weak, so that membership can shut down before the admin API does.
     pub membership: Weak<Membership>,
     /// Has the revocation lists of all nodes. `None` in a cluster without keys.
@@ -134,10 +145,7 @@ impl ClusterView {
     pub fn other_nodes(&self, me: &NodeId) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = self.links.all().iter().map(|link| link.target().id.clone()).collect();
         // A seed that has just been reached has no link yet.
-        if let Some(membership) = self.membership.upgrade() {
-            let members = membership.members().borrow().clone();
-            nodes.extend(members.0.iter().filter(|it| it.alive && it.id != *me).map(|it| it.id.clone()));
-        }
+        nodes.extend(self.members.borrow().0.iter().filter(|it| it.alive && it.id != *me).map(|it| it.id.clone()));
         nodes
     }
 }

@@ -1,7 +1,6 @@
 //! The seams through which optional features appear in the admin API, the console, the metrics and the health checks.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
@@ -68,12 +67,6 @@ pub trait Users: Feature {
 
     /// Returns true if `node` is known to have handed over its copy, and has not run since.
     fn has_handed_over(&self, node: &NodeId) -> bool;
-
-    /// Announces that this node is leaving, and waits up to `patience` for a node that stays to have everything.
-    ///
-    /// # Errors
-    /// If no such node is found. The announcement is then withdrawn.
-    async fn prepare_to_leave(&self, patience: Duration) -> Result<(), ApiError>;
 }
 
 /// The swarms of WebTorrent, which are separate from those of UDP and HTTP clients.

@@ -18,11 +18,9 @@ pub(crate) fn list(context: &Context) -> Vec<MemberStatus> {
             (Some(member), Expectation::Removed) if member.state == MemberState::Down => {
                 member.state = MemberState::Left
             }
-            // It has stopped without `tidings cluster leave`, or without handing over its data.
-            (Some(member), Expectation::Running { .. })
-                if member.state == MemberState::Left && context.settings.private.enabled =>
-            {
-                member.state = MemberState::Down;
+            // No node has confirmed its data, or it would have struck itself off.
+            (Some(member), Expectation::Running { .. }) if member.state == MemberState::Left => {
+                member.state = MemberState::Down
             }
             (None, Expectation::Running { region, address, .. }) if id != context.settings.node.id => {
                 members.push(forgotten(id, region, address));

@@ -69,8 +69,8 @@ impl Readiness {
     }
 
     /// Returns a report that is at most one second old. A stopping node is never ready.
-    pub(crate) async fn report(&self, stopping: bool) -> Arc<ReadinessReport> {
-        if stopping {
+    pub(crate) async fn report(&self) -> Arc<ReadinessReport> {
+        if self.context.is_stopping() {
             let error = Some("the node is stopping".into());
             let check = Check { target: "node".into(), ok: false, duration_millis: 0.0, error };
             return Arc::new(ReadinessReport { ready: false, checks: vec![check], ..Default::default() });

@@ -17,7 +17,6 @@ use serde::Deserialize;
 use tidings_telemetry::exposition::Format;
 use tidings_telemetry::http::{self, ConnectionAddrs};
 use tidings_tracker::workers::Workers;
-use tokio_util::sync::CancellationToken;
 
 use super::auth::Tokens;
 use super::context::Context;
@@ -31,7 +30,6 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handle to the running admin server. Dropping it stops the server.
 pub struct Server {
-    stopping: CancellationToken,
     worker: Workers,
 }
 
@@ -46,16 +44,10 @@ impl Server {
         tracing::debug!(event = "admin_started", addr = ?context.addrs.admin, "admin server started");
         let worker = context.workers.group();
         let state = Arc::new(AdminState::new(context, tokens, worker.stop_token()));
-        let stopping = state.stopping.clone();
         worker.spawn_graceful("admin-server", |shutdown| {
             http::serve(listener, router(state), CONNECTION_TIMEOUT, shutdown)
         });
-        Ok(Self { stopping, worker })
-    }
-
-    /// Fails all further health checks, so that load balancers drain this node.
-    pub fn stopping(&self) {
-        self.stopping.cancel();
+        Ok(Self { worker })
     }
 
     /// Closes the listener and waits up to one second for requests in flight.
@@ -107,7 +99,7 @@ async fn admit(
 }
 
 async fn health(state: SharedState) -> Response {
-    if state.stopping.is_cancelled() {
+    if state.context.is_stopping() {
         text(StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
     } else {
         text(StatusCode::OK, "ok\n")
@@ -123,7 +115,7 @@ async fn ready(state: SharedState, query: Result<Query<ReadyQuery>, QueryRejecti
     let Ok(Query(query)) = query else {
         return text(StatusCode::BAD_REQUEST, "only `demoted` can be excluded\n");
     };
-    let mut report = state.readiness.report(state.stopping.is_cancelled()).await;
+    let mut report = state.readiness.report().await;
     if let Some(excluded) = query.exclude {
         report = Arc::new(report.without(excluded));
     }

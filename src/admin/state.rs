@@ -22,8 +22,6 @@ pub struct AdminState {
     pub(crate) context: Arc<Context>,
     pub(crate) auth: Auth,
     pub(crate) readiness: Readiness,
-    /// Cancelled when the node starts to stop. Health checks fail from then on.
-    pub(crate) stopping: CancellationToken,
     /// Cancelled when the admin server itself stops.
     pub(crate) shutdown: CancellationToken,
     nodes: TtlCache<NodesReport>,
@@ -40,7 +38,6 @@ impl AdminState {
             auth: Auth::new(&context.settings, tokens),
             readiness: Readiness::new(context.clone()),
             context,
-            stopping: shutdown.child_token(),
             shutdown,
             nodes: TtlCache::default(),
             events: TtlCache::default(),

@@ -98,6 +98,38 @@ pub struct AclReport {
     pub ignores_allow_list: bool,
 }
 
+/// The other members' copies of an access control list.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct AclCopies {
+    /// Empty on a standalone node.
+    pub copies: Vec<AclCopy>,
+}
+
+/// One member's copy of an access control list.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct AclCopy {
+    /// ID of the member.
+    pub node: String,
+    /// How its copy compares with that of the node that answers.
+    pub state: CopyState,
+}
+
+/// How a member's copy of a list compares with that of the node that answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    /// It is the same.
+    Confirmed,
+    /// It differs, and has made progress within five seconds.
+    Copying,
+    /// It differs or is unknown, although the member is up.
+    Behind,
+    /// Like `behind`, but the member runs the previous release, which does not report its progress.
+    Older,
+    /// The member is down, and fetches the changes when it returns.
+    Down,
+}
+
 /// Size of an access control list.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct AclSummary {

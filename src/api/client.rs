@@ -151,11 +151,10 @@ impl ApiClient {
         self.delete(&format!("/api/v1/cluster/members/{node}")).await
     }
 
-    /// Makes the node hand off its partitions and stop. Does not wait for the handoff.
+    /// Asks the node to leave its cluster, and waits some seconds for it to have left. The status 503 means not yet.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        // In private mode, the node waits for another one before it answers.
         let patient = self.clone().with_timeout(self.timeout * 2);
-        patient.send(self.request(Method::POST, "/api/v1/leave").await?).await.map(drop)
+        patient.send(self.request(Method::POST, "/api/v1/leave?wait=true").await?).await.map(drop)
     }
 
     /// Reads the part of a backup at `cursor`, or the first one, as MessagePack.
@@ -178,6 +177,11 @@ impl ApiClient {
     /// Changes an access control list on all nodes. Idempotent.
     pub async fn update_acl(&self, name: AclName, request: &AclRequest) -> Result<AclResponse, ClientError> {
         self.post(&format!("/api/v1/acl/{name}"), request).await
+    }
+
+    /// Compares the other members' copies of an access control list with the node's.
+    pub async fn acl_copies(&self, name: AclName) -> Result<crate::AclCopies, ClientError> {
+        self.get(&format!("/api/v1/acl/{name}/copies")).await
     }
 
     /// Fetches the state of emergency mode.

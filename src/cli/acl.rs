@@ -200,8 +200,7 @@ impl EditArgs {
         if arguments.iter().filter_map(|text| Torrent::parse(text)).any(|torrent| torrent.hybrid_info_hash.is_none()) {
             tell("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
         }
-        warn_if_ineffective(node, list);
-        Ok(())
+        options.confirm(node, list)
     }
 }
 
@@ -229,7 +228,7 @@ impl Import {
             options.apply(node, list, AclAction::Add, &input.entries)?
         };
         effect.print(options.json)?;
-        warn_if_ineffective(node, list);
+        options.confirm(node, list)?;
         check_readable(&input.unreadable, "the import is incomplete and has removed nothing")
     }
 }
@@ -299,6 +298,11 @@ impl ChangeOptions {
             replacement = done.replacement;
         }
         Ok(self.effect(list, action, if action == AclAction::Remove { [0, changed] } else { [changed, 0] }, size))
+    }
+
+    fn confirm(&self, node: &AdminArgs, list: AclName) -> Result<(), Failure> {
+        warn_if_ineffective(node, list);
+        if self.dry_run { Ok(()) } else { crate::acl_copies::confirm(node, list) }
     }
 
     fn effect(&self, name: AclName, action: AclAction, [added, removed]: [usize; 2], entries: usize) -> Effect {

@@ -3,6 +3,7 @@
 #![warn(unreachable_pub)]
 
 mod acl;
+mod acl_copies;
 mod acl_input;
 mod admin;
 mod cluster;

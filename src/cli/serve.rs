@@ -16,7 +16,8 @@ use tidings_common::identity::ClusterId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
 use tidings_config::{self as config, Settings};
 use tidings_node::server::limits::{fit_connections, raise_descriptor_limit};
-use tidings_node::server::{Addrs, ClusterError, Departure, Launch, Node, StartError};
+use tidings_node::server::member::Reach;
+use tidings_node::server::{Addrs, ClusterError, Launch, Node, StartError};
 use tidings_telemetry::logs::Logs;
 use tidings_telemetry::trace::{TraceExport, TraceOptions};
 use tidings_telemetry::watchdog::feed_watchdog;
@@ -82,7 +83,7 @@ impl Args {
 
 /// Status text reported to systemd.
 const SERVING: &str = "serving clients";
-/// How long systemd is kept waiting for a node to load its partitions. It kills a node that takes too long to start.
+/// How long systemd is kept waiting for a node to load its data. It kills a node that takes too long to start.
 const MAX_LOADING_DELAY: Duration = Duration::from_secs(60);
 /// The environment variable in which a node passes the cluster identity that it has found to its next start.
 const ADOPTED_IDENTITY: &str = "_TIDINGS_ADOPTED_IDENTITY";
@@ -131,7 +132,7 @@ fn serve(
         let loaded = tokio::time::timeout(MAX_LOADING_DELAY, node.loaded());
         let notification = tokio::spawn(async {
             if loaded.await.is_err() {
-                tracing::warn!("this node still lacks some of its partitions; wait for /readyz before restarting another");
+                tracing::warn!("this node still lacks some of its data; wait for /readyz before restarting another");
             }
             notify_ready(SERVING);
         });
@@ -149,12 +150,11 @@ fn serve(
             std::process::exit(1);
         });
         workers.stop().await;
-        let departure = match reason {
-            StopReason::Signal => Departure::Stop,
-            StopReason::Leave => Departure::Leave,
-            StopReason::NetworkLost | StopReason::OtherIdentity(_) => Departure::Isolated,
+        let reach = match reason {
+            StopReason::Signal | StopReason::Leave => Reach::Cluster,
+            StopReason::NetworkLost | StopReason::OtherIdentity(_) => Reach::Isolated,
         };
-        node.depart(departure).await;
+        node.depart(reach).await;
         tracing::debug!(event = "node_stopped", "node stopped");
         if let Some(traces) = traces {
             traces.stop();
@@ -224,7 +224,7 @@ async fn run_until_stopped(node: &Node, signals: &mut Signals) -> Result<StopRea
     loop {
         let signal = tokio::select! {
             signal = signals.next() => signal,
-            () = node.leave_requested() => return Ok(StopReason::Leave),
+            () = node.may_leave() => return Ok(StopReason::Leave),
             actor = node.failed() => {
                 return Err(Failure::Run(anyhow::anyhow!(
                     "the {actor} crashed, which is a bug: please report it with the log, and restart the node"

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
+use crate::node_verifier::{ANY_NODE, node_name};
 use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::WebPkiClientVerifier;
@@ -157,7 +159,8 @@ impl KeyDir {
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(tls)?
-            .with_webpki_verifier(servers)
+            .dangerous()
+            .with_custom_certificate_verifier(any_node_or_named(servers))
             .with_client_auth_cert(chain, private_key()?)
             .map_err(tls)?;
         let gossip = KeyRing::load(&gossip)?;
@@ -211,4 +214,19 @@ fn check_permissions(path: &Path) -> Result<(), KeyDirError> {
         return Err(KeyDirError::Exposed { path: path.to_owned() });
     }
     Ok(())
+}
+
+/// Verifies a server like `servers`, but accepts any name if the client has asked for [`ANY_NODE`].
+fn any_node_or_named(servers: Arc<WebPkiServerVerifier>) -> Arc<dyn ServerCertVerifier> {
+    tidings_common::tls::server_verifier(move |leaf, chain, name, now| {
+        // The name is checked last, so the chain of such a certificate is valid.
+        match servers.verify_server_cert(leaf, chain, name, &[], now) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
+                if name.to_str() == node_name(&ANY_NODE.into()) =>
+            {
+                Ok(())
+            }
+            result => result.map(drop),
+        }
+    })
 }

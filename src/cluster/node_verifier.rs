@@ -220,6 +220,9 @@ pub fn node_name(id: &NodeId) -> String {
     format!("{id}.tidings.internal")
 }
 
+/// Stands for the ID of a node that is known only by its address. Links verify the ID again after the TLS handshake.
+pub(crate) const ANY_NODE: &str = "any.node";
+
 /// Returns a node's TLS server name, or `None` if `id` is not valid in a host name.
 pub fn server_name(id: &NodeId) -> Option<ServerName<'static>> {
     ServerName::try_from(node_name(id)).ok()

@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 ///
 /// It resembles [`std::time::Instant`], but tests can construct one. It cannot be compared with the times of another
 /// clock, such as that of another process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize)]
 pub struct Uptime(Duration);
 
 impl Uptime {

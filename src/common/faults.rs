@@ -62,6 +62,16 @@ pub static SKIP_REPEATED_WITHDRAWALS: Fault = Fault::new();
 pub static TRUST_EMPTY_DISK: Fault = Fault::new();
 /// An open tracker refuses its clients for as long as it lacks its access lists.
 pub static WAIT_FOR_LISTS: Fault = Fault::new();
+/// An empty node takes itself for a new cluster although a node of an earlier one answers.
+pub static IGNORE_EVIDENCE: Fault = Fault::new();
+/// A node discards download counts by an allow list that it has not brought up to date.
+pub static TRUST_STALE_LIST: Fault = Fault::new();
+/// A node leaves although no other has confirmed its data.
+pub static LEAVE_UNCONFIRMED: Fault = Fault::new();
+/// A node that has joined with a token ignores the lists that it got from the issuer.
+pub static IGNORE_JOINED_LISTS: Fault = Fault::new();
+/// Tables travel only between nodes that can both connect to each other.
+pub static NEED_BOTH_DIRECTIONS: Fault = Fault::new();
 /// Only scans verify records, and single reads do not.
 pub static TRUST_DISK: Fault = Fault::new();
 /// Nodes and data of another cluster or mode are accepted.

@@ -6,11 +6,11 @@ use tidings_common::faults;
 use tidings_testkit::binary::env_number;
 use tidings_testkit::figures::choose;
 use tidings_testkit::sim::accounting::NAME;
-use tidings_testkit::sim::plan::{Plan, Profile};
+use tidings_testkit::sim::plan::{Plan, Profile, Tracker};
 use tidings_testkit::sim::run::{RunReport, run};
 
 fn simulate(seed: u64, profile: Profile) -> RunReport {
-    run(Plan { accounting: true, ..Plan::of(seed, profile) }, |_| {})
+    run(Plan { tracker: Tracker::Private, ..Plan::of(seed, profile) }, |_| {})
 }
 
 #[test]

@@ -73,8 +73,6 @@ use tidings_testkit::sim::sickness::{Flow, Scope, Sickness, Symptom};
 const DEFAULT_SEEDS: u64 = 20;
 /// Number of seeds in the smoke set. The sweep starts after them.
 const SMOKE_SEEDS: u64 = 10;
-/// Seeds that once failed.
-const REGRESSIONS: &str = include_str!("regression_seeds.txt");
 
 fn simulate(plan: Plan) -> RunReport {
     let seed = plan.seed;
@@ -86,46 +84,42 @@ fn env(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
-/// Runs seeds in parallel and asserts that all pass. Returns the number of evaluations of each invariant.
-fn run_all(seeds: &[u64], plan: fn(u64) -> Plan) -> BTreeMap<&'static str, u64> {
-    assert!(!seeds.is_empty(), "no seeds to run");
+/// Runs plans in parallel and asserts that all pass. Returns the number of evaluations of each invariant.
+fn run_all(plans: &[Plan]) -> BTreeMap<&'static str, u64> {
+    assert!(!plans.is_empty(), "no seeds to run");
     let next = AtomicUsize::new(0);
     let run_some = || {
         let mut ran = Vec::new();
-        while let Some(seed) = seeds.get(next.fetch_add(1, Relaxed)) {
-            ran.push((*seed, RunReport { trace: Vec::new(), ..simulate(plan(*seed)) }));
+        while let Some(plan) = plans.get(next.fetch_add(1, Relaxed)) {
+            let report = RunReport { trace: Vec::new(), ..simulate(plan.clone()) };
+            if let Some(first) = report.violations.first() {
+                let others = report.violations.len() - 1;
+                println!(
+                    "seed {} ({:?}): {}: {} ({others} more)",
+                    plan.seed, plan.profile, first.invariant, first.message
+                );
+                println!("{}", serde_json::to_string(plan).unwrap());
+            }
+            ran.push((plan.seed, report));
         }
         ran
     };
     let threads = available_parallelism().map_or(1, usize::from);
-    let mut ran: Vec<_> = thread::scope(|scope| {
+    let ran: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> = (0..threads).map(|_| scope.spawn(run_some)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("a seed panicked")).collect()
     });
-    ran.sort_by_key(|(seed, _)| *seed);
-    let mut failed = Vec::new();
     let mut checks = BTreeMap::new();
-    for (seed, report) in &ran {
-        for (name, count) in report.checks.iter() {
-            *checks.entry(*name).or_insert(0) += count;
-        }
-        if let Some(first) = report.violations.first() {
-            let profile = plan(*seed).profile;
-            let others = report.violations.len() - 1;
-            println!("seed {seed} ({profile:?}): {}: {} ({others} more)", first.invariant, first.message);
-            failed.push(seed);
-        }
+    for (name, count) in ran.iter().flat_map(|(_, report)| &report.checks) {
+        *checks.entry(*name).or_insert(0) += count;
     }
     println!("{} seeds; checks: {checks:?}", ran.len());
     let [writes, excused] =
         [survival::WRITES, survival::EXCUSED_WRITES].map(|name| checks.get(name).copied().unwrap_or(0));
     println!("{excused} of {writes} writes are excused ({:.2} %)", 100.0 * excused as f64 / writes as f64);
-    assert_eq!(ran.len(), seeds.len());
-    assert!(
-        failed.is_empty(),
-        "seeds {failed:?} of {} failed; SIM_SEED=n prints a trace; add them to tests/sim/regression_seeds.txt",
-        ran.len()
-    );
+    assert_eq!(ran.len(), plans.len());
+    let failed: Vec<_> = ran.iter().filter(|(_, report)| !report.violations.is_empty()).map(|(seed, _)| seed).collect();
+    assert!(failed.is_empty(), "seeds {failed:?} failed; SIM_SEED=n prints a trace; see tests/sim/regressions.txt");
     checks
 }
 
@@ -158,7 +152,7 @@ fn converges_after_stalls_and_queue_overflows() {
 #[test]
 #[ignore = "slow"]
 fn first_seeds_uphold_invariants() {
-    run_all(&Vec::from_iter(0..SMOKE_SEEDS), Plan::new);
+    run_all(&Vec::from_iter((0..SMOKE_SEEDS).map(Plan::new)));
 }
 
 /// Runs `count` seeds, unless the environment selects others. Each of `expected` must be among their checks.
@@ -173,8 +167,8 @@ pub fn sweep(plan: fn(u64) -> Plan, count: u64, expected: &[&str]) {
         return;
     }
     let first = env("SIM_FIRST").unwrap_or(SMOKE_SEEDS);
-    let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(count)).collect();
-    let checks = run_all(&seeds, plan);
+    let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(count)).map(plan).collect();
+    let checks = run_all(&seeds);
     // A shorter manual sweep may not include every profile.
     if seeds.len() as u64 >= count.min(DEFAULT_SEEDS) {
         for name in expected {
@@ -198,14 +192,9 @@ fn restarts_lose_nothing_silently() {
 
 #[test]
 #[ignore = "slow"]
-fn regression_seeds_uphold_invariants() {
-    let lines = REGRESSIONS.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    let seeds: Vec<_> = lines.filter(|line| !line.is_empty()).map(|seed| seed.parse().expect("a seed")).collect();
-    run_all(&seeds, Plan::new);
-    // 659: A repaired completed count took another round to reach the rest of the region.
-    // 976: Deltas from another region waited for a stopping node.
-    // 334, 546: An announce that was late already got a longer timeout at each holder.
-    run_all(&[334, 546, 659, 976], Plan::with_restarts);
+fn regressions_uphold_invariants() {
+    let lines = include_str!("regressions.txt").lines().filter(|line| !line.starts_with('#'));
+    run_all(&Vec::from_iter(lines.map(|line| serde_json::from_str(line).unwrap())));
 }
 
 #[test]

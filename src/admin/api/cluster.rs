@@ -2,11 +2,17 @@
 
 use std::time::Duration;
 
+use axum::extract::Query;
+use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
+use serde::Deserialize;
 use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
 use tidings_cluster::gossip_transport::clocks::ClockReading;
+use tidings_tracker::lifecycle::{Leave, Lifecycle, Phase, Unconfirmed};
 use tidings_tracker::tables::roster::Expectation;
+use tokio::time::timeout;
+use utoipa::IntoParams;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, Segment, blocking, clients};
@@ -15,8 +21,17 @@ use crate::response::{ok, text};
 use crate::state::SharedState;
 use crate::{health, members};
 
-/// Shorter than the life of a connection to the admin server.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
+/// Shorter than the life of a connection to the admin server. No round `cluster.leave_timeout` is a multiple of it, so a
+/// client that asks again at once is waiting when that ends.
+const LEAVE_WAIT: Duration = Duration::from_millis(6_700);
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct LeaveQuery {
+    /// Answer only once the node has stopped serving, and its last changes are confirmed too
+    #[serde(default)]
+    wait: bool,
+}
 
 /// Get this node's view of the cluster.
 #[utoipa::path(get, path = "/api/v1/cluster", responses((status = OK, body = ClusterStatus)))]
@@ -24,34 +39,41 @@ pub(super) async fn get_cluster(state: SharedState) -> Response {
     ok(&status(&state.context))
 }
 
-/// Hand off all partitions to other nodes and stop.
+/// Hand all data over to other nodes and stop.
 ///
-/// In private mode, the node first waits up to seven seconds for another node to have all users and totals.
+/// The node goes on serving until others have confirmed its data. It gives up after `cluster.leave_timeout`.
 #[utoipa::path(
     post,
     path = "/api/v1/leave",
-    params(Bearer),
+    params(LeaveQuery, Bearer),
     responses(
         (status = OK, description = "The node is leaving", body = String, content_type = "text/plain"),
         AuthResponses,
-        (status = CONFLICT, description = "The node may have the last copy of the users and totals"),
-        (status = SERVICE_UNAVAILABLE, description = "No other node has all users and totals yet; ask again"),
+        (status = BAD_REQUEST, description = "Invalid query"),
+        (status = CONFLICT, description = "The node may have the last copy of some data, so it has not left"),
+        (status = SERVICE_UNAVAILABLE, description = "The node is still waiting for a confirmation; ask again"),
     )
 )]
-pub(super) async fn leave(_: Authorized, state: SharedState) -> Response {
-    let context = state.context.clone();
-    // A task, so that a client that hangs up does not leave the node announced as leaving.
-    let leave = tokio::spawn(async move {
-        if let Some(users) = &context.users {
-            users.prepare_to_leave(HANDOVER_TIMEOUT).await?;
+pub(super) async fn leave(
+    _: Authorized,
+    state: SharedState,
+    query: Result<Query<LeaveQuery>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let Query(LeaveQuery { wait }) = query.map_err(|_| ApiError::Query)?;
+    let mut lifecycle = state.context.lifecycle.subscribe();
+    state.context.lifecycle.send_modify(Lifecycle::ask_to_leave);
+    let list = |unconfirmed: &[Unconfirmed]| unconfirmed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let outcome = |lifecycle: &Lifecycle| match &lifecycle.status().leave {
+        Leave::Refused(unconfirmed) => Some(Err(ApiError::LeaveRefused(list(unconfirmed)))),
+        Leave::Ended(unconfirmed) if !unconfirmed.is_empty() => Some(Err(ApiError::LeaveUnfinished(list(unconfirmed)))),
+        Leave::Confirmed if wait => None,
+        Leave::Confirmed | Leave::Ended(_) => Some(Ok(text(StatusCode::OK, "leaving\n"))),
+        Leave::NotAsked | Leave::Asked => {
+            (lifecycle.status().phase >= Phase::HandingOver).then_some(Err(ApiError::LeaveInterrupted))
         }
-        context.leave.notify_one();
-        Ok(())
-    });
-    match leave.await.unwrap_or(Err(ApiError::Stopping)) {
-        Ok(()) => text(StatusCode::OK, "leaving\n"),
-        Err(error) => error.into_response(),
-    }
+    };
+    let decided = timeout(LEAVE_WAIT, lifecycle.wait_for(|it| outcome(it).is_some())).await;
+    decided.ok().and_then(|it| outcome(&*it.ok()?)).unwrap_or(Err(ApiError::LeavePending))
 }
 
 /// Stop expecting a node that is down and will not return.

@@ -4,7 +4,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
 use tidings_protocol::InfoHashError;
-use tidings_tracker::access::MissingCause;
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::router::Unavailable;
@@ -42,7 +41,7 @@ pub enum ApiError {
     #[error("this node does not have all users, torrents and totals; `tidings status` says why")]
     Loading,
     #[error("this node lacks the access lists of its cluster, so its answer would be incomplete: {0}")]
-    MissingLists(MissingCause),
+    MissingLists(String),
     #[error(
         "no node can write a data directory, so the change would be lost at a restart; set node.data_dir to a \
          writable directory, or to \"off\" to accept that"
@@ -71,6 +70,19 @@ pub enum ApiError {
     TraceQuery(String),
     #[error("trace not found: it was not sampled, or has been evicted{}", missing_suffix(.0))]
     UnknownTrace(Vec<String>),
+    #[error("no other node has confirmed all data yet")]
+    LeavePending,
+    #[error(
+        "this node stays, because no node that stays has confirmed {0}; `tidings status` shows what keeps the nodes \
+         apart. To stop this node and keep its disk, send it SIGTERM"
+    )]
+    LeaveRefused(String),
+    #[error(
+        "this node has stopped, but has not left, because no node has confirmed the last changes to {0}; keep its disk"
+    )]
+    LeaveUnfinished(String),
+    #[error("this node is stopping without having left; keep its disk")]
+    LeaveInterrupted,
     #[error("the node is stopping")]
     Stopping,
     /// The error of an optional feature, with the status of its response.
@@ -92,14 +104,18 @@ impl ApiError {
             }
             Self::Feature(status, _) => *status,
             Self::CatchingUp
+            | Self::LeavePending
             | Self::Loading
             | Self::MissingLists(_)
             | Self::NoDataDir
             | Self::Owner(_)
             | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Plan(PlanError::QuotaExceeded) | Self::MemberRunning(_) | Self::MemberRejected(_) => {
-                StatusCode::CONFLICT
-            }
+            Self::Plan(PlanError::QuotaExceeded)
+            | Self::LeaveRefused(_)
+            | Self::LeaveUnfinished(_)
+            | Self::LeaveInterrupted
+            | Self::MemberRunning(_)
+            | Self::MemberRejected(_) => StatusCode::CONFLICT,
             Self::Metadata(error)
             | Self::Acl(AclError::Metadata(error))
             | Self::Certificate(ShareError::Metadata(error))

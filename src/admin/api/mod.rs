@@ -50,6 +50,7 @@ crate::routes!(
     acl::list_acls,
     acl::get_acl,
     acl::update_acl,
+    acl::get_copies,
     backup::get_backup,
     certificate::get_certificate,
     certificate::set_certificate,

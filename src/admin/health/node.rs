@@ -10,12 +10,13 @@ use tidings_common::clock::Uptime;
 use tidings_common::disk::DiskMonitor;
 use tidings_protocol::Family;
 use tidings_telemetry::trace::Transport;
-use tidings_tracker::access::{MissingLists, SharedAddress};
+use tidings_tracker::access::SharedAddress;
+use tidings_tracker::lifecycle::Obstacle;
 use tidings_tracker::net::conntrack::Conntrack;
 use tidings_tracker::partition::HiddenSeeder;
 use tidings_tracker::partition::snapshot::SnapshotStatus;
 
-use super::kind::{Kind, RESTART_GRACE, Raised};
+use super::kind::{Kind, RECONNECT_GRACE, RESTART_GRACE, Raised};
 use crate::context::Context;
 use crate::load::Load;
 use crate::metrics;
@@ -70,15 +71,19 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     if let Some(problem) = context.outcomes.traces().export_problem() {
         raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
     }
+    for obstacle in &context.lifecycle.borrow().status().obstacles {
+        let condition = match obstacle {
+            Obstacle::Starting(cause) => raised.transient(Kind::Loading, me, format!("{me} {cause}"), RESTART_GRACE),
+            Obstacle::Overdue(cause) => raised.own(Kind::Loading, format!("{me} {cause}")),
+            Obstacle::Unresolved(cause) => {
+                raised.transient(Kind::NetworkFault, me, format!("{me} {cause}"), RECONNECT_GRACE)
+            }
+        };
+        condition.unready = true;
+    }
     let lists = context.http.access.lists();
-    if let Some(MissingLists { cause, refuses_clients, is_overdue }) = lists.missing() {
-        let effect = if *refuses_clients { "asks its clients to retry" } else { "serves its clients without them" };
-        let cause = format!("{me} lacks the access lists of its cluster, and {effect}: {cause}");
-        if *is_overdue {
-            raised.own(Kind::Loading, cause).unready = true;
-        } else {
-            raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
-        }
+    if lists.missing().is_some() {
+        // What it has of them says nothing about the operator's intent.
     } else if lists.ignores_allow_list() {
         raised.own(Kind::AllowList, format!("{me} ignores allowed-torrents, because acl.mode is not \"allow\""));
     } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {

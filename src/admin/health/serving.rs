@@ -27,14 +27,6 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         let cause = format!("the certificate of {me} is revoked, so it is no longer in the cluster: stop it");
         raised.own(Kind::Revoked, cause).unready = true;
     }
-    if let Some(seed) = view.membership.upgrade().and_then(|membership| membership.awaited_seed()) {
-        let cause = format!("{me} cannot tell whether other nodes are running, because it waits for its seed {seed}");
-        if seed.is_resolved() {
-            raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
-        } else {
-            raised.transient(Kind::NetworkFault, me, cause, RECONNECT_GRACE).unready = true;
-        }
-    }
     let Some(routes) = context.router.routes() else { return };
     let table = &routes.table;
     let alive = table.indexes().filter(|node| table.node(*node).alive);
@@ -55,11 +47,7 @@ pub(super) fn check(context: &Context, view: &ClusterView, raised: &mut Raised<'
         raised.transient(Kind::NetworkFault, me, format!("{me} reports: {reason}"), RECONNECT_GRACE).unready = true;
     }
     let has_holder = |partition| !matches!(routes.next(partition, &[]), Route::NoHolder);
-    if !view.status.has_loaded.load(Relaxed) {
-        let status = view.status.now.load();
-        let cause = format!("{me} has started, and holds {} of its {} partitions", status.held, status.assigned);
-        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
-    } else if !table.partitions().iter().any(has_holder) {
+    if view.status.has_loaded.load(Relaxed) && !table.partitions().iter().any(has_holder) {
         let cause = format!("{me} holds no partitions and cannot reach a holder");
         raised.transient(Kind::Loading, me, cause, RECONNECT_GRACE).unready = true;
     }

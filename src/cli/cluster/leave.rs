@@ -5,20 +5,21 @@ use std::time::Duration;
 use tidings_api::{ApiClient, ClientError};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use crate::admin::AdminArgs;
 
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The node itself waits for seconds before it answers that it has not left yet.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The other nodes take over its partitions and stop expecting it. After SIGTERM or Ctrl-C, it is expected back instead.
 
-The command returns once it has told the node, which stops when other nodes have its peers, or after
-cluster.leave_timeout. Run `tidings status` against another node to follow the progress.
+The node goes on serving until other nodes have confirmed its lists, counts, peers, users and totals. It then stops, and
+the command exits with 0. If no node confirms them within cluster.leave_timeout, the command says what is missing and
+exits with 1, and the node stays. Interrupting the command does not interrupt the node.
 
-In private mode, the command first waits until another node has all users and totals, and fails if none is reachable.
 Keep the disk until `tidings status` on another node lists this one as left.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
@@ -41,20 +42,21 @@ impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         std::thread::sleep(self.after);
         self.node.call(leave)?;
-        print("The node will hand off its partitions and then stop.\n")
+        print("The node has handed over its data, and is stopping.\n")
     }
 }
 
-/// Asks until the node leaves. Until then, it keeps serving, so interrupting this changes nothing.
+/// Asks until the node has left, or has given up.
 async fn leave(client: &ApiClient) -> Result<(), ClientError> {
     let mut has_waited = false;
     loop {
+        let earliest = Instant::now() + MIN_INTERVAL;
         match client.leave().await {
             Err(ClientError::Rejected { status, detail }) if status.as_u16() == 503 => {
                 if !std::mem::replace(&mut has_waited, true) {
-                    tidings_tools::output::tell(format!("Waiting, because {detail}. `tidings status` shows why."));
+                    tidings_tools::output::tell(format!("Waiting, because {detail}."));
                 }
-                sleep(RETRY_DELAY).await;
+                sleep_until(earliest).await;
             }
             result => return result,
         }

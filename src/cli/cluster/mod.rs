@@ -33,6 +33,7 @@ use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json, protect_output, utc, warn};
 use tidings_tools::runtime::block_on;
+use tidings_tracker::tables::store_joined_lists;
 
 use self::node::{NodeArgs, assignment};
 use crate::admin::AdminArgs;
@@ -510,6 +511,9 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         data.requirement(origin)?.check(enrollment.label)?;
         data.assign(enrollment.label)
     })?;
+    let store =
+        || store_joined_lists(&Directory(data_dir.clone()), &enrollment.lists).context("cannot store the access lists");
+    pki::with_dir(&data_dir, store)?;
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
     let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -43,6 +44,10 @@ pub(super) struct Shared {
     pub(super) log_limiter: LogLimiter,
     /// Separate, so that unauthenticated sources cannot fill the table and suppress log lines about members.
     pub(super) unauthenticated_log_limiter: LogLimiter,
+    /// The answer to a node that inquires.
+    pub(super) has_data: AtomicBool,
+    /// The node that has last tried to connect to an earlier incarnation of this one, and when.
+    pub(super) acquaintance: Mutex<Option<(NodeId, Instant)>>,
 }
 
 /// Interval for re-verifying established connections, whose certificates may expire.

@@ -1,6 +1,7 @@
 //! The link handshake: authentication, compatibility checks and version negotiation.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
@@ -10,11 +11,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use super::api::LinkError;
-use super::connection::{CloseReason, ReadBuffer};
+use super::connection::{CloseReason, ReadBuffer, Shared};
 use super::limits::Class;
 use super::net::Stream;
 use super::security::{IdentityProof, Secured, Security, linger, refusal};
 use crate::NodeId;
+use crate::node_verifier::ANY_NODE;
 use crate::rpc::{self, Frame, FrameError, Hello, Opening, Welcome};
 
 /// Maximum frame size before the remote node is authenticated.
@@ -23,6 +25,9 @@ const MAX_HANDSHAKE_FRAME: usize = 4096;
 const MAX_REASON_CHARS: usize = 300;
 /// Ends the reason for rejecting a link to an earlier incarnation. Reasons travel as text.
 const RESTARTED: &str = "a node has restarted";
+/// The answers to an [`inquire`].
+const HAS_DATA: &str = "this node has data";
+const IS_EMPTY: &str = "this node has no data of that cluster";
 
 /// Reason for rejecting a handshake.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -62,6 +67,9 @@ pub(super) enum Mismatch {
     TooMany,
     #[error("too many parallel connections")]
     TooManyExtra,
+    /// The other node has only asked whether this one has data.
+    #[error("{}", if *has_data { HAS_DATA } else { IS_EMPTY })]
+    Inquiry { has_data: bool },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -182,17 +190,9 @@ pub(super) async fn initiate(
     identify(security, &secured, to)?;
     let opening =
         Opening { hello: ours.clone(), class, index, target: to.to_string(), target_incarnation: incarnation };
-    let mut bytes = Vec::new();
-    rpc::write_hello(&mut bytes, &opening, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
     let sent = Instant::now();
-    send(&mut secured.stream, &bytes).await?;
     let mut input = ReadBuffer::default();
-    let answer = input.frame(&mut secured.stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
-        Frame::Welcome(body) => Ok(rpc::decode::<Welcome>(body).map_err(CloseReason::Frame)?),
-        Frame::Refuse(reason) => Err(HandshakeError::Rejected(sanitize(reason))),
-        _ => Err(CloseReason::Frame(FrameError::Kind).into()),
-    });
-    let welcome = answer.await.map_err(unwrap_tls)??;
+    let welcome = open(&mut secured.stream, &mut input, &opening).await?;
     let theirs = &welcome.hello;
     let highest = check(ours, theirs)?;
     check_target(theirs, to.as_str(), incarnation)?;
@@ -212,6 +212,32 @@ pub(super) async fn initiate(
     ))
 }
 
+/// Asks whichever node of the cluster's CA is at the other end whether it has data. A node that does not understand the
+/// question may have some.
+pub(super) async fn inquire(ours: &Hello, security: &Security, stream: Box<dyn Stream>) -> bool {
+    let Ok(mut secured) = security.connect(stream, &ANY_NODE.into()).await else { return false };
+    let opening =
+        Opening { hello: ours.clone(), class: Class::Bulk, index: 0, target: String::new(), target_incarnation: 0 };
+    let answer = open(&mut secured.stream, &mut ReadBuffer::default(), &opening).await;
+    matches!(answer, Err(HandshakeError::Rejected(reason)) if reason != IS_EMPTY)
+}
+
+async fn open(
+    stream: &mut Box<dyn Stream>,
+    input: &mut ReadBuffer,
+    opening: &Opening,
+) -> Result<Welcome, HandshakeError> {
+    let mut bytes = Vec::new();
+    rpc::write_hello(&mut bytes, opening, MAX_HANDSHAKE_FRAME).map_err(CloseReason::Frame)?;
+    send(stream, &bytes).await?;
+    let answer = input.frame(stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
+        Frame::Welcome(body) => Ok(rpc::decode::<Welcome>(body).map_err(CloseReason::Frame)?),
+        Frame::Refuse(reason) => Err(HandshakeError::Rejected(sanitize(reason))),
+        _ => Err(CloseReason::Frame(FrameError::Kind).into()),
+    });
+    answer.await.map_err(unwrap_tls)?
+}
+
 /// A validated inbound handshake that awaits this node's reply.
 pub(super) struct InboundHandshake {
     secured: Secured,
@@ -221,11 +247,8 @@ pub(super) struct InboundHandshake {
 }
 
 /// Secures an inbound connection and validates its hello. A rejected node is sent the reason.
-pub(super) async fn accept(
-    ours: &Hello,
-    security: &Security,
-    stream: Box<dyn Stream>,
-) -> Result<InboundHandshake, HandshakeError> {
+pub(super) async fn accept(shared: &Shared, stream: Box<dyn Stream>) -> Result<InboundHandshake, HandshakeError> {
+    let security = shared.security.borrow().clone();
     let mut secured = security.accept(stream).await?;
     let mut input = ReadBuffer::default();
     let opening = input.frame(&mut secured.stream, MAX_HANDSHAKE_FRAME, |frame| match frame {
@@ -233,19 +256,31 @@ pub(super) async fn accept(
         _ => Err(FrameError::Kind),
     });
     let opening = opening.await.map_err(unwrap_tls)?.map_err(CloseReason::Frame)?;
-    let theirs = &opening.hello;
-    let checked = check(ours, theirs).and_then(|version| {
-        identify(security, &secured, &NodeId::from(theirs.node.as_str()))?;
-        check_target(ours, &opening.target, opening.target_incarnation)?;
-        Ok(version)
-    });
-    match checked {
+    match validate(shared, &security, &secured, &opening) {
         Ok(version) => Ok(InboundHandshake { secured, input, opening, version }),
         Err(mismatch) => {
             reject(secured.stream, &mismatch).await;
             Err(mismatch.into())
         }
     }
+}
+
+/// Returns the protocol version for an inbound connection.
+fn validate(shared: &Shared, security: &Security, secured: &Secured, opening: &Opening) -> Result<u16, Mismatch> {
+    let ours = &shared.hello;
+    let theirs = &opening.hello;
+    if opening.target.is_empty() {
+        let is_other = theirs.cluster == ours.cluster && theirs.node != ours.node;
+        return Err(Mismatch::Inquiry { has_data: is_other && shared.has_data.load(Relaxed) });
+    }
+    let version = check(ours, theirs)?;
+    let node = NodeId::from(theirs.node.as_str());
+    identify(security, secured, &node)?;
+    if opening.target == ours.node && opening.target_incarnation < ours.incarnation {
+        *shared.acquaintance.lock() = Some((node, Instant::now()));
+    }
+    check_target(ours, &opening.target, opening.target_incarnation)?;
+    Ok(version)
 }
 
 impl InboundHandshake {

@@ -137,6 +137,7 @@ impl Inbound {
         let done = timeout(self.shared.limits.handshake_timeout, self.accept_handshake(stream, task)).await;
         let (opened, established) = match done.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(registered) => registered,
+            Err(HandshakeError::Mismatch(Mismatch::Inquiry { .. })) => return,
             Err(error) => return self.record_rejection(&error, address),
         };
         drop(handshake);
@@ -162,8 +163,7 @@ impl Inbound {
         stream: Box<dyn Stream>,
         task: AbortHandle,
     ) -> Result<(Established, Registration<'_>), HandshakeError> {
-        let security = self.shared.security.borrow().clone();
-        let pending = handshake::accept(&self.shared.hello, &security, stream).await?;
+        let pending = handshake::accept(&self.shared, stream).await?;
         match self.register(&pending.opening, task) {
             Ok(registration) => Ok((pending.welcome(&self.shared.hello).await?, registration)),
             Err(mismatch) => {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -12,10 +14,12 @@ use tidings_common::task::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Dispatch, RemoteNode};
 use super::connection::{LogLimiter, Shared};
+use super::handshake;
 use super::inbound::Inbound;
 use super::limits::{Class, LinkLimits};
 use super::net::Net;
@@ -118,6 +122,8 @@ impl Links {
                 extra_deltas,
                 log_limiter,
                 unauthenticated_log_limiter,
+                has_data: AtomicBool::new(false),
+                acquaintance: Mutex::default(),
             });
             let inbound = Arc::new(Inbound::new(shared.clone(), service));
             let mut accept = JoinSet::new();
@@ -232,6 +238,24 @@ impl Links {
     /// Returns the nodes that have a connection to this one.
     pub fn inbound_nodes(&self) -> HashSet<NodeId> {
         self.inbound.nodes()
+    }
+
+    /// Sets what this node answers to [`has_data_at`](Self::has_data_at).
+    pub fn set_has_data(&self, has_data: bool) {
+        self.shared.has_data.store(has_data, Relaxed);
+    }
+
+    /// Whether a node of this cluster answers at `addr`, and may have data. It needs neither gossip nor a link.
+    pub async fn has_data_at(&self, addr: SocketAddr) -> bool {
+        let Shared { hello, security, limits, net, .. } = &*self.shared;
+        let Ok(Ok(stream)) = timeout(limits.connect_timeout, net.connect(addr)).await else { return false };
+        let security = security.borrow().clone();
+        timeout(limits.handshake_timeout, handshake::inquire(hello, &security, stream)).await.unwrap_or(false)
+    }
+
+    /// Returns the node that has last tried to connect to an earlier incarnation of this one, and when.
+    pub fn acquaintance(&self) -> Option<(NodeId, Instant)> {
+        self.shared.acquaintance.lock().clone()
     }
 
     /// Returns statistics of inbound connections.

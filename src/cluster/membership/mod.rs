@@ -3,6 +3,7 @@
 pub mod advertised;
 mod conflict;
 pub mod events;
+mod gossip;
 pub(crate) mod member;
 pub mod pause_guard;
 mod revocations;
@@ -11,7 +12,6 @@ pub mod view;
 
 pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
+pub use gossip::{Gossip, Sightings};
 pub use member::{Member, Members, NodeId, PartitionSet, PartitionSetError, Region};
-pub use service::{
-    Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, SEED_PATIENCE, Seed,
-};
+pub use service::{Membership, MembershipConfig, MembershipError, MembershipStatus, PHI_THRESHOLD, Seed};

@@ -32,8 +32,8 @@ use parking_lot::Mutex;
 use ractor::SpawnErr;
 use siphasher::sip::SipHasher24;
 use tidings_accounting::{Accounting, Entry, LedgerParts, LedgerTime, Options, Profile, Storage};
+use tidings_admin::ClusterView;
 use tidings_cluster::NodeId;
-use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
 use tidings_config as config;
 use tidings_tracker::access::Refusal;
@@ -42,7 +42,7 @@ use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::{self, Roster};
 
 pub use self::authenticate::parse_certificate;
-pub use self::lifecycle::{CompletionError, HandoverError, Neighbours, Shortfall};
+pub use self::lifecycle::Shortfall;
 pub use self::manage::{ManageError, Withdrawal};
 pub use self::node::open;
 pub use self::site::{CreditFault, HeldReread, Site, SiteMetrics, SiteRequest};
@@ -64,15 +64,11 @@ pub struct Private {
     pub metadata: Option<MetadataService>,
     /// Set while the cluster has revoked this node, which then no longer learns of bans and must serve nobody.
     pub is_excluded: Arc<AtomicBool>,
-    /// Cleared once the node has caught up after its start.
-    is_starting: AtomicBool,
     tables: Arc<Metadata>,
     roster: Roster,
     /// The nodes that have handed over their copies, and have not run since.
     handed_over: Mutex<BTreeSet<NodeId>>,
     me: String,
-    /// Held by a request to leave, so that a second one does not withdraw its announcement.
-    leaving: tokio::sync::Mutex<()>,
     settings: config::Private,
     has_events: bool,
     /// Whether the settings configure a site adapter on this node.
@@ -97,17 +93,9 @@ pub struct PrivateParts<'a> {
     /// Must be secret and the same on all nodes.
     pub cluster_key: [u8; 16],
     /// `None` on a standalone node.
-    pub cluster: Option<ClusterParts>,
+    pub cluster: Option<ClusterView>,
     /// Must differ from that of the node's previous start.
     pub process: u64,
-}
-
-/// How a clustered node reaches the other copies.
-pub struct ClusterParts {
-    pub links: Arc<Links>,
-    pub metadata: MetadataService,
-    /// Whether the cluster has revoked this node's certificate.
-    pub is_revoked: Arc<AtomicBool>,
 }
 
 /// Returns an observer that follows the download slots that other nodes grant.
@@ -130,7 +118,7 @@ impl Private {
     pub async fn start(settings: &config::Settings, parts: PrivateParts<'_>) -> Result<Arc<Self>, SpawnErr> {
         let PrivateParts { tables, directory, storage, options, clock, cluster_key, cluster, process } = parts;
         let is_excluded = cluster.as_ref().map(|cluster| cluster.is_revoked.clone()).unwrap_or_default();
-        let (links, metadata) = cluster.map(|cluster| (cluster.links, cluster.metadata)).unzip();
+        let (links, metadata) = cluster.map(|cluster| (cluster.links, cluster.tables)).unzip();
         let is_new = storage.is_new() && !tables.metadata.is_complete() && !tables.metadata.is_damaged();
         let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
         let ledger = LedgerParts {
@@ -148,12 +136,10 @@ impl Private {
             site: OnceLock::new(),
             metadata,
             is_excluded,
-            is_starting: AtomicBool::new(true),
             tables: tables.metadata.clone(),
             roster: tables.roster.clone(),
             handed_over: Mutex::default(),
             me: settings.node.id.clone(),
-            leaving: tokio::sync::Mutex::default(),
             settings: settings.private.clone(),
             has_events: settings.events.enabled,
             has_adapter: settings.unit3d.database_url_file.is_some(),

@@ -3,51 +3,52 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_accounting::{LedgerTime, Replica, StorageError};
+use parking_lot::Mutex;
+use tidings_accounting::{LedgerTime, Replica};
+use tidings_admin::ClusterView;
 use tidings_cluster::NodeId;
-use tidings_common::faults;
-use tidings_tracker::metadata::{MetadataError, MetadataService, TableAgreement};
-use tidings_tracker::tables::roster::Expectation;
-use tokio::time::{sleep, timeout};
+use tidings_common::task::BoxFuture;
+use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
+use tidings_tracker::metadata::{MetadataService, TableAgreement};
+use tokio::time::{Instant, sleep};
 
 use super::Private;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for another node to fetch the last write of a node that no longer serves, and is expected back.
-const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that first hears of others this soon after its start is not ready until it has caught up with them.
 const STARTUP: Duration = Duration::from_secs(30);
 /// After this long, it serves anyway, because the others may be waiting for it in the same way.
 const MAX_STARTUP: Duration = Duration::from_mins(10);
 
-/// The other nodes, as far as membership knows them.
-#[derive(Clone, Debug, Default)]
-pub struct Neighbours {
-    /// The nodes that are alive, or that gossip has not forgotten yet.
-    pub alive: BTreeSet<NodeId>,
-    /// The nodes that were last seen stopping gracefully.
-    pub stopped: BTreeSet<NodeId>,
-    /// Whether the settings point to a node that is not among them, and that may have data.
-    pub is_seed_missing: bool,
+/// Completes a sentence that begins with the node's ID.
+pub(crate) const CATCHING_UP: &str = "is waiting for the changes to users and totals that it may have missed";
+
+/// The ledger as a store of the node's lifecycle.
+pub(crate) struct Ledger {
+    private: Arc<Private>,
+    /// `None` on a standalone node.
+    view: Option<ClusterView>,
+    /// A node that has joined with a token is never the first.
+    has_joined: bool,
+    /// Whether the other nodes are still told that this one has never had data.
+    claims_to_be_new: AtomicBool,
+    /// Cleared once the node has caught up after its start.
+    is_starting: AtomicBool,
+    /// If the first round of a stop was confirmed, the number of announces that no other node had stored until it began.
+    unreplicated_when_confirmed: Mutex<Option<u64>>,
 }
 
-/// A reason not to trust this node's copy.
+/// A reason not to trust this node's copy, even though it may be complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortfall {
-    /// It has never had the data.
-    Empty,
-    /// It has only some of its files, or has fetched only some.
-    Partial,
     /// Damage to this file has cost it some data, which it has not yet fetched again.
     Damaged { path: PathBuf },
     /// It has not yet fetched what changed while it was apart from another node.
-    CatchingUp {
-        /// Whether it has only just started, so that other nodes can serve its clients.
-        is_starting: bool,
-    },
+    CatchingUp,
     /// It has differed from another node's for longer than a repair should take.
     Diverged {
         node: NodeId,
@@ -56,27 +57,6 @@ pub enum Shortfall {
     },
     /// These users have the same name.
     DuplicateName { ids: Vec<u32> },
-}
-
-/// Why a node must keep its copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HandoverError {
-    #[error(
-        "no other node that stays is reachable, so this one may have the last copy of the users and totals; to stop it \
-         and keep its disk, send it SIGTERM"
-    )]
-    Alone,
-    #[error("no other node has all users and totals yet")]
-    Pending,
-}
-
-/// A failure to mark the copy as complete.
-#[derive(Debug, thiserror::Error)]
-pub enum CompletionError {
-    #[error(transparent)]
-    Accounts(#[from] StorageError),
-    #[error(transparent)]
-    Tables(#[from] MetadataError),
 }
 
 impl Private {
@@ -94,106 +74,22 @@ impl Private {
         !self.tables.is_complete() && !self.tables.is_damaged() && self.accounting.is_new()
     }
 
-    /// Keeps the copy's state current. Never returns.
-    pub async fn run_lifecycle(self: Arc<Self>, neighbours: Arc<dyn Fn() -> Neighbours + Send + Sync>) {
-        loop {
-            if let Err(error) = self.update_lifecycle(&neighbours()).await {
-                // A failing disk is a health condition of its own.
-                tracing::debug!(%error, "cannot mark this node's data as complete");
-            }
-            sleep(if self.is_complete() { 10 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
-        }
-    }
-
-    /// Marks the copy as complete if the cluster is new or the tables have arrived, and tells accounting whom to expect.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub async fn update_lifecycle(&self, neighbours: &Neighbours) -> Result<(), CompletionError> {
-        self.update_handovers(neighbours).await;
-        let mut expected = neighbours.alive.clone();
-        // A node that was converted to a standalone one still has its old roster.
-        if self.metadata.is_some() {
-            expected.extend(self.expected_nodes());
-        }
-        if self.is_cluster_new(&expected, neighbours) {
-            self.accounting.initialize(rand::random()).await?;
-            self.mark_tables_complete().await?;
-            tracing::info!(event = "ledger_created", "no node has earlier data, so users and totals start empty");
-        } else if !self.tables.is_complete()
-            && !self.tables.is_damaged()
-            && self.metadata.as_ref().is_some_and(MetadataService::has_copied_all)
-        {
-            self.mark_tables_complete().await?;
-        }
-        if self.tables.is_complete() {
-            self.accounting.expect_nodes(expected);
-        }
-        let uptime = self.clock.uptime().since_start();
-        if uptime >= MAX_STARTUP || (uptime >= STARTUP && !self.accounting.is_catching_up()) {
-            self.is_starting.store(false, Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Updates the nodes that have handed over all their announces, so that nobody need wait for them.
-    ///
-    /// The roster records that a node handed over when it stopped. But that node may have started again while all others
-    /// were down, and then has announces that the roster knows nothing of. Only a node that has been running ever since
-    /// can rule that out. The set is therefore never stored, and running nodes pass it on to each other.
-    async fn update_handovers(&self, neighbours: &Neighbours) {
-        let before = self.handed_over.lock().clone();
-        let mut nodes = &before | &neighbours.stopped;
-        for replica in self.accounting.replicas() {
-            nodes.extend(replica.profile.handed_over);
-        }
-        let may_have_run = &neighbours.alive - &neighbours.stopped;
-        nodes.retain(|node| !may_have_run.contains(node) && self.roster.records_handover(node.as_str()));
-        if nodes != before {
-            self.handed_over.lock().clone_from(&nodes);
-            self.accounting.update_profile(|profile| profile.handed_over = nodes).await;
-        }
-    }
-
     /// Returns the other nodes on the roster.
-    pub fn expected_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let is_other =
-            |(id, expectation): &(String, _)| *id != self.me && matches!(expectation, Expectation::Running { .. });
-        self.roster.list().into_iter().filter(is_other).map(|(id, _)| id.as_str().into())
-    }
-
-    /// A node that has lost its disk has empty files too. The cluster is therefore new only if every node that this one
-    /// has heard of is empty as well.
-    fn is_cluster_new(&self, expected: &BTreeSet<NodeId>, neighbours: &Neighbours) -> bool {
-        if faults::TRUST_EMPTY_DISK.is_on() {
-            return !self.is_complete();
-        }
-        let replicas = self.accounting.replicas();
-        let is_new = |replica: &Replica| replica.profile.is_new && !replica.is_complete;
-        self.is_new()
-            && !neighbours.is_seed_missing
-            && replicas.iter().all(is_new)
-            && expected.iter().all(|node| replicas.iter().any(|replica| replica.node == *node))
-    }
-
-    async fn mark_tables_complete(&self) -> Result<(), MetadataError> {
-        let tables = self.tables.clone();
-        self.tables.volume().run(move || tables.mark_complete()).await?;
-        self.accounting.update_profile(|profile| profile.is_new = false).await;
-        Ok(())
+    pub fn expected_nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.roster.expected(&self.me).into_iter()
     }
 
     fn table_agreements(&self) -> Vec<TableAgreement> {
         self.metadata.as_ref().map(MetadataService::agreements).unwrap_or_default()
     }
 
-    /// Returns all reasons not to trust this node's copy, apart from nodes that it cannot reach.
+    /// Returns all reasons not to trust this node's copy, apart from its being incomplete and nodes that it cannot reach.
     pub fn shortfalls(&self) -> Vec<Shortfall> {
         if let Some(path) = self.tables.damage().or_else(|| self.accounting.damage()) {
             return vec![Shortfall::Damaged { path }];
         }
         if !self.is_complete() {
-            return vec![if self.is_new() { Shortfall::Empty } else { Shortfall::Partial }];
+            return Vec::new();
         }
         let mut found = Vec::new();
         let replicas = self.accounting.replicas();
@@ -203,8 +99,7 @@ impl Private {
         let is_silent = |node: &NodeId| !tables.iter().any(|copy| copy.node == *node);
         let lacks_digests = self.accounting.reachable_nodes().iter().any(is_silent);
         if self.accounting.is_unverified() || lacks_tables || lacks_digests {
-            let is_behind = self.accounting.is_catching_up();
-            found.push(Shortfall::CatchingUp { is_starting: self.is_starting.load(Relaxed) && is_behind });
+            found.push(Shortfall::CatchingUp);
         }
         for Replica { node, diverged_for, .. } in &replicas {
             if diverged_for.is_some() {
@@ -220,116 +115,179 @@ impl Private {
         }
         found
     }
+}
 
-    /// Announces that this node is leaving, and waits up to `patience` for a node that stays to have everything.
-    ///
-    /// # Errors
-    /// If no such node is found. The announcement is then withdrawn.
-    pub async fn prepare_to_leave(&self, patience: Duration) -> Result<(), HandoverError> {
-        let _leaving = self.leaving.lock().await;
-        let was_leaving = self.accounting.update_profile(|profile| profile.is_leaving = true).await.is_leaving;
-        // Two nodes may leave at once. A successor that agrees up to the present has also shown whether it is leaving, so
-        // they cannot each take the other for the one that stays.
-        let result = self.wait_for_successor(self.accounting.now(), patience).await;
-        if result.is_err() {
-            self.accounting.update_profile(move |profile| profile.is_leaving = was_leaving).await;
+impl Ledger {
+    pub(crate) fn new(private: Arc<Private>, view: Option<ClusterView>, has_joined: bool) -> Self {
+        Self {
+            claims_to_be_new: AtomicBool::new(!private.has_tables()),
+            is_starting: AtomicBool::new(true),
+            unreplicated_when_confirmed: Mutex::default(),
+            private,
+            view,
+            has_joined,
         }
-        result
     }
 
-    /// Waits up to `patience` for a node that stays to have the last announces and writes. It always runs
-    /// `stop_serving`, which must stop the frontends. A node that merely stops does its waiting before that.
-    ///
-    /// After [`Self::prepare_to_leave`], it also strikes this node off the roster. A node that merely stops stays on it,
-    /// because it may start again while the others are down, and then has announces that they must wait for.
-    ///
-    /// # Errors
-    /// If no such node is found. The others then keep expecting this one.
-    pub async fn hand_over(
-        &self,
-        patience: Duration,
-        stop_serving: impl Future<Output = ()>,
-    ) -> Result<(), HandoverError> {
-        let is_final = self.accounting.update_profile(|profile| profile.is_leaving = true).await.is_leaving;
-        let finish = async {
-            stop_serving.await;
-            self.accounting.flush().await;
-        };
-        if is_final {
-            finish.await;
-            // The operator was told that the disk is no longer needed, so even being alone deserves a warning.
-            self.wait_for_successor(self.accounting.latest(), patience).await.map_err(|_| HandoverError::Pending)?;
-            return self.resign(None, self.accounting.latest(), patience).await;
-        }
-        let unreplicated = || self.accounting.metrics().local.load(Relaxed);
-        let unreplicated_before = unreplicated();
-        let through = self.accounting.latest();
-        let confirmed = self.wait_for_successor(through, patience).await;
-        finish.await;
-        if let Err(HandoverError::Pending) = confirmed {
-            return confirmed;
-        }
-        // Announces have arrived since the confirmation. Comparing again takes seconds, and is needless if a node that
-        // stays has stored each of them before its client got the reply.
-        let others_stay = self.accounting.replicas().iter().all(|replica| !replica.profile.is_leaving);
-        if confirmed.is_err() || !others_stay || unreplicated() > unreplicated_before {
-            self.wait_for_successor(self.accounting.latest(), RESIGN_TIMEOUT).await?;
-        }
-        let mut row = self.roster.get(&self.me);
-        if let Some(Expectation::Running { has_handed_over, .. }) = &mut row {
-            *has_handed_over = true;
-        }
-        self.resign(row, through, RESIGN_TIMEOUT).await
+    /// Returns the other nodes that are alive, or that gossip has not forgotten yet.
+    fn alive(&self) -> BTreeSet<NodeId> {
+        self.view.as_ref().map(|view| view.other_nodes(&self.private.me.as_str().into())).unwrap_or_default()
     }
 
-    /// Sets or deletes this node's `row` in the roster, ends all writes, and waits for a node that stays to have those and
-    /// the announces up to `through`.
-    async fn resign(
-        &self,
-        row: Option<Expectation>,
-        through: LedgerTime,
-        patience: Duration,
-    ) -> Result<(), HandoverError> {
-        let tables = self.tables.clone();
-        let roster = self.roster.clone();
-        let me = self.me.clone();
-        let close = move || {
-            let result = roster.set(me, row);
-            tables.close();
-            result
-        };
-        let Ok(Ok(())) = timeout(patience, self.tables.volume().run(close)).await else {
-            return Err(HandoverError::Pending);
-        };
-        self.wait_for_successor(through, patience).await.map_err(|_| HandoverError::Pending)
+    /// Returns the other nodes that may have announces.
+    fn expected(&self) -> BTreeSet<NodeId> {
+        // A node that was converted to a standalone one still has its old roster.
+        self.alive().into_iter().chain(self.private.expected_nodes().filter(|_| self.view.is_some())).collect()
     }
 
-    async fn wait_for_successor(&self, through: LedgerTime, patience: Duration) -> Result<(), HandoverError> {
-        if faults::LEAVE_AT_ONCE.is_on() {
-            return Ok(());
+    /// Whether every node that this one has heard of has never had data either.
+    fn are_all_new(&self) -> bool {
+        let replicas = self.private.accounting.replicas();
+        !self.has_joined
+            && replicas.iter().all(|replica| replica.profile.is_new && !replica.is_complete)
+            && self.expected().iter().all(|node| replicas.iter().any(|replica| replica.node == *node))
+    }
+
+    /// Updates the nodes that have handed over all their announces, so that nobody need wait for them.
+    ///
+    /// The roster records that a node handed over when it stopped. But that node may have started again while all others
+    /// were down, and then has announces that the roster knows nothing of. Only a node that has been running ever since
+    /// can rule that out. The set is therefore never stored, and running nodes pass it on to each other.
+    async fn update_handovers(&self, view: &ClusterView) {
+        let Private { accounting, handed_over, roster, .. } = &*self.private;
+        let members = view.members.borrow().clone();
+        let stopped: BTreeSet<_> = members.0.iter().filter(|it| it.has_stopped()).map(|it| it.id.clone()).collect();
+        let before = handed_over.lock().clone();
+        let mut nodes = &before | &stopped;
+        for replica in accounting.replicas() {
+            nodes.extend(replica.profile.handed_over);
         }
-        let start = self.clock.uptime();
+        let may_have_run = &self.alive() - &stopped;
+        nodes.retain(|node| !may_have_run.contains(node) && roster.records_handover(node.as_str()));
+        if nodes != before {
+            handed_over.lock().clone_from(&nodes);
+            accounting.update_profile(|profile| profile.handed_over = nodes).await;
+        }
+    }
+
+    fn successors(&self) -> Vec<Replica> {
+        self.private.accounting.replicas().into_iter().filter(|replica| !replica.profile.is_leaving).collect()
+    }
+
+    /// Waits until a node that stays has the announces up to `through`, or until none can by the `deadline`.
+    async fn is_confirmed(&self, through: LedgerTime, deadline: Instant) -> bool {
         loop {
-            let mut candidates = self.accounting.replicas();
-            candidates.retain(|replica| !replica.profile.is_leaving);
-            let tables = self.table_agreements();
-            let has_everything = |replica: &Replica| {
-                replica.is_complete
-                    && replica.agrees_through >= Some(through)
-                    && tables
-                        .iter()
-                        .any(|copy| copy.node == replica.node && copy.is_complete && copy.equal_at >= Some(start))
-            };
-            if candidates.iter().any(has_everything) {
-                return Ok(());
+            let successors = self.successors();
+            if successors.iter().any(|replica| replica.is_complete && replica.agrees_through >= Some(through)) {
+                return true;
             }
-            if candidates.is_empty() {
-                return Err(HandoverError::Alone);
+            if successors.is_empty() || Instant::now() >= deadline {
+                return false;
             }
-            if self.clock.uptime() >= start + patience {
-                return Err(HandoverError::Pending);
-            }
-            sleep(POLL_INTERVAL).await;
+            sleep(CONFIRMATION_INTERVAL).await;
         }
+    }
+
+    /// Waits for a confirmation of the announces that have arrived since the first round.
+    async fn confirm_last(&self, handover: Handover) -> bool {
+        let accounting = &self.private.accounting;
+        accounting.flush().await;
+        // Comparing again takes seconds, and is needless if a node that stays has stored each of them before its client
+        // got the reply.
+        let others_stay = accounting.replicas().iter().all(|replica| !replica.profile.is_leaving);
+        let are_stored = *self.unreplicated_when_confirmed.lock() == Some(accounting.metrics().local.load(Relaxed));
+        let is_confirmed =
+            (others_stay && are_stored) || self.is_confirmed(accounting.latest(), handover.deadline).await;
+        if !is_confirmed && (handover.departure == Departure::Leave || !self.successors().is_empty()) {
+            tracing::warn!(
+                event = "handover_incomplete",
+                "no other node has confirmed that it has all users and totals; keep this node's data directory"
+            );
+        }
+        is_confirmed
+    }
+}
+
+impl Store for Ledger {
+    fn report(&self) -> Report {
+        let private = &self.private;
+        let (state, cause) = if private.tables.is_damaged() || private.accounting.damage().is_some() {
+            (State::Damaged, "")
+        } else if private.is_new() {
+            let cause = "has no users and totals yet: it must copy them from another node or, in a new cluster, reach all \
+                         of its seeds";
+            (if self.are_all_new() { State::Empty } else { State::Missing(Source::Unknown) }, cause)
+        } else if !private.is_complete() && self.view.is_some() {
+            (
+                State::Missing(Source::Unknown),
+                "has only part of the users and totals: it must copy the rest from another node",
+            )
+        } else if !private.is_complete() {
+            (State::Missing(Source::Unknown), "has only part of the users and totals: see `tidings cluster restore`")
+        } else if private.awaits_site() {
+            (State::Filling, "is still loading the users and torrents from the UNIT3D database")
+        } else if private.is_loading() {
+            (State::Filling, "is still loading the users and torrents")
+        } else if self.is_starting.load(Relaxed) && private.accounting.is_catching_up() {
+            (State::Filling, CATCHING_UP)
+        } else {
+            (State::Complete, "")
+        };
+        Report { data: Data::Ledger, state, cause: cause.into() }
+    }
+
+    fn follow<'a>(&'a self, status: &'a Status) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Private { accounting, clock, .. } = &*self.private;
+            if let Some(view) = &self.view {
+                self.update_handovers(view).await;
+            }
+            if status.is_founding && !accounting.is_complete() {
+                match accounting.initialize(rand::random()).await {
+                    Ok(()) => tracing::info!(
+                        event = "ledger_created",
+                        "no node has earlier data, so users and totals start empty"
+                    ),
+                    // A failing disk is a health condition of its own.
+                    Err(error) => tracing::debug!(%error, "cannot create the ledger"),
+                }
+            }
+            if self.private.has_tables() {
+                if self.claims_to_be_new.swap(false, Relaxed) {
+                    accounting.update_profile(|profile| profile.is_new = false).await;
+                }
+                accounting.expect_nodes(self.expected());
+            }
+            let uptime = clock.uptime().since_start();
+            if uptime >= MAX_STARTUP || (uptime >= STARTUP && !accounting.is_catching_up()) {
+                self.is_starting.store(false, Relaxed);
+            }
+        })
+    }
+
+    fn hand_over(&self, handover: Handover) -> BoxFuture<'_, Result<(), Unconfirmed>> {
+        Box::pin(async move {
+            let accounting = &self.private.accounting;
+            // Two nodes may go at once. A successor that agrees up to the present has also shown whether it is going, so
+            // they cannot each take the other for the one that stays.
+            accounting.update_profile(|profile| profile.is_leaving = true).await;
+            let is_confirmed = match (handover.round, handover.departure) {
+                (Round::Trial, _) => self.is_confirmed(accounting.now(), handover.deadline).await,
+                // The disk will be discarded, so the last round compares everything again.
+                (Round::First, Departure::Leave) => true,
+                (Round::First, Departure::Stop) => {
+                    let unreplicated = accounting.metrics().local.load(Relaxed);
+                    let is_confirmed = self.is_confirmed(accounting.latest(), handover.deadline).await;
+                    *self.unreplicated_when_confirmed.lock() = is_confirmed.then_some(unreplicated);
+                    is_confirmed
+                }
+                (Round::Last, _) => self.confirm_last(handover).await,
+            };
+            is_confirmed.then_some(()).ok_or(Unconfirmed(Data::Ledger))
+        })
+    }
+
+    fn stay(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { drop(self.private.accounting.update_profile(|profile| profile.is_leaving = false).await) })
     }
 }

@@ -3,30 +3,28 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tidings_accounting::{Accounting, AccountingService, Options, Storage, StorageError};
-use tidings_admin::ClusterView;
 use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_common::record_log::LogError;
-use tidings_common::task::BoxFuture;
+use tidings_config::Settings;
 use tidings_node::backup::Kept;
 use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
-use tidings_node::server::{Node, StartError};
+use tidings_node::server::{Cluster, Node, StartError};
 use tidings_tracker::access::Access;
+use tidings_tracker::lifecycle::Store;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::workers::Workers;
 
 use crate::directory::Directory;
-use crate::{ClusterParts, HandoverError, Neighbours, Private, PrivateParts};
+use crate::lifecycle::Ledger;
+use crate::{Private, PrivateParts};
 
 /// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
 /// checkpoint, so it is reached only if the disk fails or cannot keep up.
 const MAX_UNSETTLED_ANNOUNCES: usize = 1_000_000;
-/// Time for another node to confirm the last announces. With the handoff, it fits the usual grace period of a minute.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Files {
     directory: Directory,
@@ -61,10 +59,6 @@ impl PrivateFiles for Files {
             max_unsettled: MAX_UNSETTLED_ANNOUNCES,
             batch_delay: node.settings.announce.batch_delay,
         };
-        let cluster = node.cluster.map(|(cluster, metadata)| {
-            let ClusterView { links, is_revoked, .. } = cluster.view();
-            ClusterParts { links, metadata: metadata.clone(), is_revoked }
-        });
         let parts = PrivateParts {
             tables: node.tables,
             directory: self.directory,
@@ -72,12 +66,12 @@ impl PrivateFiles for Files {
             options,
             clock: node.core.common.clock.clone(),
             cluster_key: *node.cluster_key,
-            cluster,
-            process: rand::random(),
+            cluster: node.cluster.map(Cluster::view),
+            process: node.seed,
         };
         let private = Private::start(node.settings, parts).await?;
         supervise(node.workers, private.accounting.clone());
-        if let Some((cluster, _)) = node.cluster {
+        if let Some(cluster) = node.cluster {
             cluster.services().register(AccountingService(private.accounting.clone()));
             // The node that writes to a site collects the unknown torrents of all nodes.
             cluster.services().register(private.unregistered.clone());
@@ -102,32 +96,12 @@ impl PrivateFiles for Files {
 
 #[async_trait]
 impl PrivateMode for Private {
-    /// Starts the worker that tracks whether the node has the cluster's data. A new standalone node has it at once.
-    async fn before_serving(self: Arc<Self>, node: NodeParts<'_>) {
-        let current: Arc<dyn Fn() -> Neighbours + Send + Sync> = match node.cluster {
-            Some((cluster, metadata)) => {
-                // Passkeys may have been added or revoked while this node was down.
-                cluster.wait_for_tables(metadata).await;
-                let view = cluster.view();
-                let has_joined = node.settings.cluster.issuer.is_some();
-                let me = NodeId::from(self.me.as_str());
-                Arc::new(move || neighbours(&view, &me, has_joined))
-            }
-            None => Arc::new(Neighbours::default),
-        };
-        // The worker tries again, and health conditions report a failing disk.
-        let _ = self.update_lifecycle(&current()).await;
-        node.workers.spawn("grace-timers", self.clone(), Self::run_grace_timers);
-        node.workers.spawn("private-lifecycle", (self, current), |(private, it)| private.run_lifecycle(it));
+    fn ledger(self: Arc<Self>, settings: &Settings, cluster: Option<&Cluster>) -> Arc<dyn Store> {
+        Arc::new(Ledger::new(self, cluster.map(Cluster::view), settings.cluster.issuer.is_some()))
     }
 
-    async fn shut_down(&self, stop_serving: BoxFuture<'_, ()>) {
-        if self.hand_over(HANDOVER_TIMEOUT, stop_serving).await == Err(HandoverError::Pending) {
-            tracing::warn!(
-                event = "handover_incomplete",
-                "no other node has confirmed that it has all users and totals; keep this node's data directory"
-            );
-        }
+    fn spawn_timers(self: Arc<Self>, workers: &Workers) {
+        workers.spawn("grace-timers", self, Self::run_grace_timers);
     }
 
     async fn failed(&self) {
@@ -151,19 +125,6 @@ impl Private {
         let private: Arc<dyn Any + Send + Sync> = node.private()?;
         private.downcast().ok()
     }
-}
-
-fn neighbours(view: &ClusterView, me: &NodeId, has_joined: bool) -> Neighbours {
-    let Some(membership) = view.membership.upgrade() else {
-        return Neighbours { alive: view.other_nodes(me), is_seed_missing: true, ..Neighbours::default() };
-    };
-    // A node that has joined with a token is never the first. This is read before the nodes, so that a seed that is
-    // reached meanwhile is among them.
-    let is_seed_missing = has_joined || membership.is_seed_missing();
-    let alive = view.other_nodes(me);
-    let members = membership.members().borrow().clone();
-    let stopped = members.0.iter().filter(|member| member.has_stopped());
-    Neighbours { alive, stopped: stopped.map(|member| member.id.clone()).collect(), is_seed_missing }
 }
 
 /// Reports a crash of the ledger, and stops it with `workers`.

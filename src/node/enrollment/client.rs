@@ -6,22 +6,25 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rcgen::KeyPair;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WantsClientCert, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
-use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ConfigBuilder};
 use tidings_cluster::key_dir::{CA, CERT, KEY};
 use tidings_common::identity::Requirement;
 use tidings_common::tls::{read_certificates, read_key};
 use tidings_pki::{ISSUER_NAME, Pin, pin};
 use tidings_tracker::net::families::{default_route_ip, source_ip};
+use tokio::io::{AsyncReadExt, BufReader};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, JoinToken, MAX_REPLY_BYTES, Reply, Request, VERSION};
+use super::message::{
+    self, EXCHANGE_TIMEOUT, Enrollment, JoinToken, LISTS_TIMEOUT, MAX_LISTS_BYTES, MAX_REPLY_BYTES, Reply, Request,
+    VERSION,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -84,9 +87,17 @@ async fn exchange(
         let name = ServerName::try_from(ISSUER_NAME).map_err(io::Error::other)?;
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
         message::write(&mut stream, &request(local)).await?;
-        Ok((message::read::<Reply>(&mut stream, MAX_REPLY_BYTES).await?, local))
+        let mut stream = BufReader::new(stream);
+        Ok::<_, io::Error>((message::read::<Reply>(&mut stream, MAX_REPLY_BYTES).await?, local, stream))
     };
-    let result = timeout(EXCHANGE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let with_lists = async {
+        let (mut reply, local, stream): (_, _, BufReader<_>) = timeout(EXCHANGE_TIMEOUT, exchange).await??;
+        if let Ok(enrollment) = &mut reply {
+            timeout(LISTS_TIMEOUT, stream.take(MAX_LISTS_BYTES).read_to_end(&mut enrollment.lists)).await??;
+        }
+        Ok((reply, local))
+    };
+    let result = with_lists.await;
     let address = address.to_owned();
     let (reply, local) = result.map_err(|error: io::Error| match error.downcast() {
         Ok(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
@@ -111,53 +122,16 @@ fn missing_family(addrs: &[SocketAddr]) -> Option<&'static str> {
 
 fn tls_config(pins: Vec<Pin>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
     let provider = tidings_common::tls::server_provider();
-    let verifier = PinVerifier { pins, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
+    Ok(builder.dangerous().with_custom_certificate_verifier(pin_verifier(pins)))
 }
 
 /// Accepts a server whose chain includes a pinned CA that has signed its certificate.
-#[derive(Debug)]
-struct PinVerifier {
-    pins: Vec<Pin>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for PinVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        pin::verify(leaf, chain, &self.pins)?;
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+fn pin_verifier(pins: Vec<Pin>) -> Arc<dyn ServerCertVerifier> {
+    tidings_common::tls::server_verifier(move |leaf, chain, name, _| {
+        pin::verify(leaf, chain, &pins)?;
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
+    })
 }
 
 #[cfg(test)]
@@ -193,12 +167,11 @@ mod tests {
         for dir in [ours, theirs] {
             pki::ensure(dir, &["a".into()]).unwrap();
         }
-        let algorithms = tidings_common::tls::server_provider().signature_verification_algorithms;
-        let verifier = PinVerifier { pins: vec![pki::current_pin(ours).unwrap()], algorithms };
+        let verifier = pin_verifier(vec![pki::current_pin(ours).unwrap()]);
         let accepts = |chain: &str| {
             let chain = pin::certificates(chain);
             let name = ISSUER_NAME.try_into().unwrap();
-            verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()).is_ok()
+            verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], rustls::pki_types::UnixTime::now()).is_ok()
         };
         let read = |name: &str| std::fs::read_to_string(ours.join(name)).unwrap();
         assert!(accepts(&pki::issuer_identity(ours).unwrap().0));

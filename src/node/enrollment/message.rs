@@ -13,14 +13,18 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidings_common::identity::{Label, Requirement};
 use tidings_pki::{Credentials, NewerKeys, Pin, TokenSecret};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The version of these messages. `tests/formats/enrollment` has its samples. Version 2 adds the generation of the shared
-/// keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a reply.
+/// keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a reply. It also lets the
+/// access lists follow the reply to a join, up to the end of the stream.
 pub(super) const VERSION: u16 = 2;
 const TOKEN_VERSION: u16 = 1;
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for the largest access lists at 100 kB/s.
+pub(super) const LISTS_TIMEOUT: Duration = Duration::from_mins(30);
+pub(super) const MAX_LISTS_BYTES: u64 = 1 << 30;
 pub(super) const MAX_REQUEST_BYTES: u64 = 4 << 10;
 /// Maximum size of a reply or of a member's request, most of which can be the revocation list.
 pub(super) const MAX_REPLY_BYTES: u64 = 4 << 20;
@@ -50,6 +54,9 @@ pub struct Enrollment {
     pub seeds: Vec<String>,
     /// The issuer's settings that nodes compare, as `section.key=value`.
     pub settings: Vec<String>,
+    /// The encoded access lists, for a joining host.
+    #[serde(skip)]
+    pub lists: Vec<u8>,
 }
 
 /// Returns the names by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301), the latest first.
@@ -68,9 +75,12 @@ pub(super) async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &impl
     stream.flush().await
 }
 
-pub(super) async fn read<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin), max_bytes: u64) -> io::Result<T> {
+pub(super) async fn read<T: DeserializeOwned>(
+    stream: &mut (impl AsyncBufRead + Unpin),
+    max_bytes: u64,
+) -> io::Result<T> {
     let mut line = Vec::new();
-    BufReader::new(stream.take(max_bytes)).read_until(b'\n', &mut line).await?;
+    stream.take(max_bytes).read_until(b'\n', &mut line).await?;
     Ok(serde_json::from_slice(&line)?)
 }
 

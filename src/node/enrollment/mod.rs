@@ -31,6 +31,7 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
             settings: settings.clone(),
             label: context.label,
             status: cluster.status.clone(),
+            tables: context.tables.clone(),
             verifier: cluster.verifier.clone(),
             clock: context.clock.clone(),
         };

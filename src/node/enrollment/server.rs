@@ -1,5 +1,6 @@
 //! The issuer's listener.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,13 +20,16 @@ use tidings_config::Settings;
 use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin};
 use tidings_telemetry::http::accept_with_backoff;
 use tidings_tracker::partition::SharedStatus;
-use tokio::io::AsyncWriteExt;
+use tidings_tracker::tables::Tables;
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::message::{self, EXCHANGE_TIMEOUT, Enrollment, MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Reply, Request};
+use super::message::{
+    self, EXCHANGE_TIMEOUT, Enrollment, LISTS_TIMEOUT, MAX_REPLY_BYTES, MAX_REQUEST_BYTES, Reply, Request, VERSION,
+};
 
 /// Limits handshakes to 50 per second, because they share a thread with gossip and replication. Together with
 /// [`EXCHANGE_TIMEOUT`], it also limits the open connections to 500.
@@ -41,6 +45,7 @@ pub(super) struct Issuer {
     pub settings: Arc<Settings>,
     pub label: Label,
     pub status: Arc<SharedStatus>,
+    pub tables: Arc<Tables>,
     pub verifier: Option<Arc<ArcSwap<NodeVerifier>>>,
     pub clock: Arc<dyn Clock>,
 }
@@ -55,7 +60,7 @@ impl Issuer {
                 cached = Some((Instant::now(), self.acceptor().await));
             }
             if let Some((_, Some(acceptor))) = &cached {
-                connections.spawn(timeout(EXCHANGE_TIMEOUT, self.clone().exchange(acceptor.clone(), stream)));
+                connections.spawn(self.clone().exchange(acceptor.clone(), stream));
             }
             while connections.try_join_next().is_some() {}
             sleep(ACCEPT_INTERVAL).await;
@@ -70,15 +75,28 @@ impl Issuer {
     }
 
     /// Errors affect only the client, which reports them.
-    async fn exchange(self: Arc<Self>, acceptor: TlsAcceptor, stream: TcpStream) -> std::io::Result<()> {
+    async fn exchange(self: Arc<Self>, acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
         let address = stream.peer_addr()?.ip().to_canonical();
-        let mut stream = acceptor.accept(stream).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        let max_bytes = if certificate.is_some() { MAX_REPLY_BYTES } else { MAX_REQUEST_BYTES };
-        let request = message::read(&mut stream, max_bytes).await?;
-        let reply = spawn_blocking(move || self.reply(&request, address, certificate.as_ref())).await?;
-        message::write(&mut stream, &reply).await?;
-        stream.shutdown().await
+        let tables = self.tables.clone();
+        let answer = async {
+            let mut stream = BufReader::new(acceptor.accept(stream).await?);
+            let tls = stream.get_ref().get_ref().1;
+            let certificate = tls.peer_certificates().and_then(<[_]>::first).cloned();
+            let takes_lists = tls.alpn_protocol() == Some(&message::protocol_name(VERSION));
+            let max_bytes = if certificate.is_some() { MAX_REPLY_BYTES } else { MAX_REQUEST_BYTES };
+            let request = message::read(&mut stream, max_bytes).await?;
+            let takes_lists = takes_lists && matches!(request, Request::Join { .. });
+            let reply = spawn_blocking(move || self.reply(&request, address, certificate.as_ref())).await?;
+            message::write(&mut stream, &reply).await?;
+            Ok::<_, io::Error>((stream, takes_lists && reply.is_ok()))
+        };
+        let (mut stream, sends_lists) = timeout(EXCHANGE_TIMEOUT, answer).await??;
+        if sends_lists {
+            // If the lists are unreadable, the host gets them from another node.
+            let lists = spawn_blocking(move || tables.export_lists()).await?.unwrap_or_default();
+            timeout(LISTS_TIMEOUT, stream.write_all(&lists)).await??;
+        }
+        timeout(if sends_lists { LISTS_TIMEOUT } else { EXCHANGE_TIMEOUT }, stream.shutdown()).await?
     }
 
     fn reply(&self, request: &Request, address: IpAddr, certificate: Option<&CertificateDer<'_>>) -> Reply {
@@ -88,7 +106,7 @@ impl Issuer {
         match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
             Ok(credentials) => {
                 let settings = Inheritance::offer(&self.settings);
-                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings })
+                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings, lists: Vec::new() })
             }
             Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
             Err(error) => {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tidings_admin::{self as admin, Context};
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_tracker::frontend::http::Tls;
-use tidings_tracker::metadata::Metadata;
 use tidings_tracker::outcomes::KernelLosses;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
@@ -57,8 +56,6 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     };
     workers.spawn("kernel-losses", losses, KernelLosses::run);
     workers.spawn("client-data-expiry", context.clone(), expire_client_data);
-    workers.spawn("metadata-compaction", context.tables.metadata.clone(), Metadata::run_compaction);
-    workers.spawn("metadata-scrub", context.tables.metadata.clone(), Metadata::run_scrub);
     workers.spawn("blocked-connections", context.http.clone(), |http| {
         http.connections.clone().close_blocked(http.access.clone())
     });

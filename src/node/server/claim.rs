@@ -8,6 +8,7 @@ use tidings_cluster::{Conflict, Difference, Disagreement};
 use tidings_common::identity::{Claim, ClusterId, DataLabel, IdentityError, Label};
 use tidings_common::volume::Volume;
 use tidings_config::Settings;
+use tidings_tracker::lifecycle::Company;
 use tidings_tracker::tables::Tables;
 use tokio::time::sleep;
 
@@ -95,10 +96,10 @@ fn is_newcomer(
     disagreement: &Disagreement,
 ) -> bool {
     let me = &context.settings.node.id;
-    let alive = view.other_nodes(&me.as_str().into());
     let Some(private) = private else {
-        let is_alone = alive.is_empty() && context.tables.roster.list().into_iter().all(|(id, _)| id == *me);
-        return is_alone || disagreement.outvoted;
+        let has_company = matches!(context.lifecycle.borrow().status().company, Company::Since(_));
+        return (!has_company && context.tables.roster.list().into_iter().all(|(id, _)| id == *me))
+            || disagreement.outvoted;
     };
-    private.is_blank(&alive)
+    private.is_blank(&view.other_nodes(&me.as_str().into()))
 }

@@ -14,13 +14,13 @@ use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Services;
 use tidings_common::clock::Clock;
-use tidings_common::task::BoxFuture;
 use tidings_config::Settings;
 use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::UpgradeHandler;
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::gate::Authorizer;
-use tidings_tracker::metadata::{Metadata, MetadataService};
+use tidings_tracker::lifecycle::Store;
+use tidings_tracker::metadata::Metadata;
 use tidings_tracker::partition::AnnounceSink;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
@@ -75,7 +75,10 @@ impl Features {
     }
 
     /// Opens the tables that every node has and, if these features include private mode, its files. Blocks on disk I/O.
-    pub(crate) fn open_tables(
+    ///
+    /// # Errors
+    /// If the files are locked or unreadable.
+    pub fn open_tables(
         self,
         mut metadata: Metadata,
         access: &Arc<Access>,
@@ -130,19 +133,21 @@ pub struct NodeParts<'a> {
     /// A secret that is the same on all nodes.
     pub cluster_key: &'a [u8; 16],
     /// `None` on a standalone node.
-    pub cluster: Option<(&'a Cluster, &'a MetadataService)>,
-    /// These workers run until the frontends have drained.
+    pub cluster: Option<&'a Cluster>,
+    /// These workers run until the handover has ended.
     pub workers: &'a Workers,
+    /// A random number that is new at each start.
+    pub seed: u64,
 }
 
 /// Private mode on a running node.
 #[async_trait]
 pub trait PrivateMode: Authorizer + Users + Any {
-    /// Runs once the node has joined its cluster, if it has one, and before it serves clients.
-    async fn before_serving(self: Arc<Self>, node: NodeParts<'_>);
+    /// Returns the ledger as a store of the node's lifecycle.
+    fn ledger(self: Arc<Self>, settings: &Settings, cluster: Option<&Cluster>) -> Arc<dyn Store>;
 
-    /// Hands over the users and totals of a stopping node, and runs `stop_serving` as late as it can.
-    async fn shut_down(&self, stop_serving: BoxFuture<'_, ()>);
+    /// Spawns the worker that ends grace periods, once the node listens.
+    fn spawn_timers(self: Arc<Self>, workers: &Workers);
 
     /// Completes if the ledger has crashed, without which the node must stop.
     async fn failed(&self);
@@ -155,7 +160,7 @@ pub trait PrivateMode: Authorizer + Users + Any {
 }
 
 /// WebTorrent on a running node.
-pub trait WebTorrentTracker: UpgradeHandler + WebRtcSwarms {
+pub trait WebTorrentTracker: UpgradeHandler + WebRtcSwarms + Any {
     /// Registers the RPC service. It runs before the node accepts links, because a node that finds the service missing
     /// takes WebTorrent to be off here until this node restarts.
     fn register_service(self: Arc<Self>, services: &Services);

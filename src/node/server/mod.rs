@@ -1,7 +1,7 @@
-//! Node assembly and lifecycle.
+//! The process of a node: its files, sockets and threads.
 //!
-//! [`Core`] stores swarms, [`Frontends`] serve clients, [`Cluster`] connects to other nodes, and [`admin`] exposes the
-//! node's state. Simulations and tests build these parts individually.
+//! [`Node`] gives them to its [`Member`], which has the replicated state and its lifecycle. [`Frontends`] serve clients,
+//! and [`admin`] exposes the node's state.
 
 mod background;
 mod claim;
@@ -13,7 +13,9 @@ mod files;
 pub mod frontends;
 mod heap;
 mod inspection;
+mod last_stop;
 pub mod limits;
+pub mod member;
 mod network;
 mod restarts;
 mod scaling;
@@ -26,45 +28,38 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
-use ractor::ActorRef;
 use tidings_admin as admin;
 pub use tidings_admin::Addrs;
 use tidings_admin::setup::{Past, SettingsFile, Warnings};
 use tidings_api::Token;
-use tidings_cluster::{Conflict, KeyDir};
+use tidings_cluster::Conflict;
 use tidings_common::clock::Clock;
 use tidings_common::identity::ClusterId;
-use tidings_common::task::run_blocking;
+use tidings_common::volume::Memory;
 use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::TraceExport;
-use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::SharedCertificate;
-use tidings_tracker::metadata::Metadata;
+use tidings_tracker::lifecycle::{Departure, Phase};
 use tidings_tracker::net::inherited::{self, InheritedSockets};
 use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
-use tidings_tracker::partition::{OwnerThread, SupervisorMessage};
 use tidings_tracker::router::Router;
-use tidings_tracker::tables::Tables;
-use tidings_tracker::tables::lifecycle::TableCopy;
 use tidings_tracker::workers::{WorkerRegistry, Workers};
-use tokio::time::Instant;
 
 use self::claim::ClaimedIdentity;
-use self::cluster::Keys;
-pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Departure, Identity, MemberSource};
+pub use self::cluster::{AdvertisedAddrs, Cluster, ClusterError, ClusterParts, Identity, MemberSource};
 pub use self::core::Core;
 use self::core::OwnerRestarts;
 pub(crate) use self::error::ReloadError;
 pub use self::error::StartError;
-use self::features::{EventStream, Features, NodeParts, PrivateFiles, PrivateMode, WebTorrentTracker};
+use self::features::{EventStream, Features, PrivateMode};
 pub(crate) use self::files::Installed;
 use self::files::{Files, Reloaded};
 use self::frontends::FrontendParts;
 pub(crate) use self::frontends::Frontends;
+use self::member::{Member, MemberParts, Reach, Restoring};
 use self::secret::ClientKeys;
 pub use self::secret::{Secret, SecretError};
 pub use self::sockets::BindError;
@@ -72,9 +67,6 @@ use self::sockets::Sockets;
 use self::startup_retry::StartupRetry;
 use self::threads::Threads;
 
-/// With one owner per thread, every long batch delays the rest of the thread. More than two measurably reduce batch
-/// size and throughput.
-const OWNERS_PER_THREAD: usize = 2;
 const OWNER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the process knows about a node before starting it.
@@ -94,19 +86,13 @@ pub struct Node {
     context: Arc<admin::Context>,
     claim: ClaimedIdentity,
     frontends: Frontends,
-    supervisor: ActorRef<SupervisorMessage>,
+    member: Member,
     snapshots: Option<Snapshots>,
     threads: Threads,
-    cluster: Option<Cluster>,
-    /// `None` without a cluster.
-    table_copy: Option<TableCopy>,
-    private: Option<Arc<dyn PrivateMode>>,
     admin: Option<admin::Server>,
     /// The issuer and certificate renewal. Stopped first, so that no node joins through one that is leaving.
     enrollment: Workers,
     background: Workers,
-    /// Separate from `background`, because requests need them until the frontends have drained.
-    accounting: Workers,
     /// Stopped after the owners, so that it gets their last announces.
     exporter: Workers,
 }
@@ -153,43 +139,50 @@ impl Node {
         let past = Past::read(&configured, &files.secret.placement);
         let setup =
             inspection::record(&settings, &files.secret, &files.lists, files.on_reload, settings_file, warnings, past);
-        let key = &files.secret.placement;
         let client_keys = ClientKeys::new(&files.secret, identity.is_some());
-        let traces = client_keys.tracer(export, clock.clone());
         let workers = WorkerRegistry::default();
         let exporter = workers.group();
         let events = retry.attempt(async || start_events(features, &settings, &clock, &client_keys, &exporter)).await?;
-        let me = identity.as_ref().map(|identity| &identity.me);
-        let core = Core::new(&settings, key, me, clock, traces, events.clone().map(|it| it as _), workers);
+        let incarnation = identity.as_ref().map_or_else(|| clock.now().wall_millis, |it| it.me.incarnation);
 
-        let access = Access::new(files.lists, &settings, rand::random(), core.common.emergency.clone());
-        let access = Arc::new(access.with_bans(core.common.bans.clone()).with_pseudonyms(client_keys.of_busiest));
-        let (tables, private) = retry.attempt(async || open_tables(features, &claim, &access, &core).await).await?;
+        let mut threads = Threads::start(sockets, &workers)?;
+        let parts = MemberParts {
+            settings: settings.clone(),
+            features,
+            me: identity.as_ref().map(|identity| identity.me.clone()),
+            placement_key: files.secret.placement,
+            volume: claim.volume.clone().unwrap_or_else(|| Arc::new(Memory::default())),
+            lists: files.lists,
+            random: rand::make_rng(),
+            traces: client_keys.tracer(export, clock.clone()),
+            pseudonyms: Some(client_keys.of_busiest),
+            sink: events.clone().map(|it| it as _),
+            threads: threads.owner_threads().collect(),
+            clock: clock.clone(),
+            workers,
+        };
+        let restoring = Restoring::open(parts).await?;
+        let Member { core, access, restarts, .. } = &restoring.member;
         let frontends = FrontendParts::new(&settings, client_keys.connection_ids, access.clone(), files.tls.clone())?;
-        let incarnation = identity.as_ref().map_or_else(|| core.common.clock.now().wall_millis, |it| it.me.incarnation);
-
-        let mut threads = Threads::start(sockets, &core.workers)?;
-        let restarts = OwnerRestarts::default();
         let background = core.workers.group();
         let control_loop = Arc::new(EventLoop::new("control".into()));
-        background::spawn_process_workers(&background, &core, &control_loop, files.tls, settings.private.enabled);
-        let supervisor = start_owners(&core, &threads, &restarts, &background).await?;
-        let webtorrent = start_webtorrent(features, &settings, &core, access.clone(), &threads);
+        background::spawn_process_workers(&background, core, &control_loop, files.tls, settings.private.enabled);
+        let snapshots = restore_snapshots(&settings, files.data_dir, core, restarts, &background).await?;
 
-        // Restore and join before serving, so that clients do not get empty swarms. Restore before joining, so that
-        // pulls fetch only what is not on disk.
-        let snapshots = restore_snapshots(&settings, files.data_dir, &core, &restarts, &background).await?;
-        let cluster = start_cluster(&settings, &core, identity, files.keys, &restarts, webtorrent.clone()).await?;
-        let table_copy = cluster.as_ref().map(|cluster| cluster.attach_tables(&tables, access, &settings));
-        let joining = cluster.as_ref().zip(table_copy.as_ref());
-        let (private, accounting) = join(&settings, &core, &tables, key, joining, &claim, private).await?;
-        if let Some(webtorrent) = webtorrent.clone() {
-            webtorrent.spawn_renewal(&background);
+        let cluster = identity.map(|identity| ClusterParts::new(&settings, identity, files.keys, core));
+        let member = restoring.join(cluster, last_stop::take_alone(&settings, &*clock)).await?;
+        let Member { core, tables, cluster, private, webtorrent, supervisor, .. } = &member;
+        if private.is_some() {
+            background::spawn_heap(&background, core, private.clone());
+        }
+        member.admitted(|conflict| claim.may_yield(conflict, tables)).await?;
+        if let Some(cluster) = cluster {
+            cluster.remember_members(&settings);
         }
 
         let authorizer = private.clone().map(|it| it as _);
-        let frontends = Frontends::new(&settings, &core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
-        threads.serve(&frontends, &settings.announce.trusted_proxies, &supervisor, cluster.as_ref())?;
+        let frontends = Frontends::new(&settings, core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
+        threads.serve(&frontends, &settings.announce.trusted_proxies, supervisor, cluster.as_ref())?;
 
         let context = Arc::new(admin::Context {
             settings,
@@ -212,37 +205,23 @@ impl Node {
             cluster: cluster.as_ref().map(Cluster::view),
             replication: core.common.replication.clone(),
             certificate: Arc::new(SharedCertificate::new(&files.secret.placement, tables.certificate.clone())),
-            tables,
+            tables: tables.clone(),
             workers: core.workers.clone(),
             pop: Mutex::default(),
-            leave: Arc::default(),
-            clock: core.common.clock.clone(),
+            lifecycle: member.lifecycle.clone(),
+            clock,
             incarnation,
             events: events.map(|it| it as _),
             users: private.clone().map(|it| it as _),
-            webtorrent: webtorrent.map(|it| it as _),
+            webtorrent: webtorrent.clone().map(|it| it as _),
             replayed: Mutex::default(),
         });
         background::spawn_node_workers(&background, &context, cluster.as_ref());
         attach_reports(&context, cluster.as_ref());
         let admin = admin_listener.map(|it| admin::Server::start(it, context.clone(), tokens)).transpose()?;
 
-        Ok(Self {
-            enrollment: crate::enrollment::start(&context, join_listener),
-            context,
-            claim,
-            frontends,
-            supervisor,
-            snapshots,
-            threads,
-            cluster,
-            table_copy,
-            private,
-            admin,
-            background,
-            accounting,
-            exporter,
-        })
+        let enrollment = crate::enrollment::start(&context, join_listener);
+        Ok(Self { enrollment, context, claim, frontends, member, snapshots, threads, admin, background, exporter })
     }
 
     pub fn addrs(&self) -> &Addrs {
@@ -255,7 +234,7 @@ impl Node {
 
     /// Returns private mode, or `None` on a public tracker.
     pub fn private(&self) -> Option<Arc<dyn PrivateMode>> {
-        self.private.clone()
+        self.member.private.clone()
     }
 
     /// Returns handles to the node's components, as used by the admin API.
@@ -268,7 +247,7 @@ impl Node {
     /// # Errors
     /// If any file is unreadable or invalid, in which case nothing changes.
     pub fn reload(&self) -> Result<Installed, ReloadError> {
-        let cluster = self.cluster.as_ref();
+        let cluster = self.member.cluster.as_ref();
         let setup = &self.context.setup;
         let loaded = Reloaded::load(&self.context.settings, &self.frontends, cluster, &*self.context.clock);
         let loaded = loaded.inspect_err(|error| setup.files.lock().reload_failure = Some(error.to_string()))?;
@@ -277,15 +256,15 @@ impl Node {
         Ok(installed)
     }
 
-    /// Waits until an operator requests that the node leave its cluster.
-    pub async fn leave_requested(&self) {
-        self.context.leave.notified().await;
+    /// Waits until an operator has asked the node to leave its cluster, and it may. It must then [stop](Self::stop).
+    pub async fn may_leave(&self) {
+        self.member.may_leave().await;
     }
 
     /// Waits until an actor crashes without which the node must stop, and returns its name for a message.
     pub async fn failed(&self) -> &'static str {
-        let manager = OptionFuture::from(self.cluster.as_ref().map(Cluster::manager_failed));
-        let ledger = OptionFuture::from(self.private.as_ref().map(|private| private.failed()));
+        let manager = OptionFuture::from(self.member.cluster.as_ref().map(Cluster::manager_failed));
+        let ledger = OptionFuture::from(self.member.private.as_ref().map(|private| private.failed()));
         tokio::select! {
             Some(()) = manager => "partition manager",
             Some(()) = ledger => "ledger",
@@ -307,14 +286,14 @@ impl Node {
     /// stop, and [launch](Self::launch) with that one.
     pub async fn other_identity(&self) -> ClusterId {
         match &self.context.cluster {
-            Some(view) => self.claim.find_other(&self.context, view, self.private.as_deref()).await,
+            Some(view) => self.claim.find_other(&self.context, view, self.member.private.as_deref()).await,
             None => std::future::pending().await,
         }
     }
 
     /// Waits for a conflict that requires the node to stop.
     pub async fn conflict(&self) -> Conflict {
-        let Some(cluster) = &self.cluster else { return std::future::pending().await };
+        let Some(cluster) = &self.member.cluster else { return std::future::pending().await };
         let mut conflict = cluster.conflict();
         let found = conflict.wait_for(|conflict| conflict.as_ref().is_some_and(Conflict::must_stop)).await;
         let found = found.ok().and_then(|conflict| conflict.clone());
@@ -324,64 +303,38 @@ impl Node {
         }
     }
 
-    /// Completes once the node holds its partitions, so that another node may be restarted.
+    /// Completes once the node has all its data, so that another node may be restarted.
     pub fn loaded(&self) -> impl Future<Output = ()> + use<> {
-        OptionFuture::from(self.cluster.as_ref().map(Cluster::loaded)).map(drop)
+        let mut lifecycle = self.member.lifecycle.subscribe();
+        async move { drop(lifecycle.wait_for(|it| it.status().phase == Phase::Serving).await) }
     }
 
-    /// Shuts down gracefully. The cluster expects the node back.
+    /// Shuts down gracefully. The cluster expects the node back, unless it [may leave](Self::may_leave).
     pub async fn stop(self) {
-        self.depart(Departure::Stop).await;
+        self.depart(Reach::Cluster).await;
     }
 
-    /// Shuts down: turns unready, hands over the records while it still serves, drains the frontends, flushes the last
-    /// changes, and completes the snapshot.
-    pub async fn depart(self, departure: Departure) {
+    /// Shuts down: hands over, drains the frontends meanwhile, and completes the snapshot.
+    pub async fn depart(self, reach: Reach) {
         self.enrollment.stop().await;
-        if departure != Departure::Isolated {
-            if let Some(admin) = &self.admin {
-                admin.stopping();
-            }
-            // First, so that the remaining clients are still served from this node's partitions.
-            tokio::time::sleep(self.context.settings.node.shutdown_delay).await;
-        }
-        let mut unconfirmed = 0;
-        if let Some((cluster, table_copy)) = self.cluster.as_ref().zip(self.table_copy.as_ref()) {
-            let began = Instant::now();
-            let can_write = self.snapshots.as_ref().is_some_and(|it| it.status().writes.error().is_none());
-            unconfirmed += cluster.withdraw(departure, can_write).await;
-            if self.private.is_none() && !cluster.hand_over_tables(table_copy, began).await {
-                report_unconfirmed_tables(self.snapshots.is_some(), departure);
-            }
-        }
+        let can_write = self.snapshots.as_ref().is_some_and(|it| it.status().writes.error().is_none());
         let stop_serving = async {
             self.background.stop().await;
             self.threads.stop_frontends().await;
             tracing::debug!(event = "frontends_stopped", "frontends stopped");
-            if let Some(cluster) = &self.cluster {
-                unconfirmed += cluster.flush().await;
-            }
         };
-        match &self.private {
-            Some(private) => private.shut_down(stop_serving.boxed()).await,
-            None => stop_serving.await,
-        }
-        self.accounting.stop().await;
-
-        if let Some(cluster) = self.cluster {
-            if departure == Departure::Stop && !cluster.view().links.all().iter().any(|link| link.is_routable()) {
-                cluster::discovery::mark_stopped_alone(&self.context.settings, &*self.context.clock);
-            }
-            cluster.stop().await;
+        let exit = self.member.depart(reach, can_write, stop_serving).await;
+        if exit.was_alone && exit.departure == Departure::Stop && reach == Reach::Cluster {
+            last_stop::mark_alone(&self.context.settings, &*self.context.clock);
         }
         let has_snapshot = OptionFuture::from(self.snapshots.map(Snapshots::finish)).await == Some(true);
         tracing::debug!(event = "snapshots_finished", has_snapshot, "final snapshot finished");
-        if self.table_copy.is_some() {
-            report_handover(unconfirmed, has_snapshot, departure);
+        if let Some(unconfirmed) = exit.unconfirmed_peers {
+            report_handover(unconfirmed, has_snapshot, exit.departure);
         }
 
         // After a timeout, the owners are dropped with their threads.
-        let _ = self.supervisor.stop_and_wait(None, Some(OWNER_STOP_TIMEOUT)).await;
+        let _ = self.member.supervisor.stop_and_wait(None, Some(OWNER_STOP_TIMEOUT)).await;
         self.threads.join();
         self.exporter.stop().await;
         if let Some(admin) = self.admin {
@@ -415,19 +368,6 @@ fn report_handover(unconfirmed: u64, has_snapshot: bool, departure: Departure) {
             "no other node has confirmed these peers; they stay on disk"
         );
     }
-}
-
-/// Warns that no other node has confirmed the tables, unless they stay on the disk of a node that is expected back.
-fn report_unconfirmed_tables(has_disk: bool, departure: Departure) {
-    let fate = match (has_disk, departure) {
-        (false, _) => "this node has no data directory, so what no other node has is lost",
-        (true, Departure::Leave) => "keep this node's data directory",
-        (true, _) => return,
-    };
-    tracing::warn!(
-        event = "tables_unconfirmed",
-        "no other node has confirmed the access lists and other tables; {fate}"
-    );
 }
 
 /// A node runs without an admin token if the default path is unusable, as on a read-only file system.
@@ -495,70 +435,6 @@ fn attach_reports(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
     }
 }
 
-async fn start_owners(
-    core: &Core,
-    threads: &Threads,
-    restarts: &OwnerRestarts,
-    workers: &Workers,
-) -> Result<ActorRef<SupervisorMessage>, StartError> {
-    let owner_threads: Vec<OwnerThread> = threads.owner_threads().collect();
-    let supervisor = core.start_owners(owner_threads, OWNERS_PER_THREAD, rand::random(), restarts.callback()).await?;
-    let actor = supervisor.clone();
-    workers.monitor("owner-supervisor", async move { actor.wait(None).await });
-    tracing::debug!(event = "owners_started", owners = core.router.owners().load().len(), "owners started");
-    Ok(supervisor)
-}
-
-/// Returns `None` for a standalone node.
-async fn start_cluster(
-    settings: &Settings,
-    core: &Core,
-    identity: Option<Identity>,
-    keys: Option<(Keys, KeyDir)>,
-    restarts: &OwnerRestarts,
-    webtorrent: Option<Arc<dyn WebTorrentTracker>>,
-) -> Result<Option<Cluster>, StartError> {
-    let Some((identity, routes)) = identity.zip(core.routes.clone()) else { return Ok(None) };
-    let parts = ClusterParts::new(settings, identity, keys, routes, core);
-    let cluster = Cluster::start(settings, core, parts, webtorrent).await?;
-    restarts.set_manager(cluster.manager().clone());
-    Ok(Some(cluster))
-}
-
-/// Waits until the node has joined its cluster, if it has one. Private mode starts first, so that the others find it.
-/// Also returns the workers of private mode.
-async fn join(
-    settings: &Settings,
-    core: &Core,
-    tables: &Arc<Tables>,
-    cluster_key: &[u8; 16],
-    cluster: Option<(&Cluster, &TableCopy)>,
-    claim: &ClaimedIdentity,
-    files: Option<Box<dyn PrivateFiles>>,
-) -> Result<(Option<Arc<dyn PrivateMode>>, Workers), StartError> {
-    let with_service = cluster.map(|(cluster, copy)| (cluster, &copy.service));
-    let workers = core.workers.group();
-    let node = NodeParts { settings, core, tables, cluster_key, cluster: with_service, workers: &workers };
-    let private = OptionFuture::from(files.map(|files| files.start(node))).await.transpose()?;
-    if private.is_some() {
-        background::spawn_heap(&workers, core, private.clone());
-    }
-    if let Some((cluster, table_copy)) = cluster {
-        match cluster.wait_until_joined(settings).await {
-            Err(ClusterError::Refused(conflict)) if claim.may_yield(&conflict, tables) => {}
-            result => result?,
-        }
-        Cluster::wait_for_lists(table_copy).await;
-        // Not earlier, so that a node that is refused stores nothing.
-        cluster.record_members(tables, settings);
-        tracing::debug!(event = "cluster_built", "cluster components started");
-    }
-    if let Some(private) = private.clone() {
-        private.before_serving(node).await;
-    }
-    Ok((private, workers))
-}
-
 /// Returns `None` unless `events.enabled` is set.
 fn start_events(
     features: Features,
@@ -569,38 +445,6 @@ fn start_events(
 ) -> Result<Option<Arc<dyn EventStream>>, StartError> {
     let Some(start) = features.events else { return Ok(None) };
     start(settings, clock.clone(), keys.connection_ids.clone(), workers)
-}
-
-/// Returns `None` unless `announce.webtorrent` is set.
-fn start_webtorrent(
-    features: Features,
-    settings: &Settings,
-    core: &Core,
-    access: Arc<Access>,
-    threads: &Threads,
-) -> Option<Arc<dyn WebTorrentTracker>> {
-    let start = features.webtorrent?;
-    // The first serving thread is active under any load.
-    let thread = threads.owner_threads().next()?;
-    let _runtime = thread.runtime.enter();
-    Some(start(settings, core, access))
-}
-
-/// Uses the blocking pool, so that a signal can end a start that has large files to verify.
-async fn open_tables(
-    features: Features,
-    claim: &ClaimedIdentity,
-    access: &Arc<Access>,
-    core: &Core,
-) -> Result<(Arc<Tables>, Option<Box<dyn PrivateFiles>>), StartError> {
-    let clock = core.common.clock.clone();
-    let access = access.clone();
-    let metadata = match claim.volume.clone() {
-        Some(volume) => Metadata::on_volume(volume, clock.clone(), rand::random()),
-        None => Metadata::new(None, clock.clone(), rand::random()),
-    };
-    let (tables, private) = run_blocking(move || features.open_tables(metadata, &access, &clock)).await?;
-    Ok((Arc::new(tables), private))
 }
 
 /// Starts the snapshot thread and waits for the restore. Returns `None` without a data directory.

@@ -9,7 +9,6 @@ mod emergency;
 pub mod grammar;
 mod info_hashes;
 mod interval;
-mod missing;
 mod networks;
 mod pool;
 mod rate_limits;
@@ -24,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::lifecycle::MissingLists;
 pub use admission::{Admission, RawAnnounce};
 use arc_swap::{ArcSwap, Guard};
 pub(crate) use bans::BanList;
@@ -34,7 +34,6 @@ pub use grammar::ListError;
 use grammar::{Grammar, NetworkGrammar, TorrentGrammar, read_list};
 pub use interval::{AnnounceIntervals, IntervalReason, ReplyKind};
 use ipnet::IpNet;
-pub use missing::{MissingCause, MissingLists};
 pub(crate) use networks::Networks;
 pub use pool::{Charge, Pool};
 use rate_limits::RateLimits;
@@ -218,7 +217,7 @@ impl Listing for AccessLists {
     fn keeps_count(&self, info_hash: &InfoHash) -> bool {
         // A list without entries is more likely to be late or lost than to be meant.
         let is_listed = self.files.torrents.permits(info_hash) || self.replicated.allowed.contains(info_hash);
-        (is_listed || self.allows_nothing() || self.missing().is_some()) && !health_check::is_probe(info_hash)
+        (is_listed || self.allows_nothing() || !self.replicated.is_current) && !health_check::is_probe(info_hash)
     }
 }
 
@@ -290,9 +289,17 @@ impl Access {
         self.publish_change();
     }
 
-    pub(crate) fn set_missing(&self, missing: Option<&MissingLists>) {
+    /// Notes whether the node lacks the lists of its cluster.
+    pub fn set_missing(&self, missing: Option<&MissingLists>) {
         if self.lists().missing() != missing {
             self.update_replicated(|lists| lists.missing = missing.cloned());
+        }
+    }
+
+    /// Notes whether the allow list has every entry that another node may have. No count is discarded until it does.
+    pub fn set_current(&self, is_current: bool) {
+        if self.lists().replicated.is_current != is_current {
+            self.update_replicated(|lists| lists.is_current = is_current);
         }
     }
 

@@ -8,8 +8,8 @@ use itertools::Itertools;
 use serde_bytes::ByteArray;
 use tidings_protocol::InfoHash;
 
-use super::MissingLists;
 use super::info_hashes::InfoHashes;
+use crate::lifecycle::MissingLists;
 use crate::metadata::{Index, RowMap};
 
 /// Marks a blocked-clients entry as a user agent prefix rather than a peer ID prefix.
@@ -33,6 +33,8 @@ pub(crate) struct ReplicatedLists {
     pub clients: RowMap<String, ()>,
     /// Set while the node lacks the lists of its cluster, so that these may lack any entry.
     pub missing: Option<MissingLists>,
+    /// Whether no other node can have entries of `allowed` that this one lacks.
+    pub is_current: bool,
 }
 
 impl ReplicatedLists {

@@ -16,6 +16,18 @@ pub struct TableCursor {
     after: Option<Version>,
 }
 
+impl TableCursor {
+    /// Returns the position of a table's first part.
+    pub(crate) fn of(table: &str) -> Self {
+        Self { table: table.into(), after: None }
+    }
+
+    /// Whether the part at this position continues a table.
+    pub(crate) const fn is_within_table(&self) -> bool {
+        self.after.is_some()
+    }
+}
+
 /// A part of a backup.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct TablePart {
@@ -64,7 +76,7 @@ impl Metadata {
         let page = table.read_changes(&VersionVector::default(), cursor.after)?;
         let next = match page.next {
             Some(after) => Some(TableCursor { table: (*name).into(), after: Some(after) }),
-            None => tables.next().map(|(name, _)| TableCursor { table: (*name).into(), after: None }),
+            None => tables.next().map(|(name, _)| TableCursor::of(name)),
         };
         Ok(TablePart { table: (*name).into(), page, next })
     }

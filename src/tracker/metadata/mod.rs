@@ -14,7 +14,7 @@
 //!
 //! Each replica of a table has a *version vector* with this invariant: for every change that the vector covers, the
 //! replica has applied that change or the changes that superseded it. Nodes exchange digests, and on a mismatch pull
-//! the changes that their vector does not cover.
+//! the changes that their vector does not cover. A node that cannot connect to the other has them pushed instead.
 //!
 //! # Compaction
 //!
@@ -55,7 +55,7 @@ pub use self::change::{Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS}
 pub use self::row_map::RowMap;
 pub use self::schema::{Index, Schema};
 use self::store::Store;
-pub use self::sync::{MetadataRequest, MetadataService, TableAgreement};
+pub use self::sync::{MetadataRequest, MetadataService, Progress, TableAgreement};
 use self::table::Replica;
 pub(crate) use self::table::Unchanged;
 pub use self::table::{Mutation, Table, TableSnapshot};
@@ -187,7 +187,7 @@ impl Metadata {
 
     /// Declares the tables complete if they were so when the node last ran, and otherwise notes on disk that they are not.
     /// Blocks on disk I/O.
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         let volume = &self.shared.volume;
         let was_incomplete =
             volume.list(TABLES_DIR).is_ok_and(|files| files.iter().any(|file| file == INCOMPLETE_FILE));
@@ -199,13 +199,13 @@ impl Metadata {
     }
 
     /// Notes on disk that the tables lack rows, so that a restart does not take them for complete. Blocks on disk I/O.
-    pub(crate) fn note_incomplete(&self) {
+    pub fn note_incomplete(&self) {
         // A disk on which this fails takes no rows either.
         let _ = self.shared.volume.file(&format!("{TABLES_DIR}/{INCOMPLETE_FILE}"));
     }
 
     /// Declares the tables complete, for as long as they stay on disk. Blocks on disk I/O.
-    pub(crate) fn assume_complete(&self) {
+    pub fn assume_complete(&self) {
         // If the note stays, the next start only has to copy the tables again.
         let _ = self.shared.volume.remove(&format!("{TABLES_DIR}/{INCOMPLETE_FILE}"));
         if !self.is_complete.swap(true, Relaxed) {
@@ -213,7 +213,7 @@ impl Metadata {
         }
     }
 
-    /// Makes all later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.
+    /// Makes later local writes fail with [`MetadataError::Closed`]. Blocks until those in progress have ended.
     pub fn close(&self) {
         self.shared.is_closed.store(true, Relaxed);
         for table in self.tables.values() {
@@ -245,7 +245,7 @@ impl Metadata {
     }
 
     /// Returns the names of the tables that have ever been written.
-    pub(crate) fn written_tables(&self) -> impl Iterator<Item = &'static str> {
+    pub fn written_tables(&self) -> impl Iterator<Item = &'static str> {
         self.tables.iter().filter(|(_, table)| table.is_written()).map(|(name, _)| *name)
     }
 

@@ -16,6 +16,8 @@ pub trait Schema: Sized + 'static {
     const MAX_ROWS: usize;
     /// For a set, whether a put or a deletion withdraws access. It then wins against a concurrent write of the other kind.
     const WITHDRAWAL: Option<ChangeKind> = None;
+    /// Whether the table takes writes even after [`Metadata::close`](super::Metadata::close).
+    const STAYS_OPEN: bool = false;
 
     /// Equal keys must serialize to equal bytes, because replicas compare checksums.
     type Key: Clone + Ord + Serialize + DeserializeOwned + Send + Sync;

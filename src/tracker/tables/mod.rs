@@ -3,7 +3,7 @@
 pub mod acl;
 mod certificate;
 mod emergency;
-pub mod lifecycle;
+mod joined;
 mod plans;
 pub mod roster;
 #[cfg(test)]
@@ -11,11 +11,13 @@ mod tests;
 
 use std::sync::Arc;
 
+use tidings_api::AclName;
 use tidings_common::clock::Clock;
 
 use self::acl::Acls;
 pub use self::certificate::CertificateSchema;
 pub use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
+pub use self::joined::store_joined_lists;
 pub use self::plans::PlanError;
 pub(crate) use self::plans::PlanTable;
 use self::roster::Roster;
@@ -64,6 +66,11 @@ impl Tables {
             roster: Roster::open(&mut metadata)?,
             metadata: Arc::new(metadata),
         })
+    }
+
+    /// Whether any access list has ever had an entry on this node.
+    pub fn has_lists(&self) -> bool {
+        self.metadata.written_tables().any(|name| name.parse::<AclName>().is_ok())
     }
 
     /// Whether no table but the roster has ever had a row.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidings_cluster::NodeId;
 
 use crate::metadata::{Audit, Index, Metadata, MetadataError, Mutation, RowMap, Schema, Table};
 
@@ -32,6 +33,8 @@ struct RosterSchema;
 impl Schema for RosterSchema {
     const NAME: &'static str = TABLE;
     const MAX_ROWS: usize = 4096;
+    /// A node's last write says that all the others have been confirmed.
+    const STAYS_OPEN: bool = true;
 
     type Key = String;
     type Value = Expectation;
@@ -58,6 +61,12 @@ impl Roster {
     /// Returns all rows, sorted by node ID.
     pub fn list(&self) -> Vec<(String, Expectation)> {
         self.0.snapshot().index().iter().cloned().collect()
+    }
+
+    /// Returns the nodes other than `me` that should be running.
+    pub fn expected(&self, me: &str) -> Vec<NodeId> {
+        let is_other = |(id, expectation): &(String, _)| id != me && *expectation != Expectation::Removed;
+        self.list().into_iter().filter(is_other).map(|(id, _)| id.as_str().into()).collect()
     }
 
     /// Returns the row of a node.

@@ -116,12 +116,12 @@ fn rejects_cross_site_and_rebound_requests() {
     ] {
         assert_eq!(send(line, &headers), status, "{line} {headers}");
     }
-    let leaving = async { tokio::time::timeout(Duration::from_millis(50), node.leave_requested()).await };
+    let leaving = async { tokio::time::timeout(Duration::from_millis(50), node.may_leave()).await };
     assert!(node.runtime.block_on(leaving).is_err(), "a rejected request triggered a leave");
 
     let token = std::fs::read_to_string(dir.path().join("token")).unwrap();
     assert_eq!(send(leave, &format!("Host: {admin}\r\nAuthorization: Bearer {}\r\n", token.trim())), 200);
-    node.runtime.block_on(node.leave_requested());
+    node.runtime.block_on(node.may_leave());
 }
 
 #[test]

@@ -25,14 +25,14 @@ fn entries() -> u32 {
     choose(250_000, 1_000_000)
 }
 
-fn torrent(number: u32) -> [u8; 20] {
+pub(super) fn torrent(number: u32) -> [u8; 20] {
     let mut hash = [0x11; 20];
     hash[..4].copy_from_slice(&number.to_be_bytes());
     hash
 }
 
 /// Two regions with 20 Mbit/s between them.
-fn narrow_network() -> Network {
+pub(super) fn narrow_network() -> Network {
     Network::wan(&[("eu", "us", Wan::round_trip_millis(20).bandwidth(2_500_000))])
 }
 
@@ -42,17 +42,17 @@ fn import(cluster: &Cluster, node: &str, list: &str) {
     run_acl(cluster, node, &["import", list, file.path().to_str().unwrap()]);
 }
 
-fn announce(cluster: &Cluster, node: &str, announce: &Announce) -> http::Reply {
+pub(super) fn announce(cluster: &Cluster, node: &str, announce: &Announce) -> http::Reply {
     cluster.at(node, |addr| http::get(addr, &announce.target()))
 }
 
 /// Returns the settings of a node that has joined eu-1 with a token.
-fn joined(cluster: &Cluster) -> [String; 1] {
+pub(super) fn joined(cluster: &Cluster) -> [String; 1] {
     [format!("cluster.issuer={}:7073", cluster.network.ip("eu-1"))]
 }
 
 /// Returns a node's `loading` condition once its cause contains `text`.
-fn wait_for_loading(cluster: &Cluster, node: &str, text: &str) -> Value {
+pub(super) fn wait_for_loading(cluster: &Cluster, node: &str, text: &str) -> Value {
     wait_for(&format!("{node} reports {text:?}"), || {
         let status = cluster.try_status(node)?;
         let is_it = |it: &&Value| it["name"] == "loading" && it["cause"].as_str().unwrap().contains(text);
@@ -60,7 +60,7 @@ fn wait_for_loading(cluster: &Cluster, node: &str, text: &str) -> Value {
     })
 }
 
-fn is_ready(cluster: &Cluster, node: &str) -> bool {
+pub(super) fn is_ready(cluster: &Cluster, node: &str) -> bool {
     cluster.at(node, |_| http::is_ok(cluster.admin(node), "/readyz"))
 }
 

@@ -21,6 +21,7 @@ mod lists;
 mod membership;
 mod misconfigured_nodes;
 mod network_partition;
+mod phases;
 mod placement_key;
 mod propagation;
 mod readiness;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_cluster::link::VERSIONS;
+use tidings_cluster::membership::Gossip;
 use tidings_cluster::{Membership, MembershipConfig, NodeDescriptor, PartitionSet, SealedTransport};
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::identity::{ClusterId, Label, Mode};

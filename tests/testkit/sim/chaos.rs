@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-use tidings_node::server::Departure;
+use tidings_tracker::lifecycle::Departure;
 use tidings_tracker::partition::OwnerIndex;
 use turmoil::Sim;
 
 use super::faults::{Crash, NetFault, Spell, Stall};
 use super::node::{self, Command};
-use super::plan::{self, Event, NodeSpec, Profile};
+use super::plan::{self, Event, Firewall, NodeSpec, Profile};
 use super::run::STEP;
 use super::{NodeState, World, custody};
 
@@ -23,7 +23,9 @@ const DELIVERY_DELAY: Duration = Duration::from_millis(600);
 pub const OWNER_FAILURES: &str = "owner failures";
 
 /// A fault that is currently in effect.
-enum ActiveFault {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ActiveFault {
+    Firewall(usize, Firewall),
     Stall(usize),
     Cut(usize, usize),
     Split(usize),
@@ -53,24 +55,7 @@ impl Chaos {
         let now = *self.world.time.lock();
         let all_over = now >= self.world.plan.faults_end;
         self.reap_stopped_nodes(sim, now);
-        let mut over = Vec::new();
-        let mut at = 0;
-        while at < self.active.len() {
-            if now >= self.active[at].0 || all_over {
-                over.push(self.active.remove(at));
-            } else {
-                at += 1;
-            }
-        }
-        for (_, active, fault) in &over {
-            self.end(sim, active);
-            if let Some(fault) = fault {
-                self.world.faults.lock().net[*fault].until = Some(now);
-            }
-        }
-        if !over.is_empty() {
-            self.connect(sim);
-        }
+        self.end_if(sim, |until, _| now >= until || all_over);
         while let Some((at, event)) = self.world.plan.events.get(self.next).copied()
             && now >= at
             && self.may_go_on(now)
@@ -84,6 +69,21 @@ impl Chaos {
         }
     }
 
+    /// Ends the faults that are selected by their planned end and their kind. Returns whether there were any.
+    pub(super) fn end_if(&mut self, sim: &mut Sim<'_>, is_over: impl Fn(Uptime, ActiveFault) -> bool) -> bool {
+        let over: Vec<_> = self.active.extract_if(.., |(until, active, _)| is_over(*until, *active)).collect();
+        for (_, active, fault) in &over {
+            self.end(sim, active);
+            if let Some(fault) = fault {
+                self.world.faults.lock().net[*fault].until = Some(self.world.now());
+            }
+        }
+        if !over.is_empty() {
+            self.connect(sim);
+        }
+        !over.is_empty()
+    }
+
     /// Whether the next event may begin. A rolling restart goes on as soon as all nodes are ready.
     fn may_go_on(&self, now: Uptime) -> bool {
         let plan = &self.world.plan;
@@ -93,11 +93,32 @@ impl Chaos {
 
     /// Closes the sockets of the nodes that have exited, and schedules their next start.
     fn reap_stopped_nodes(&mut self, sim: &mut Sim<'_>, now: Uptime) {
-        let has_exited = |node: &usize, _: &mut Duration| self.world.nodes.lock()[node].running.is_none();
-        for (node, down) in self.stopping.extract_if(.., has_exited) {
-            sim.crash(plan::name(node));
-            self.world.stopped.lock().insert(node);
-            self.active.push((now + down, ActiveFault::Down(node, false), None));
+        let has_exited = |(_, state): &(&usize, &NodeState)| state.running.is_none() && state.departure.is_some();
+        let exited: Vec<usize> = self.world.nodes.lock().iter().filter(has_exited).map(|(node, _)| *node).collect();
+        for node in exited {
+            if let Some(down) = self.stopping.remove(&node) {
+                self.active.push((now + down, ActiveFault::Down(node, false), None));
+            }
+            self.kill(sim, node);
+        }
+    }
+
+    fn kill(&self, sim: &mut Sim<'_>, node: usize) {
+        self.world.node(node, |state| {
+            (state.running, state.serving, state.departure) = (None, None, None);
+            // The process must write nothing while it is dropped.
+            state.disk.keep_power();
+            state.disk.mount();
+        });
+        sim.crash(plan::name(node));
+        self.world.stopped.lock().insert(node);
+    }
+
+    /// Starts a node that is down, or that has left.
+    pub(super) fn start(&mut self, sim: &mut Sim<'_>, node: usize) {
+        self.world.node(node, |state| (state.gone, state.has_left) = (false, false));
+        if !self.end_if(sim, |_, active| matches!(active, ActiveFault::Down(other, _) if other == node)) {
+            self.end(sim, &ActiveFault::Down(node, false));
         }
     }
 
@@ -116,7 +137,7 @@ impl Chaos {
 
     /// Pauses a node's process until this time.
     fn pause(&self, node: usize, until: Uptime) {
-        self.world.nodes.lock().get_mut(&node).expect("registered").paused_until = until;
+        self.world.node(node, |state| state.paused_until = until);
     }
 
     /// Applies an event immediately.
@@ -150,6 +171,7 @@ impl Chaos {
             }
             Event::Split { region, time } => (time, ActiveFault::Split(region), Some([true; 3])),
             Event::Isolate { node, time } => (time, ActiveFault::Isolate(node), Some([true; 3])),
+            Event::Firewall { node, firewall, time } => (time, ActiveFault::Firewall(node, firewall), Some([true; 3])),
             Event::Slow { latency, time } => {
                 (time, ActiveFault::Slow(latency), (latency > Duration::from_millis(100)).then_some([true; 3]))
             }
@@ -166,8 +188,7 @@ impl Chaos {
                 (time, ActiveFault::Clock(node), None)
             }
             Event::Crash { node, down, silent } => {
-                let leaving = self.world.nodes.lock()[&node].gone;
-                if self.is_down(node) || leaving {
+                if self.is_down(node) {
                     return;
                 }
                 let region = self.world.plan.nodes[node].region;
@@ -196,13 +217,9 @@ impl Chaos {
         self.active.push((now + time, active, fault));
         self.connect(sim);
         if let Event::Crash { node, .. } = event {
-            sim.crash(plan::name(node));
-            self.world.stopped.lock().insert(node);
             self.stopping.remove(&node);
             custody::excuse_loss(&self.world, node);
-            let mut nodes = self.world.nodes.lock();
-            let state = nodes.get_mut(&node).expect("registered");
-            (state.running, state.serving) = (None, None);
+            self.kill(sim, node);
         }
     }
 
@@ -241,7 +258,7 @@ impl Chaos {
 
     fn join(&self, sim: &mut Sim<'_>, region: usize, clock: i64) {
         let node = self.world.nodes.lock().len();
-        self.world.nodes.lock().insert(node, NodeState::new(node, NodeSpec { region, clock }));
+        self.world.nodes.lock().insert(node, NodeState::new(&self.world.plan, node, NodeSpec { region, clock }));
         self.world.trace(format!("{} joins {}", plan::name(node), plan::region_name(region)));
         add_node(&self.world, sim, node);
         self.connect(sim);
@@ -256,7 +273,14 @@ impl Chaos {
         });
         let any_active = |test: &dyn Fn(&ActiveFault) -> bool| self.active.iter().any(|(_, active, _)| test(active));
         let stalled = |node: usize| any_active(&|it| matches!(it, ActiveFault::Stall(other) if *other == node));
-        let silent = |node: usize| any_active(&|it| matches!(it, ActiveFault::Down(other, true) if *other == node));
+        let silent = |node: usize| {
+            any_active(&|it| *it == ActiveFault::Down(node, true)) || self.world.nodes.lock()[&node].has_absurd_clock()
+        };
+        let firewalls = self.active.iter().filter_map(|(_, active, _)| match active {
+            ActiveFault::Firewall(node, firewall) => Some((*node, *firewall)),
+            _ => None,
+        });
+        *self.world.firewalls.lock() = firewalls.collect();
         let mut cuts = self.world.cuts.lock();
         cuts.clear();
         for (at, (a, region_a)) in nodes.iter().enumerate() {

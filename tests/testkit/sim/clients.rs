@@ -60,6 +60,9 @@ pub async fn run(world: Arc<World>, region: usize) -> turmoil::Result {
     let socket = tickets::bind(node::PORT).await?;
     let clients = Arc::new(Clients { world, region, socket, waiting: Mutex::new((0, BTreeMap::new())) });
     let plan = &clients.world.plan;
+    if plan.profile == Profile::Years {
+        return std::future::pending().await;
+    }
     for number in 0..plan.clients {
         let random = SmallRng::seed_from_u64(plan.seed ^ u64::from(number) << 40 ^ (region as u64) << 56);
         tokio::spawn(clients.clone().run_client(number, random));
@@ -293,8 +296,6 @@ impl Clients {
     async fn scrape(&self, plan: &Plan, random: &mut SmallRng) {
         let mut nodes = self.world.nodes_of(self.region);
         nodes.shuffle(random);
-        // Unused, but the recorded seeds depend on the sequence of random numbers.
-        random.random_bool(0.5);
         let Some(&node) = nodes.first() else { return };
         let info_hashes = (0..plan.swarms).map(plan::info_hash).collect();
         let response = self.request(node, Operation::Scrape(info_hashes)).await;

@@ -160,6 +160,12 @@ pub fn excuse_loss(world: &World, node: usize) {
     }
 }
 
+/// Replaces the disk of a node by an empty one.
+pub fn discard_disk(world: &World, node: usize) {
+    world.custody.lock().disks.remove(&node);
+    world.node(node, |state| state.disk = super::disk::Disk::default());
+}
+
 /// Forgets the memory of a node that has exited.
 pub fn forget(world: &World, node: usize) {
     world.custody.lock().memories.remove(&node);

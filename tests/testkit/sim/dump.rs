@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_api::ManagerStatus;
 use tidings_cluster::PartitionSet;
-use tidings_node::server::Cluster;
 use tidings_protocol::{Counts, InfoHash, PeerAddr};
 use tidings_swarm::{AddressFamily, Checksum, Partition, PartitionCount, Record, Role, Second, Stamp, Store};
 use tidings_tracker::partition::anti_entropy::digest::{Window, checksum};
 use tidings_tracker::partition::{Owners, Partitions};
-use tidings_tracker::router::SharedRoutes;
 
-use super::EPOCH;
 use super::plan::{Plan, TTL, info_hash};
+use super::{EPOCH, Running};
 
 /// An unexpired record.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,7 +52,7 @@ impl Dump {
 }
 
 /// Dumps a node at the end of `plan`. Returns `None` if an owner is unresponsive.
-pub async fn take(owners: &Owners, routes: &SharedRoutes, cluster: &Cluster, plan: &Plan) -> Option<Dump> {
+pub async fn take(Running { owners, routes, status, .. }: &Running, plan: &Plan) -> Option<Dump> {
     let partitions = plan.partitions;
     // Based on true time, so that nodes with skewed clocks digest the same records.
     let from = EPOCH + plan.end.as_millis() - u64::from(TTL) * 500;
@@ -85,7 +83,7 @@ pub async fn take(owners: &Owners, routes: &SharedRoutes, cluster: &Cluster, pla
         held: set(&|at| table.is_held_here(Partition(at))),
         assigned: set(&|at| table.is_assigned_here(Partition(at))),
         copies,
-        status: ManagerStatus::clone(&cluster.view().status.now.load()),
+        status: ManagerStatus::clone(&status.now.load()),
         in_flight: in_flight(owners),
         // Swarm number `plan.swarms` receives the bursts.
         swarm_partitions: (0..=plan.swarms).map(|swarm| owners.partition(owners.hash(&info_hash(swarm)))).collect(),

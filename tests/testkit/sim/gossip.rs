@@ -15,11 +15,11 @@ use tidings_cluster::gossip_transport::clocks::{Clocks, SealHeader};
 use tidings_cluster::membership::advertised::Advertised;
 use tidings_cluster::membership::pause_guard::PauseGuard;
 use tidings_cluster::membership::view::{GossipId, ObservedNode, View};
+use tidings_cluster::membership::{Gossip, Seed, Sightings};
 use tidings_cluster::{Members, NodeDescriptor, PartitionSet};
 use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_common::faults;
 use tidings_swarm::MAX_SKEW;
-use tidings_tracker::partition::Gossip;
 use tokio::sync::{Notify, watch};
 use tokio::time::interval;
 
@@ -43,6 +43,7 @@ pub struct GossipState {
     /// The node's wall clock at this heartbeat, as Unix time in milliseconds.
     wall: u64,
     advertised: Advertised,
+    has_lists: Option<bool>,
 }
 
 struct Known {
@@ -51,6 +52,8 @@ struct Known {
 }
 
 pub struct ScriptedGossip {
+    has_lists: Mutex<Option<bool>>,
+    sightings: Mutex<Sightings>,
     own: Mutex<Advertised>,
     changed: Notify,
     clocks: Clocks,
@@ -62,8 +65,16 @@ impl Gossip for ScriptedGossip {
         self.changed.notify_one();
     }
 
-    fn set_leaving(&self) {
-        self.own.lock().leaving = true;
+    fn set_has_lists(&self, has_lists: bool) {
+        *self.has_lists.lock() = Some(has_lists);
+    }
+
+    fn sightings(&self) -> Sightings {
+        self.sightings.lock().clone()
+    }
+
+    fn set_leaving(&self, is_leaving: bool) {
+        self.own.lock().leaving = is_leaving;
         self.changed.notify_one();
     }
 
@@ -88,7 +99,13 @@ pub async fn start(
 ) -> std::io::Result<(Arc<ScriptedGossip>, watch::Receiver<Arc<Members>>)> {
     let own = Advertised::new(me.clone());
     let (sender, members) = watch::channel(Arc::new(Members(vec![own.member(true)])));
-    let scripted = Arc::new(ScriptedGossip { own: Mutex::new(own), changed: Notify::new(), clocks: Clocks::default() });
+    let scripted = Arc::new(ScriptedGossip {
+        has_lists: Mutex::default(),
+        sightings: Mutex::new(sightings(&BTreeMap::new(), &members.borrow(), &seeds)),
+        own: Mutex::new(own),
+        changed: Notify::new(),
+        clocks: Clocks::default(),
+    });
     let socket = Arc::new(bind(PORT).await?);
     let world = world.clone();
     let script = scripted.clone();
@@ -126,7 +143,8 @@ pub async fn start(
                 let mut message: GossipMessage =
                     known.values().map(|(start, known)| (start.clone(), known.state.clone())).collect();
                 let wall = clock.now().wall_millis;
-                message.push((start.clone(), GossipState { heartbeat, wall, advertised: own.clone() }));
+                let has_lists = *script.has_lists.lock();
+                message.push((start.clone(), GossipState { heartbeat, wall, advertised: own.clone(), has_lists }));
                 let mut partners: Vec<IpAddr> = known.values().map(|(start, _)| start.gossip.ip()).collect();
                 partners.extend(&seeds);
                 partners.sort();
@@ -153,6 +171,7 @@ pub async fn start(
             }
             let before = sender.borrow().clone();
             let (members, _) = view.update(&observed, &own, &before, guard.holds(uptime), uptime);
+            *script.sightings.lock() = sightings(&known, &members, &seeds);
             if *before != members && sender.send(Arc::new(members)).is_err() {
                 return;
             }
@@ -161,10 +180,20 @@ pub async fn start(
     Ok((scripted, members))
 }
 
+fn sightings(known: &BTreeMap<(Arc<str>, u64), (GossipId, Known)>, members: &Members, seeds: &[IpAddr]) -> Sightings {
+    let latest: BTreeMap<_, _> = known.iter().map(|((id, _), (_, known))| (id, known.state.has_lists)).collect();
+    let absent = seeds.iter().filter(|ip| !members.0.iter().any(|member| member.alive && member.link.ip() == **ip));
+    Sightings {
+        has_heard: !known.is_empty(),
+        absent_seeds: absent.map(|ip| Seed::from(SocketAddr::new(*ip, PORT))).collect(),
+        without_lists: latest.into_iter().filter(|(_, it)| *it == Some(false)).map(|(id, _)| (**id).into()).collect(),
+    }
+}
+
 /// Measures the sender's clock, as the real transport does, and returns whether to accept the message. The sender's own
 /// state is the last entry.
 fn measure(clocks: &Clocks, message: &GossipMessage, now: Now) -> bool {
-    let Some((start, GossipState { heartbeat, wall, advertised })) = message.last() else { return false };
+    let Some((start, GossipState { heartbeat, wall, advertised, .. })) = message.last() else { return false };
     let node = advertised.me.id.clone();
     let established = !advertised.held.is_empty();
     let session = start.generation;

@@ -9,9 +9,9 @@ mod dump;
 pub mod faults;
 mod gossip;
 pub mod invariants;
-pub mod lifecycle;
 mod net;
 pub mod node;
+pub mod operator;
 mod oracle;
 pub mod plan;
 pub mod run;
@@ -29,22 +29,28 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use custody::Custody;
+use disk::Disk;
 use faults::FaultLog;
 use node::Command;
 use oracle::Oracle;
 use parking_lot::Mutex;
-use plan::{NodeSpec, Plan};
+use plan::{Firewall, NodeSpec, Plan};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use sickness::Endpoint;
+use std::any::Any;
 use tickets::{Payload, Tickets};
+use tidings_admin::ClusterView;
 use tidings_cluster::link::Link;
 use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_events::Queue;
-use tidings_node::server::Departure;
+use tidings_node::server::member::Member;
+use tidings_private::Private;
 use tidings_swarm::MAX_SKEW;
+use tidings_tracker::lifecycle::{Departure, Phase};
 use tidings_tracker::partition::{Owners, SharedStatus};
 use tidings_tracker::router::SharedRoutes;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use turmoil::net::UdpSocket;
@@ -58,6 +64,8 @@ pub struct World {
     pub plan: Plan,
     /// Simulated time, for use between steps when no host is running.
     pub time: Mutex<Uptime>,
+    /// Milliseconds that the nodes' clocks have skipped, while no timer ran.
+    skipped: AtomicU64,
     trace: Mutex<Vec<String>>,
     violations: Mutex<Vec<Violation>>,
     pub nodes: Mutex<BTreeMap<usize, NodeState>>,
@@ -65,6 +73,7 @@ pub struct World {
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     /// The pairs of nodes between which packets are lost in at least one direction. The lower number comes first.
     cuts: Mutex<BTreeSet<[usize; 2]>>,
+    firewalls: Mutex<BTreeMap<usize, Firewall>>,
     /// The nodes whose host runs without their process.
     stopped: Mutex<BTreeSet<usize>>,
     pub tickets: Tickets,
@@ -101,8 +110,18 @@ pub struct NodeState {
     pub paused_until: Uptime,
     /// Set from when the node is told to stop or to leave until its next start.
     pub departure: Option<Departure>,
-    /// The node has left the cluster permanently.
+    /// The node has exited in order to leave, and does not start again by itself.
     pub gone: bool,
+    /// `tidings cluster leave` has succeeded, so the disk may be discarded.
+    has_left: bool,
+    /// Has the tables and the ledger. A public node that does not save its records starts with an empty one.
+    disk: Disk,
+    /// Whether the node saves its records when it stops.
+    has_disk: bool,
+    /// Whether the node has joined with a token.
+    has_token: bool,
+    /// When the process was last started.
+    started: Uptime,
     pub incarnation: u64,
     /// Initial wall clock offset in milliseconds.
     pub clock: i64,
@@ -126,12 +145,24 @@ pub struct NodeState {
 #[derive(Clone)]
 pub struct Running {
     pub commands: UnboundedSender<Command>,
+    pub member: Arc<Member>,
+    /// Tasks that the driver spawns here run during the next steps.
+    runtime: Handle,
     pub routes: SharedRoutes,
     pub owners: Arc<Owners>,
     pub status: Arc<SharedStatus>,
 }
 
 impl Running {
+    fn private(&self) -> Option<Arc<Private>> {
+        let private: Arc<dyn Any + Send + Sync> = self.member.private.clone()?;
+        private.downcast().ok()
+    }
+
+    fn view(&self) -> ClusterView {
+        self.member.cluster.as_ref().expect("it has joined").view()
+    }
+
     fn owner_restarts(&self) -> u64 {
         self.owners.restarts.load(Relaxed)
     }
@@ -147,7 +178,7 @@ impl Running {
 
 impl World {
     pub fn new(plan: Plan) -> Arc<Self> {
-        let nodes = plan.nodes.iter().enumerate().map(|(at, spec)| (at, NodeState::new(at, *spec))).collect();
+        let nodes = plan.nodes.iter().enumerate().map(|(at, spec)| (at, NodeState::new(&plan, at, *spec))).collect();
         Arc::new(Self {
             tickets: Tickets::new(plan.seed, plan.gossip_loss),
             wan: Wan::new(plan.seed, plan.wan),
@@ -158,6 +189,8 @@ impl World {
             stopped: Mutex::default(),
             plan,
             time: Mutex::default(),
+            skipped: AtomicU64::new(0),
+            firewalls: Mutex::default(),
             trace: Mutex::default(),
             violations: Mutex::default(),
             nodes: Mutex::new(nodes),
@@ -176,9 +209,34 @@ impl World {
         turmoil::sim_elapsed().map_or_else(|| *self.time.lock(), |elapsed| Uptime::ZERO + elapsed)
     }
 
+    /// Like [`now`](Self::now), with the skipped time.
+    fn true_time(&self) -> Uptime {
+        self.now() + Duration::from_millis(self.skipped.load(Relaxed))
+    }
+
     /// Whether the process of a node is not paused.
     pub fn runs(&self, node: usize) -> bool {
         self.nodes.lock().get(&node).is_none_or(|node| node.paused_until <= self.now())
+    }
+
+    /// Returns the process of a node, once it has begun to look for its cluster.
+    fn running(&self, node: usize) -> Option<Running> {
+        self.nodes.lock()[&node].running.clone()
+    }
+
+    fn node<T>(&self, node: usize, access: impl FnOnce(&mut NodeState) -> T) -> T {
+        access(self.nodes.lock().get_mut(&node).expect("registered"))
+    }
+
+    fn firewall(&self, node: usize) -> Option<Firewall> {
+        self.firewalls.lock().get(&node).copied()
+    }
+
+    /// Whether the SYN of a new connection is lost.
+    fn drops_syn(&self, from: usize, to: usize) -> bool {
+        self.cuts.lock().contains(&[from.min(to), from.max(to)])
+            || matches!(self.firewall(from), Some(Firewall::All | Firewall::Tcp))
+            || matches!(self.firewall(to), Some(Firewall::All | Firewall::Tcp | Firewall::InboundTcp))
     }
 
     fn link_port(&self, node: usize) -> u16 {
@@ -205,7 +263,8 @@ impl World {
     /// Sends a node's gossip, which the path between regions may lose, and a sickness lose or delay.
     async fn send_gossip(self: &Arc<Self>, node: usize, socket: &Arc<UdpSocket>, to: SocketAddr, payload: Payload) {
         let Some(remote) = self.node_at(to.ip()) else { return };
-        if self.crossing(node, to.ip()).is_some() && self.wan.loses_packet() {
+        let is_blocked = [node, remote].iter().any(|end| self.firewall(*end).is_some_and(Firewall::blocks_gossip));
+        if is_blocked || (self.crossing(node, to.ip()).is_some() && self.wan.loses_packet()) {
             return;
         }
         let Some(delay) = sickness::datagram_delay(self, self.endpoint(node), self.endpoint(remote)) else { return };
@@ -263,8 +322,14 @@ impl World {
 impl NodeState {
     /// Whether the node would pass `/readyz`.
     pub fn is_ready(&self) -> bool {
-        let has_loaded = self.running.as_ref().is_some_and(|running| running.status.has_loaded.load(Relaxed));
-        self.serving.is_some() && self.departure.is_none() && has_loaded
+        let is_serving =
+            self.running.as_ref().is_some_and(|it| it.member.lifecycle.borrow().status().phase == Phase::Serving);
+        self.serving.is_some() && self.departure.is_none() && is_serving
+    }
+
+    /// Whether the clock is hours off. Gossip would cut such a node off within a round; the simulation does so at once.
+    fn has_absurd_clock(&self) -> bool {
+        self.offset.load(Relaxed).abs() >= 3_600_000
     }
 
     /// Whether the node's initial clock offset prevents it from joining. It never becomes ready, so clients avoid it.
@@ -272,7 +337,7 @@ impl NodeState {
         u128::from(self.clock.unsigned_abs()) > MAX_SKEW.as_millis()
     }
 
-    pub fn new(at: usize, spec: NodeSpec) -> Self {
+    pub fn new(plan: &Plan, at: usize, spec: NodeSpec) -> Self {
         Self {
             name: plan::name(at),
             region: spec.region,
@@ -280,6 +345,11 @@ impl NodeState {
             paused_until: Uptime::ZERO,
             departure: None,
             gone: false,
+            has_left: false,
+            disk: Disk::default(),
+            has_disk: plan.disks.contains(&at),
+            has_token: false,
+            started: Uptime::ZERO,
             incarnation: 0,
             clock: spec.clock,
             offset: Arc::new(spec.clock.into()),
@@ -305,7 +375,7 @@ pub struct SimClock {
 impl SimClock {
     pub fn new(world: &Arc<World>, offset: Arc<AtomicI64>) -> Self {
         let world = world.clone();
-        Self::with_time(move || world.now(), offset)
+        Self::with_time(move || world.true_time(), offset)
     }
 
     fn with_time(time: impl Fn() -> Uptime + Send + Sync + 'static, offset: Arc<AtomicI64>) -> Self {

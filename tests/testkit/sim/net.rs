@@ -64,7 +64,7 @@ impl Net for SimNet {
             // turmoil has these two the wrong way round: it refuses across a cut, and a crashed host gives no answer.
             if let Some(remote) = net.world.node_at(addr.ip()) {
                 let mut delay = SYN_TIMEOUT;
-                while net.world.cuts.lock().contains(&[net.node.min(remote), net.node.max(remote)]) {
+                while net.world.drops_syn(net.node, remote) {
                     sleep(delay).await;
                     delay *= 2;
                 }

@@ -1,43 +1,53 @@
-//! A simulated node: the parts of `tidings_node::server::Node`, without threads, files and real sockets.
+//! The process of a simulated node. It runs the real [`Member`], with a simulated disk, network, clock and frontend.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::any::Any;
 use tidings_cluster::NodeDescriptor;
 use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
+use tidings_common::identity::{Claim, ClusterId, DataLabel, Mode, ModeSettings};
+use tidings_config::AccessMode;
 use tidings_config::Settings;
 use tidings_events::Queue;
-use tidings_node::server::{Cluster, ClusterParts, Core, Departure, Identity, MemberSource};
+use tidings_node::server::features::Features;
+use tidings_node::server::member::{Exit, Member, MemberParts, OWNERS_PER_THREAD, Reach, Restoring};
+use tidings_node::server::{ClusterParts, Core, Identity, MemberSource};
 use tidings_protocol::InfoHash;
 use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::Traces;
-use tidings_tracker::partition::{ManagerMessage, OwnerIndex, OwnerThread, Owners};
+use tidings_tracker::access::FileLists;
+use tidings_tracker::lifecycle::{Departure, Leave, Lifecycle};
+use tidings_tracker::partition::{OwnerIndex, OwnerThread, Owners};
 use tidings_tracker::router::Router;
 use tidings_tracker::workers::WorkerRegistry;
 use tidings_webtorrent::WebTorrent;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{interval, sleep};
 use turmoil::net::UdpSocket;
 
 use super::clients::{ClientRequest, ClientResponse, Operation};
+use super::disk::{Condition, Disk};
 use super::dump::{self, Dump};
 use super::invariants::{availability, survival, tail_latency};
 use super::net::{self, SimNet};
 use super::oracle::Route;
-use super::plan::{self, Plan, TTL};
+use super::plan::{self, Plan, Profile, TTL, Tracker};
 use super::run::STEP;
 use super::tickets::{self, Payload, TicketTransport};
-use super::{Running, SimClock, World, accounting, custody, gossip, webtorrent};
+use super::{EPOCH, Running, SimClock, World, accounting, custody, gossip, webtorrent};
+use tidings_tracker::router::SharedRoutes;
 
 /// Owner actors per node.
-pub const OWNERS: usize = 2;
+pub const OWNERS: usize = OWNERS_PER_THREAD;
 /// Maximum requests in flight per owner.
 pub const MAX_IN_FLIGHT: usize = 512;
 /// Delays are rounded up to steps, so a round trip takes up to 80 ms even inside a region.
@@ -48,6 +58,9 @@ pub const HEDGES: &str = "hedges";
 pub const EXITS: &str = "exits";
 /// Name under which exits that report a loss are counted among the checks.
 pub const REPORTED_LOSSES: &str = "reported losses";
+/// Name under which the requests to leave that a node has refused are counted among the checks.
+pub const REFUSED_LEAVES: &str = "refused leaves";
+pub(super) const CLUSTER: ClusterId = ClusterId(7);
 /// Port for client requests.
 pub const PORT: u16 = 6969;
 
@@ -74,7 +87,11 @@ pub fn settings(world: &World) -> Settings {
     cluster.replicas_per_region = plan.replicas;
     cluster.hedge_delay = hedge_delay(plan);
     cluster.rebalance_delay = Duration::from_secs(8);
-    cluster.seeds = vec!["192.0.2.1:7071".into()];
+    settings.private.enabled = plan.tracker == Tracker::Private;
+    settings.private.checkpoint_interval = Duration::from_secs(if plan.profile == Profile::Years { 20 } else { 4 });
+    if plan.tracker == Tracker::Closed {
+        settings.acl.mode = AccessMode::Allow;
+    }
     settings.events.enabled = true;
     settings.limits.max_hint_queue_size = plan.hint_bytes;
     settings.limits.max_in_flight = MAX_IN_FLIGHT;
@@ -86,136 +103,171 @@ pub fn settings(world: &World) -> Settings {
     settings
 }
 
-fn node_settings(world: &World, seeds: &[IpAddr]) -> Settings {
-    let mut settings = settings(world);
-    settings.cluster.seeds = seeds.iter().map(|ip| SocketAddr::new(*ip, gossip::PORT).to_string()).collect();
-    settings
+/// Returns the features of all nodes.
+pub(super) fn features(plan: &Plan) -> Features {
+    Features {
+        private: (plan.tracker == Tracker::Private).then_some(tidings_private::open),
+        webtorrent: plan.webtorrent.then_some(webtorrent::start),
+        events: None,
+    }
 }
 
-/// Returns a node's protocol version range, which a planned upgrade changes at its first restart.
-fn versions(world: &World, restarts: u64) -> [u16; 2] {
-    world.plan.upgrade.filter(|_| restarts > 1).unwrap_or(VERSIONS)
-}
-
-fn identity(
-    settings: &Settings,
-    node: usize,
-    region: usize,
-    ip: IpAddr,
-    versions: [u16; 2],
-    clock: &dyn Clock,
-) -> NodeDescriptor {
+fn describe(world: &World, node: usize, settings: &Settings, label: Label) -> NodeDescriptor {
+    let state = &world.nodes.lock()[&node];
+    let error = if state.has_absurd_clock() { 0 } else { state.offset.load(Relaxed) };
     NodeDescriptor {
-        id: plan::name(node).as_str().into(),
-        region: plan::region_name(region).as_str().into(),
-        incarnation: clock.now().wall_millis,
-        link: SocketAddr::new(ip, net::PORT),
+        id: settings.node.id.as_str().into(),
+        region: plan::region_name(state.region).as_str().into(),
+        incarnation: (EPOCH + world.true_time().as_millis()).saturating_add_signed(error),
+        link: SocketAddr::new(turmoil::lookup(plan::name(node)), net::PORT),
         weight: 1,
         replicate: settings.cluster.replicate,
         partitions: settings.cluster.partitions,
         replicas: settings.cluster.replicas_per_region,
         peer_ttl: settings.announce.peer_ttl_secs(),
         secret: 7,
-        label: Label::default(),
-        versions,
+        label,
+        // A planned upgrade happens at the first restart.
+        versions: world.plan.upgrade.filter(|_| state.restarts > 1).unwrap_or(VERSIONS),
     }
 }
 
-/// Runs one incarnation of a node until it crashes or exits.
-pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
-    let ip = turmoil::lookup(plan::name(node));
+/// Starts the member of a node, as a process does up to the point at which it waits to listen.
+async fn start(world: &Arc<World>, node: usize, seed: u64) -> turmoil::Result<Member> {
     let seeds: Vec<IpAddr> = world.plan.seeds_of(node).map(|at| turmoil::lookup(plan::name(at))).collect();
-    let settings = node_settings(&world, &seeds);
-    let (offset, region, restarts) = {
-        let mut nodes = world.nodes.lock();
-        let state = nodes.get_mut(&node).expect("registered");
-        state.restarts += 1;
-        state.departure = None;
-        (state.offset.clone(), state.region, state.restarts)
-    };
-    let seed = world.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (node as u64) << 32 ^ restarts;
-    let clock: Arc<dyn Clock> = Arc::new(SimClock::new(&world, offset));
-    let me = identity(&settings, node, region, ip, versions(&world, restarts), &*clock);
-    let events = settings.events.enabled.then(Arc::<Queue>::default);
-    world.event_queues.lock().extend(events.clone());
-    let sink = events.map(|queue| queue as _);
-    let core = Core::new(&settings, &[7; 16], Some(&me), clock.clone(), Traces::off(), sink, WorkerRegistry::default());
-    let (tracker, access) = world.plan.webtorrent.then(|| webtorrent::start(&core, &settings, me.id.clone())).unzip();
-    let (restarted, restarted_owners) = mpsc::unbounded_channel();
-    let on_restart = Arc::new(move |owner| _ = restarted.send(owner));
-    let _supervisor = core.start_owners(vec![OwnerThread::current()], OWNERS, seed, on_restart).await?;
-    let routes = core.routes.clone().expect("a node of a cluster has routes");
-    let owners = core.router.owners().clone();
-    let frontend = Frontend::new(&world, node, &core);
-    tokio::spawn(tick(world.clone(), node, owners.clone()));
-    tokio::spawn(custody::answer_censuses(world.clone(), node, owners.clone(), routes.clone()));
-    custody::restore(&world, node, &owners).await;
+    let mut settings = settings(world);
+    settings.node.id = plan::name(node);
+    settings.cluster.seeds = seeds.iter().map(|ip| SocketAddr::new(*ip, gossip::PORT).to_string()).collect();
+    let (offset, disk) = world.node(node, |state| {
+        settings.cluster.issuer = state.has_token.then(|| "n0:7073".into());
+        let keeps_tables = state.has_disk || settings.private.enabled;
+        (state.offset.clone(), if keeps_tables { state.disk.clone() } else { Disk::default() })
+    });
+    disk.set_condition(Condition::Working);
+    let modes =
+        ModeSettings { mode: if settings.private.enabled { Mode::Private } else { Mode::Public }, convert_to: None };
+    let (label, volume) = DataLabel::read(disk.mount())?.claim(modes, Claim::Member(CLUSTER))?;
+    let clock: Arc<dyn Clock> = Arc::new(SimClock::new(world, offset));
+    let me = describe(world, node, &settings, label);
+    let events = Arc::<Queue>::default();
+    world.event_queues.lock().push(events.clone());
 
-    let gossip_addr = SocketAddr::new(ip, gossip::PORT);
+    let parts = MemberParts {
+        features: features(&world.plan),
+        me: Some(me.clone()),
+        placement_key: [7; 16],
+        lists: FileLists::load(&settings)?,
+        clock: clock.clone(),
+        random: StdRng::seed_from_u64(seed),
+        traces: Traces::off(),
+        pseudonyms: None,
+        sink: Some(events),
+        workers: WorkerRegistry::default(),
+        threads: vec![OwnerThread::current()],
+        settings,
+        volume,
+    };
+    let restoring = Restoring::open(parts).await?;
+    let core = &restoring.member.core;
+    let owners = core.router.owners();
+    tokio::spawn(tick(world.clone(), node, owners.clone()));
+    tokio::spawn(custody::answer_censuses(world.clone(), node, owners.clone(), routes(core)));
+    custody::restore(world, node, owners).await;
+
     let members = if world.plan.chitchat {
         MemberSource::Gossip(Arc::new(TicketTransport { world: world.clone(), node }))
     } else {
-        let (gossip, members) = gossip::start(&world, node, me.clone(), seeds, seed ^ 1, clock).await?;
+        let (gossip, members) = gossip::start(world, node, me.clone(), seeds, seed ^ 1, clock).await?;
         MemberSource::Simulated { members, gossip }
     };
-    let incarnation = me.incarnation;
+    let gossip = SocketAddr::new(me.link.ip(), gossip::PORT);
+    world.node(node, |state| state.incarnation = me.incarnation);
     let parts = ClusterParts {
-        identity: Identity { link: me.link, me, gossip: gossip_addr, gossip_advertised: gossip_addr },
-        routes: routes.clone(),
+        net: Arc::new(SimNet { world: world.clone(), node, incarnation: me.incarnation }),
+        identity: Identity { link: me.link, me, gossip, gossip_advertised: gossip },
+        remembered: Vec::new(),
         keys: None,
         security: Security::Plain,
-        net: Arc::new(SimNet { world: world.clone(), node, incarnation }),
         limits: LinkLimits { distant_round_trip: DISTANT_ROUND_TRIP, ..LinkLimits::default() },
         members,
         sealed: None,
     };
-    let cluster = Cluster::start(&settings, &core, parts, tracker.clone().map(|it| it as _)).await?;
-    refill_owners(&cluster, restarted_owners);
-    let ledger = world.plan.accounting.then(|| accounting::start(&world, node, &core, &cluster, seed));
-    let _accounting = OptionFuture::from(ledger).await;
-    let (commands, mut received) = mpsc::unbounded_channel();
-    {
-        let mut nodes = world.nodes.lock();
-        let state = nodes.get_mut(&node).expect("registered");
-        state.incarnation = incarnation;
-        let status = cluster.view().status;
-        state.running = Some(Running { commands, routes: routes.clone(), owners: owners.clone(), status });
-    }
-    let started = world.now();
-    cluster.wait_until_joined(&settings).await?;
-    super::invariants::availability::check_startup(&world, node, started);
-    world.trace(format!("{} serves", plan::name(node)));
-    world.nodes.lock().get_mut(&node).expect("registered").serving = Some(world.now());
-    let websockets = webtorrent::serve(&world, node, &core, &settings, tracker.clone().zip(access));
-    let (stop, stopped) = oneshot::channel();
-    let serving = tokio::spawn(frontend.serve(stopped));
+    Ok(restoring.join(Some(parts), false).await?)
+}
 
-    let mut withdrawal = None;
-    let (departure, unconfirmed) = loop {
-        tokio::select! {
-            biased;
-            command = received.recv() => match command {
-                Some(Command::Dump(to)) => *to.lock() = dump::take(&owners, &routes, &cluster, &world.plan).await,
-                Some(Command::FailOwner(owner)) => {
-                    fail_owner(&core, tracker.as_deref(), owner).await;
-                    custody::excuse_loss(&world, node);
-                }
-                Some(Command::Depart(departure)) => {
-                    let withdrawn = cluster.withdraw(departure, world.plan.disks.contains(&node));
-                    withdrawal = Some(withdrawn.map(move |unconfirmed| (departure, unconfirmed)).boxed());
-                }
-                None => return Ok(()),
-            },
-            Some(withdrawn) = OptionFuture::from(withdrawal.as_mut()) => break withdrawn,
-        }
+fn routes(core: &Core) -> SharedRoutes {
+    core.routes.clone().expect("a node of a cluster has routes")
+}
+
+/// Runs one incarnation of a node until it crashes or exits.
+pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
+    let restarts = world.node(node, |state| {
+        state.restarts += 1;
+        state.started = world.now();
+        state.restarts
+    });
+    let seed = world.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (node as u64) << 32 ^ restarts;
+    let member = Arc::new(start(&world, node, seed).await?);
+    let (commands, mut received) = mpsc::unbounded_channel();
+    let running = Running {
+        commands,
+        member: member.clone(),
+        runtime: Handle::current(),
+        routes: routes(&member.core),
+        owners: member.core.router.owners().clone(),
+        status: member.cluster.as_ref().expect("it has joined").view().status,
     };
-    drop(withdrawal);
-    world.nodes.lock().get_mut(&node).expect("registered").serving = None;
-    let _ = stop.send(());
-    websockets.stop().await;
-    let _ = serving.await;
-    exit(&world, node, &core, cluster, departure, unconfirmed).await;
+    world.node(node, |state| state.running = Some(running.clone()));
+    if world.plan.profile != Profile::Years
+        && let Some(private) = running.private()
+    {
+        tokio::spawn(accounting::serve(world.clone(), node, private, seed));
+    }
+
+    member.admitted(|_| false).await?;
+    world.trace(format!("{} serves", plan::name(node)));
+    world.node(node, |state| state.serving = Some(world.now()));
+    let websockets = webtorrent::serve(&world, node, &member);
+    let (stop, stopped) = oneshot::channel();
+    let serving = tokio::spawn(Frontend::new(&world, node, &member.core).serve(stopped));
+    while let Some(command) = received.recv().await {
+        match command {
+            Command::Dump(to) => *to.lock() = dump::take(&running, &world.plan).await,
+            Command::FailOwner(owner) => {
+                fail_owner(&member, owner).await;
+                custody::excuse_loss(&world, node);
+            }
+            Command::Depart(Departure::Leave) => _ = tokio::spawn(ask_to_leave(world.clone(), node, running.clone())),
+            Command::Depart(Departure::Stop) => break,
+        }
+    }
+
+    let stop_serving = async {
+        world.node(node, |state| state.serving = None);
+        let _ = stop.send(());
+        websockets.stop().await;
+        let _ = serving.await;
+    };
+    let has_disk = world.node(node, |state| state.has_disk);
+    let exit = member.depart(Reach::Cluster, has_disk, stop_serving).await;
+    end_process(&world, node, &running, exit, has_disk).await;
     Ok(())
+}
+
+/// Does what `tidings cluster leave` does, and stops the node if it may leave.
+async fn ask_to_leave(world: Arc<World>, node: usize, running: Running) {
+    let mut lifecycle = running.member.lifecycle.subscribe();
+    running.member.lifecycle.send_modify(Lifecycle::ask_to_leave);
+    let _ = lifecycle.wait_for(|it| it.status().leave != Leave::Asked).await;
+    let outcome = lifecycle.borrow().status().leave.clone();
+    world.trace(format!("the leave of {} is {outcome:?}", plan::name(node)));
+    if outcome == Leave::Confirmed {
+        let _ = running.commands.send(Command::Depart(Departure::Stop));
+    } else {
+        world.checked(REFUSED_LEAVES);
+        // The others have yet to hear that it stays.
+        world.node(node, |state| (state.departure, state.serving) = (None, Some(world.now())));
+    }
 }
 
 /// Ticks the owners, which makes them send their deltas, unless the process is paused.
@@ -230,31 +282,21 @@ async fn tick(world: Arc<World>, node: usize, owners: Arc<Owners>) {
 }
 
 /// Makes an owner actor panic, without a message on standard error. The owner of the WebRTC swarms fails with it.
-async fn fail_owner(core: &Core, webtorrent: Option<&WebTorrent>, owner: OwnerIndex) {
+async fn fail_owner(member: &Member, owner: OwnerIndex) {
+    let webtorrent = member.webtorrent.as_deref().and_then(|it| (it as &dyn Any).downcast_ref::<WebTorrent>());
     if let Some(webtorrent) = webtorrent {
         webtorrent.kill_owner();
     }
-    let _ = core.router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
+    let _ = member.core.router.visit_owner::<()>(owner, |_, _| std::panic::resume_unwind(Box::new("on purpose"))).await;
 }
 
-/// Has the partition manager refill each owner that has restarted. It restores no snapshot.
-fn refill_owners(cluster: &Cluster, mut restarted: mpsc::UnboundedReceiver<OwnerIndex>) {
-    let manager = cluster.manager().clone();
-    tokio::spawn(async move {
-        while let Some(owner) = restarted.recv().await {
-            let _ = manager.cast(ManagerMessage::Replaced(owner, None));
-        }
-    });
-}
-
-/// Ends the process of a node whose frontends have stopped.
-async fn exit(world: &World, node: usize, core: &Core, cluster: Cluster, departure: Departure, mut unconfirmed: u64) {
-    unconfirmed += cluster.flush().await;
-    cluster.stop().await;
+/// Writes the snapshot of a member that has departed, or excuses the loss that it reports.
+async fn end_process(world: &World, node: usize, running: &Running, exit: Exit, has_disk: bool) {
+    let unconfirmed = exit.unconfirmed_peers.expect("a node of a cluster counts them");
     world.checked(EXITS);
     survival::check_exit(world, node, unconfirmed);
-    if departure == Departure::Stop && world.plan.disks.contains(&node) {
-        custody::save(world, node, core.router.owners(), core.routes.as_ref().expect("a node of a cluster")).await;
+    if exit.departure == Departure::Stop && has_disk {
+        custody::save(world, node, &running.owners, &running.routes).await;
     } else if unconfirmed > 0 {
         world.checked(REPORTED_LOSSES);
         custody::begin_census(world);
@@ -262,11 +304,12 @@ async fn exit(world: &World, node: usize, core: &Core, cluster: Cluster, departu
         custody::excuse_loss(world, node);
     }
     custody::forget(world, node);
-    world.trace(format!("{} exits after {departure:?}, with {unconfirmed} unconfirmed records", plan::name(node)));
-    let mut nodes = world.nodes.lock();
-    let state = nodes.get_mut(&node).expect("registered");
-    state.gone = departure == Departure::Leave;
-    state.running = None;
+    world.trace(format!("{} ends with {exit:?}", plan::name(node)));
+    world.node(node, |state| {
+        state.gone = exit.departure == Departure::Leave;
+        state.has_left = running.member.lifecycle.borrow().status().leave == Leave::Ended(Vec::new());
+        state.running = None;
+    });
 }
 
 #[derive(Clone)]
@@ -328,7 +371,7 @@ impl Frontend {
         let mut counts = None;
         match &request.operation {
             Operation::Announce(announce) => {
-                world.nodes.lock().get_mut(&self.node).expect("registered").nonces.insert(announce.num_want);
+                world.node(self.node, |state| state.nonces.insert(announce.num_want));
                 let was_bypassed = self.is_bypassed(&announce.info_hash);
                 // The kernel of a paused node would have noted when the datagram arrived.
                 let waited = start_time.duration_since(request.sent + world.plan.local_round_trip());

@@ -11,7 +11,8 @@ use turmoil::{Builder, Sim};
 use super::chaos::{self, Chaos, client_name};
 use super::dump::Dump;
 use super::node::Command;
-use super::plan::Plan;
+use super::operator;
+use super::plan::{Event, Plan, Profile};
 use super::webtorrent::browsers::Browsers;
 use super::{EPOCH, Violation, World, clients, invariants, webtorrent};
 
@@ -28,84 +29,114 @@ pub struct RunReport {
     pub checks: BTreeMap<&'static str, u64>,
 }
 
-/// Builds a simulation with the hosts of all nodes and clients.
-pub fn hosts(world: &Arc<World>) -> Sim<'static> {
-    let plan = &world.plan;
-    webtorrent::seed(plan.seed);
-    let mut sim = Builder::new()
-        .rng_seed(plan.seed)
-        .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH))
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(STEP)
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(plan.local_latency)
-        .tcp_capacity(4096)
-        .udp_capacity(1024)
-        .build();
-    for node in 0..plan.nodes.len() {
-        chaos::add_node(world, &mut sim, node);
-    }
-    for region in 0..plan.regions {
-        let world = world.clone();
-        sim.host(client_name(region), move || clients::run(world.clone(), region));
-    }
-    sim
+/// The hosts of all nodes and clients, and the faults among them.
+pub struct Simulation {
+    pub world: Arc<World>,
+    pub(super) sim: Sim<'static>,
+    pub(super) chaos: Chaos,
+    steps: u32,
+    observed: invariants::Observations,
 }
 
-/// Runs a plan, calling `each_second` once per simulated second.
-pub fn run(plan: Plan, mut each_second: impl FnMut(Uptime)) -> RunReport {
-    let world = World::new(plan);
-    let plan = world.plan.clone();
-    let mut sim = hosts(&world);
-    let mut chaos = Chaos::new(&world);
-    let mut steps = 0;
-    let mut dumps = None;
-    let mut observed = invariants::Observations::default();
-    let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
-    loop {
-        let now = Uptime::ZERO + sim.elapsed();
-        *world.time.lock() = now;
-        if u32::is_multiple_of(steps, 50) {
-            each_second(now);
+impl Simulation {
+    pub fn new(plan: Plan) -> Self {
+        let world = World::new(plan);
+        let plan = &world.plan;
+        webtorrent::seed(plan.seed);
+        let mut sim = Builder::new()
+            .rng_seed(plan.seed)
+            .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH))
+            .simulation_duration(Duration::from_secs(3600))
+            .tick_duration(STEP)
+            .min_message_latency(Duration::from_millis(1))
+            .max_message_latency(plan.local_latency)
+            .tcp_capacity(4096)
+            .udp_capacity(1024)
+            .build();
+        for node in 0..plan.nodes.len() {
+            chaos::add_node(&world, &mut sim, node);
         }
-        chaos.step(&mut sim);
-        if let Err(error) = sim.step() {
-            world.violated("run", format!("a host failed: {error}"));
-            break;
+        for region in 0..plan.regions {
+            let world = world.clone();
+            sim.host(client_name(region), move || clients::run(world.clone(), region));
         }
-        *world.time.lock() = Uptime::ZERO + sim.elapsed();
-        steps += 1;
-        if u32::is_multiple_of(steps, STEPS_PER_CHECK) {
-            invariants::check_periodic(&world, &mut observed);
-        }
-        if dumps.is_none() && now >= plan.end {
-            dumps = Some(request_dumps(&world));
-        }
-        browsers.take_if(Browsers::step);
-        if browsers.is_some() {
-            continue;
-        }
-        let final_reads_done = world.oracle.lock().final_reads_done == plan.regions;
-        if now >= plan.end + Duration::from_secs(1) && final_reads_done || now >= plan.end + Duration::from_secs(60) {
-            break;
-        }
-        if now >= plan.end + Duration::from_secs(2) && plan.profile == super::plan::Profile::Steady {
-            break;
+        Self { chaos: Chaos::new(&world), world, sim, steps: 0, observed: invariants::Observations::default() }
+    }
+
+    /// Applies an event immediately.
+    pub fn apply(&mut self, event: Event) {
+        self.chaos.apply(&mut self.sim, event);
+    }
+
+    /// Advances the time by one [`STEP`].
+    ///
+    /// # Panics
+    /// If a node fails to start.
+    pub fn step(&mut self) {
+        self.chaos.step(&mut self.sim);
+        self.sim.step().expect("no host fails");
+        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
+        self.steps += 1;
+        if self.steps.is_multiple_of(STEPS_PER_CHECK) {
+            invariants::check_periodic(&self.world, &mut self.observed);
         }
     }
-    let dumps: BTreeMap<usize, Dump> = dumps
-        .into_iter()
-        .flatten()
-        .filter_map(|(node, dump)| {
-            let taken = dump.lock().take();
-            if taken.is_none() {
-                world.violated("run", format!("n{node} is down or unresponsive at the end of the run"));
+
+    /// Runs the rest of the plan, and checks the final state.
+    fn finish(&mut self, mut each_second: impl FnMut(Uptime)) {
+        let world = self.world.clone();
+        let plan = &world.plan;
+        let mut dumps = None;
+        let mut browsers = plan.webtorrent.then(|| Browsers::new(&world));
+        loop {
+            let now = world.now();
+            if self.steps.is_multiple_of(50) {
+                each_second(now);
             }
-            Some((node, taken?))
-        })
-        .collect();
-    invariants::check_final(&world, &dumps, &observed);
-    drop(sim);
+            self.step();
+            if dumps.is_none() && now >= plan.end {
+                dumps = Some(request_dumps(&world));
+            }
+            browsers.take_if(Browsers::step);
+            let final_reads_done = world.oracle.lock().final_reads_done == plan.regions;
+            let rest = match plan.profile {
+                _ if final_reads_done => 1,
+                Profile::Steady => 2,
+                _ => 60,
+            };
+            if browsers.is_none() && now >= plan.end + Duration::from_secs(rest) {
+                break;
+            }
+        }
+        let mut taken = BTreeMap::new();
+        for (node, dump) in dumps.into_iter().flatten() {
+            match dump.lock().take() {
+                Some(dump) => _ = taken.insert(node, dump),
+                None => world.violated("run", format!("n{node} is down or unresponsive at the end of the run")),
+            }
+        }
+        invariants::check_final(&world, &taken, &self.observed);
+    }
+}
+
+impl Drop for Simulation {
+    /// The clocks of the members refer to the world, which would keep both alive.
+    fn drop(&mut self) {
+        let running: Vec<_> = self.world.nodes.lock().values_mut().map(|node| node.running.take()).collect();
+        drop(running);
+    }
+}
+
+/// Runs a plan, calling `each_second` once per simulated second in which no operator is at work.
+pub fn run(plan: Plan, each_second: impl FnMut(Uptime)) -> RunReport {
+    let mut simulation = Simulation::new(plan);
+    let world = simulation.world.clone();
+    match world.plan.profile {
+        Profile::Years => operator::private::run(&mut simulation),
+        Profile::Operations if operator::public::run(&mut simulation).is_err() => {}
+        _ => simulation.finish(each_second),
+    }
+    drop(simulation);
     RunReport { violations: world.violations(), checks: world.checks(), trace: world.take_trace() }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use serde::{Deserialize, Serialize};
 use tidings_common::clock::Uptime;
 use tokio::io::{AsyncWrite, DuplexStream};
 
@@ -19,7 +20,7 @@ const DETECTION_PERIOD: Duration = Duration::from_secs(14);
 const STALLS_TO_SUSPICION: u32 = 8;
 
 /// What is sick, and how.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Sickness {
     pub scope: Scope,
     pub flow: Flow,
@@ -27,7 +28,7 @@ pub struct Sickness {
 }
 
 /// The paths that a sickness affects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Scope {
     /// Between a node and all others.
     Node(usize),
@@ -38,14 +39,14 @@ pub enum Scope {
 }
 
 /// The directions that a sickness affects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Flow {
     Inbound,
     Outbound,
     Both,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub enum Symptom {
     /// Every packet is delayed by this much.
     Slow(Duration),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
 use tidings_common::clock::Uptime;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::sleep;
@@ -29,7 +30,7 @@ const MIN_RTO: Duration = Duration::from_millis(200);
 const MAX_LOSSES: u32 = 2;
 
 /// The properties of the network between any two regions, in each direction.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Path {
     /// One-way delay.
     pub latency: Duration,

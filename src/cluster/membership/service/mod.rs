@@ -18,14 +18,14 @@ use crate::gossip_transport::clocks::Clocks;
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
 use crate::membership::member::{Members, NodeId, PartitionSet};
-use crate::membership::revocations;
+use crate::membership::{Gossip, Sightings, revocations};
 
 mod gossiper;
 mod seeds;
 mod worker;
 
 pub use gossiper::PHI_THRESHOLD;
-pub use seeds::{SEED_PATIENCE, Seed};
+pub use seeds::Seed;
 use worker::Worker;
 
 /// Maximum wait for the worker to exit.
@@ -89,12 +89,6 @@ impl Membership {
         self.conflict.clone()
     }
 
-    /// Advertises the partitions that this node holds.
-    pub fn set_held(&self, held: PartitionSet) {
-        self.clocks.set_established(!held.is_empty());
-        self.advertise(|own| own.advertised.held = held);
-    }
-
     /// Returns the advertised addresses for gossip and for links.
     pub fn addrs(&self) -> [SocketAddr; 2] {
         let own = self.shared.own.lock();
@@ -108,16 +102,6 @@ impl Membership {
             own.gossip = gossip;
             own.advertised.me.link = link;
         });
-    }
-
-    /// Advertises that this node is about to leave.
-    pub fn set_leaving(&self) {
-        self.advertise(|own| own.advertised.leaving = true);
-    }
-
-    /// Advertises that this process is about to stop.
-    pub fn set_stopping(&self) {
-        self.advertise(|own| own.advertised.stopping = true);
     }
 
     /// Advertises DER-encoded certificate revocation lists.
@@ -137,16 +121,6 @@ impl Membership {
         self.shared.facts_digests.lock().clone()
     }
 
-    /// Advertises whether this node has access lists, which a node without them then waits for.
-    pub fn set_has_lists(&self, has_lists: bool) {
-        self.advertise(|own| own.has_lists = Some(has_lists));
-    }
-
-    /// Whether `node` advertises that it has no access lists.
-    pub fn is_without_lists(&self, node: &NodeId) -> bool {
-        self.shared.without_lists.lock().contains(node)
-    }
-
     /// Updates the local state. The worker publishes it immediately, or once gossip has restarted.
     fn advertise(&self, change: impl FnOnce(&mut LocalState)) {
         change(&mut self.shared.own.lock());
@@ -156,11 +130,6 @@ impl Membership {
     /// Subscribes to the CRLs that other nodes advertise. Their signatures have not been verified.
     pub fn revoked(&self) -> watch::Receiver<BTreeSet<Vec<u8>>> {
         self.shared.revoked.subscribe()
-    }
-
-    /// Returns the clock offsets of recently seen nodes.
-    pub fn clocks(&self) -> &Arc<Clocks> {
-        &self.clocks
     }
 
     /// Also contacts these gossip addresses, at which there have been members. Unlike a seed, none is missed if it is silent.
@@ -173,22 +142,6 @@ impl Membership {
         self.shared.seeds.lock().iter().filter(|seed| !seed.is_own()).cloned().collect()
     }
 
-    /// Whether a seed is unresolved, or has an address that no live member advertises.
-    pub fn is_seed_missing(&self) -> bool {
-        let members = self.shared.member_addrs.lock();
-        !self.shared.seeds.lock().iter().all(|seed| seed.is_among(&members))
-    }
-
-    /// Returns a seed that keeps this node from knowing whether it is alone, because its name has never been resolved or
-    /// its addresses have not had time to answer. Returns `None` for good once the node has found another.
-    pub fn awaited_seed(&self) -> Option<Seed> {
-        if self.status().has_found_others {
-            return None;
-        }
-        let seeds = self.shared.seeds.lock();
-        seeds.iter().filter(|seed| seed.is_awaited()).min_by_key(|seed| seed.is_resolved()).cloned()
-    }
-
     /// Returns the gossip addresses of the other live members.
     pub fn member_addrs(&self) -> Vec<SocketAddr> {
         self.shared.member_addrs.lock().clone()
@@ -199,9 +152,50 @@ impl Membership {
     }
 
     /// Stops gossip, waiting at most three seconds. Other nodes mark this node down a few seconds later.
-    pub async fn stop(mut self) {
+    pub async fn stop(&self) {
         self.stop.cancel();
-        let _ = timeout(STOP_TIMEOUT, &mut self.task).await;
+        let _ = timeout(STOP_TIMEOUT, self.exited()).await;
+    }
+
+    /// Completes when gossip has ended.
+    pub fn exited(&self) -> impl Future<Output = ()> + use<> {
+        // The task owns the sender of this channel.
+        let mut updates = self.conflict();
+        async move { while updates.changed().await.is_ok() {} }
+    }
+}
+
+impl Gossip for Membership {
+    fn set_held(&self, held: PartitionSet) {
+        self.clocks.set_established(!held.is_empty());
+        self.advertise(|own| own.advertised.held = held);
+    }
+
+    fn set_leaving(&self, is_leaving: bool) {
+        self.advertise(|own| own.advertised.leaving = is_leaving);
+    }
+
+    fn set_stopping(&self) {
+        self.advertise(|own| own.advertised.stopping = true);
+    }
+
+    fn set_has_lists(&self, has_lists: bool) {
+        if self.shared.own.lock().has_lists != Some(has_lists) {
+            self.advertise(|own| own.has_lists = Some(has_lists));
+        }
+    }
+
+    fn clocks(&self) -> &Clocks {
+        &self.clocks
+    }
+
+    fn sightings(&self) -> Sightings {
+        let members = self.member_addrs();
+        Sightings {
+            has_heard: self.status().observed > 0,
+            absent_seeds: self.seeds().into_iter().filter(|seed| !seed.is_among(&members)).collect(),
+            without_lists: self.shared.without_lists.lock().clone(),
+        }
     }
 }
 
@@ -245,8 +239,6 @@ pub struct MembershipStatus {
     pub dead: usize,
     /// Generations of other nodes known to gossip, including non-members.
     pub observed: usize,
-    /// Whether there has ever been another member.
-    pub has_found_others: bool,
     /// Number of gossip restarts.
     pub gossip_restarts: u64,
     /// Number of local pauses longer than a second.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{MembershipConfig, SharedMembership};
 
@@ -18,9 +18,6 @@ use super::{MembershipConfig, SharedMembership};
 const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// In a cluster, the interval doubles up to this limit.
 const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Time for which the addresses of its seeds must be silent before a node believes that it is alone.
-pub const SEED_PATIENCE: Duration = Duration::from_secs(10);
 
 /// An entry of `cluster.seeds` and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +28,7 @@ pub struct Seed {
     /// One of `addrs` for each host: those of this node's own family, if the name has any.
     hosts: Vec<SocketAddr>,
     error: Option<SeedError>,
-    /// When the name was first resolved.
-    resolved_at: Option<Instant>,
+    is_resolved: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +48,7 @@ impl Seed {
             addrs: Vec::new(),
             hosts: Vec::new(),
             error: Some(SeedError::Pending),
-            resolved_at: None,
+            is_resolved: false,
         };
         if let Ok(addr) = name.parse() {
             seed.set_addrs(vec![addr], config);
@@ -67,22 +63,22 @@ impl Seed {
 
     /// Whether a lookup of the name has ever succeeded. An address needs none.
     pub fn is_resolved(&self) -> bool {
-        self.resolved_at.is_some()
+        self.is_resolved
     }
 
-    /// Whether the seed may yet lead to other nodes, although none has answered.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.resolved_at.is_none_or(|at| at.elapsed() < SEED_PATIENCE)
+    /// Returns the gossip address of each of its hosts.
+    pub fn hosts(&self) -> &[SocketAddr] {
+        &self.hosts
     }
 
     /// Whether the seed has been resolved, and all of its hosts are among `members`.
     pub(super) fn is_among(&self, members: &[SocketAddr]) -> bool {
-        (!self.addrs.is_empty() || self.is_own()) && self.hosts.iter().all(|host| members.contains(host))
+        !self.addrs.is_empty() && self.hosts.iter().all(|host| members.contains(host))
     }
 
     fn set_addrs(&mut self, mut addrs: Vec<SocketAddr>, config: &MembershipConfig) {
         let MembershipConfig { listen, advertise, .. } = config;
-        self.resolved_at.get_or_insert_with(Instant::now);
+        self.is_resolved = true;
         // A wildcard IPv6 socket also reaches IPv4.
         let dual_stack = listen.is_ipv6() && listen.ip().is_unspecified();
         addrs.retain(|addr| dual_stack || addr.is_ipv4() == listen.is_ipv4());
@@ -97,6 +93,12 @@ impl Seed {
         addrs.sort_unstable();
         self.hosts = addrs.iter().copied().filter(|addr| is_own_family(addr) || !has_own_family).collect();
         self.addrs = addrs;
+    }
+}
+
+impl From<SocketAddr> for Seed {
+    fn from(addr: SocketAddr) -> Self {
+        Self { name: addr.to_string(), addrs: vec![addr], hosts: vec![addr], error: None, is_resolved: true }
     }
 }
 

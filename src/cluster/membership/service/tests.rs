@@ -94,7 +94,7 @@ async fn detects_crash_but_tolerates_packet_loss() {
 
     let held: PartitionSet = [0, 1, 2, 255].into_iter().map(Partition).collect();
     nodes[1].set_held(held.clone());
-    nodes[5].set_leaving();
+    nodes[5].set_leaving(true);
     let known = |node: &Membership| {
         let members = node.members().borrow().clone();
         let n2 = members.get(&"n2".into()).unwrap();
@@ -154,23 +154,23 @@ async fn only_a_seed_itself_counts_as_reached() {
     let seed = config("n1", None, 500);
     let second = config("n2", Some(seed.advertise), 500);
     let node = start(&second, network.clone()).await;
-    assert!(node.is_seed_missing());
+    assert!(!node.sightings().absent_seeds.is_empty());
     let third = start(&config("n3", Some(second.advertise), 500), network.clone()).await;
-    until(5, "n3 has reached its seed", || !third.is_seed_missing() && alive(&node).len() == 2).await;
-    assert!(node.is_seed_missing());
+    until(5, "n3 has reached its seed", || third.sightings().absent_seeds.is_empty() && alive(&node).len() == 2).await;
+    assert!(!node.sightings().absent_seeds.is_empty());
 
     let mut incompatible = seed.clone();
     incompatible.me.secret += 1;
     let incompatible = start(&incompatible, network.clone()).await;
     sleep(Duration::from_secs(5)).await;
-    assert!(node.is_seed_missing());
+    assert!(!node.sightings().absent_seeds.is_empty());
     incompatible.stop().await;
 
     let mut seed = seed;
     seed.me.incarnation += 1;
     let first = start(&seed, network).await;
-    assert!(!first.is_seed_missing(), "it has no seeds");
-    until(5, "n2 has reached its seed", || !node.is_seed_missing()).await;
+    assert!(first.sightings().absent_seeds.is_empty(), "it has no seeds");
+    until(5, "n2 has reached its seed", || node.sightings().absent_seeds.is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -582,7 +582,7 @@ async fn modified_local_state_restarts_gossip() {
     // Update the state while gossip is down.
     let held: PartitionSet = [3, 5].into_iter().map(Partition).collect();
     a.set_held(held.clone());
-    a.set_leaving();
+    a.set_leaving(true);
     until(5, "b sees the genuine state of a", || {
         assert_eq!(alive(&a), ["a", "b"]);
         let members = b.members().borrow().clone();

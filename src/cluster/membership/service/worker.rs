@@ -223,7 +223,6 @@ impl Worker {
             status.live = live;
             status.observed = observed.len();
             status.dead = members.0.len() - live;
-            status.has_found_others |= members.0.len() > 1;
             status.pauses = self.guard.pauses();
             status.ignored = self.view.ignored();
         }

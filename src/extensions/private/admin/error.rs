@@ -5,7 +5,7 @@ use tidings_accounting::StorageError;
 use tidings_admin::api::ApiError;
 use tidings_api::MAX_PRIVATE_BATCH;
 
-use crate::{HandoverError, ManageError};
+use crate::ManageError;
 
 /// Why a request is refused before it reaches the tables.
 #[derive(Debug, thiserror::Error)]
@@ -50,16 +50,6 @@ impl From<ManageError> for ApiError {
             | ManageError::ManagedBySite => StatusCode::CONFLICT,
             ManageError::Signing(_) => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
-        };
-        Self::Feature(status, error.into())
-    }
-}
-
-impl From<HandoverError> for ApiError {
-    fn from(error: HandoverError) -> Self {
-        let status = match error {
-            HandoverError::Alone => StatusCode::CONFLICT,
-            HandoverError::Pending => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::Feature(status, error.into())
     }

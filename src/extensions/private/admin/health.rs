@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidings_admin::health::{BACKGROUND_STALL, Kind, RESTART_GRACE, Raised, check_disk, link_subject, raise_damaged};
 use tidings_api::Severity;
 
+use crate::lifecycle::CATCHING_UP;
 use crate::{CreditFault, HeldReread, Private, Shortfall};
 
 /// Announces wait for the journal, but not for checkpoints.
@@ -17,26 +18,9 @@ pub(super) fn check(private: &Private, is_clustered: bool, is_starved: bool, rai
     check_disk(private.accounting.checkpoint_disk(), "accounts", BACKGROUND_STALL, now, is_starved, raised);
     for shortfall in private.shortfalls() {
         match shortfall {
-            Shortfall::Empty => {
-                let cause = format!(
-                    "{me} has no users and totals yet: it must copy them from another node or, in a new cluster, reach \
-                     all of its seeds"
-                );
-                raised.own(Kind::Loading, cause).unready = true;
-            }
-            Shortfall::Partial => {
-                let remedy = if is_clustered {
-                    "it must copy the rest from another node"
-                } else {
-                    "see `tidings cluster restore`"
-                };
-                let cause = format!("{me} has only part of the users and totals: {remedy}");
-                raised.own(Kind::Loading, cause).unready = true;
-            }
             Shortfall::Damaged { path } => raise_damaged(&path, is_clustered, raised),
-            Shortfall::CatchingUp { is_starting } => {
-                let cause = format!("{me} is waiting for the changes to users and totals that it may have missed");
-                raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = is_starting;
+            Shortfall::CatchingUp => {
+                _ = raised.transient(Kind::Loading, me, format!("{me} {CATCHING_UP}"), RESTART_GRACE)
             }
             Shortfall::Diverged { node, part } => {
                 let cause = format!("{me} and {node} have different {part}, and have not repaired that yet");
@@ -47,11 +31,6 @@ pub(super) fn check(private: &Private, is_clustered: bool, is_starved: bool, rai
                 raised.about(Kind::DuplicateName, "cluster", cause);
             }
         }
-    }
-    if private.is_complete() && private.is_loading() {
-        let source = if private.awaits_site() { " from the UNIT3D database" } else { "" };
-        let cause = format!("{me} is still loading the users and torrents{source}");
-        raised.transient(Kind::Loading, me, cause, RESTART_GRACE).unready = true;
     }
     if let Some(HeldReread { table, missing, rows }) = private.site.get().and_then(|site| *site.held_reread.lock()) {
         let cause =

@@ -8,7 +8,6 @@ mod metrics;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::extract::Query;
@@ -108,10 +107,6 @@ impl Users for Private {
 
     fn has_handed_over(&self, node: &NodeId) -> bool {
         self.handed_over.lock().contains(node)
-    }
-
-    async fn prepare_to_leave(&self, patience: Duration) -> Result<(), ApiError> {
-        Ok(Private::prepare_to_leave(self, patience).await?)
     }
 }
 

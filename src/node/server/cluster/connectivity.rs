@@ -16,6 +16,7 @@ use tidings_cluster::link::{IDLE_PING_INTERVAL, Link};
 use tidings_cluster::membership::{PHI_THRESHOLD, Seed};
 use tidings_cluster::{NodeDescriptor, NodeId};
 use tidings_config::Replicate;
+use tidings_tracker::lifecycle::{Company, SharedLifecycle};
 use tidings_tracker::partition::ManagerMessage;
 use tokio::time::sleep;
 
@@ -97,11 +98,15 @@ impl Fault {
 }
 
 /// Publishes and logs the node's connectivity, and tells the manager when its copies receive no deltas.
-pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manager: ActorRef<ManagerMessage>) {
+pub(super) async fn watch(
+    mut me: NodeDescriptor,
+    view: Arc<ClusterView>,
+    manager: ActorRef<ManagerMessage>,
+    lifecycle: SharedLifecycle,
+) {
     let mut inbound = InboundMonitor::default();
     let mut faults = LastingFaults::default();
     let mut previous = view.status.now.load_full();
-    let mut has_found_others = false;
     for check in (0..CHECKS_PER_DIAGNOSIS).cycle() {
         sleep(view.clock.until_tick(CHECK_INTERVAL)).await;
         if let Some(membership) = view.membership.upgrade() {
@@ -119,7 +124,7 @@ pub(super) async fn watch(mut me: NodeDescriptor, view: Arc<ClusterView>, manage
             let stalled = stalled(&previous, &status).map(|node| (node.clone(), Fault::Stalled(node)));
             let mut found = diagnose(&me, &view, &status, unreachable);
             // Once the seeds have worked, being alone means that the others have left or are down.
-            has_found_others |= status.members.len() > 1;
+            let has_found_others = matches!(lifecycle.borrow().status().company, Company::Since(_));
             found.retain(|_, fault| !(has_found_others && matches!(fault, Fault::NoSeed(_))));
             // Any other fault of a node is the cause of its stall, and replaces it.
             faults.update(stalled.chain(found).collect());

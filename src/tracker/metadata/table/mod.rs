@@ -402,7 +402,7 @@ impl<S: Schema> Table<S> {
     }
 
     fn append(&self, writer: &mut WriterState, change: Change<S>) -> Result<()> {
-        if self.shared.is_closed.load(Relaxed) {
+        if self.shared.is_closed.load(Relaxed) && !S::STAYS_OPEN {
             return Err(MetadataError::Closed);
         }
         change.validate()?;

@@ -15,7 +15,8 @@ use tidings_cluster::link::{LinkError, Services, testing};
 use tidings_common::volume::{File, Lock};
 
 use super::change::{MAX_AUDIT_BYTES, Version, VersionVector, decode, encode};
-use super::sync::{MetadataReply, Remote, SyncError, read, sync_table};
+use super::sync::MetadataReply;
+use super::sync::transfer::{Remote, SyncError, serve, sync_table};
 use super::table::{HISTORY_LEN, Scope, WriteSummary};
 use super::testing::{START, WallClock, audit};
 use super::*;
@@ -171,7 +172,7 @@ struct FakeLink<'a> {
 impl Remote for FakeLink<'_> {
     async fn request(&self, request: MetadataRequest) -> Result<MetadataReply, SyncError> {
         self.requests_left.set(self.requests_left.get().checked_sub(1).ok_or(LinkError::Broken)?);
-        let reply = encode(&read(self.source, &decode(&encode(&request)?)?)?)?;
+        let reply = encode(&serve(self.source, &decode(&encode(&request)?)?)?)?;
         self.bytes.set(self.bytes.get() + reply.len());
         Ok(decode(&reply)?)
     }

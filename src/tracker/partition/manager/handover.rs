@@ -20,12 +20,12 @@ use tidings_cluster::link::{Class, ConnectFailure, Link, LinkError};
 use tidings_cluster::rpc::{
     PullReply, PullRequest, RejectReason, ReplicationReply, ReplicationRequest, Selection, Window,
 };
-use tidings_common::faults;
 use tidings_swarm::Partition;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ManagerArguments;
 use super::pull_job::{PullJob, REQUEST_TIMEOUT};
+use crate::lifecycle::{Handover, Round};
 use crate::partition::anti_entropy::pull::{self, PullError, PullKind};
 use crate::partition::anti_entropy::{digest, source};
 use crate::partition::map_stores;
@@ -39,14 +39,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Swarms dropped per owner visit.
 const DROP_STEP: usize = 256;
 
-/// One of the two rounds in which a stopping node hands over its records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandoverRound {
-    /// All records, while the node still serves. It waits for nodes that are down only if it will not return with a
-    /// snapshot.
-    First { returns_with_snapshot: bool },
-    /// The records that no node has answered for, and those stored since, once the node no longer serves.
-    Last,
+/// The records that are left after a round of a handover.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Remainder {
+    /// The successors have no room for these.
+    pub refused: u64,
+    /// No successor has answered for these. The next round offers them again.
+    pub unanswered: u64,
 }
 
 /// Returns the reachable nodes that may confirm an unassigned partition: its assigned holders or, if this region has no
@@ -112,59 +111,60 @@ pub(super) async fn hand_over_and_drop(arguments: &ManagerArguments, partition: 
     drop_partition(arguments, partition).await;
 }
 
-/// Hands over the records of a stopping node, and returns the number that no node has confirmed.
+/// Hands over the records of a node that is going. The last round has only those that no node has answered for, and
+/// those stored since.
 ///
-/// It waits up to `timeout` for nodes that do not answer, but not for those that are stopping or not running.
-pub(super) async fn hand_over_all(arguments: &ManagerArguments, round: HandoverRound, timeout: Duration) -> u64 {
-    if faults::LEAVE_AT_ONCE.is_on() {
-        return 0;
-    }
-    let deadline = Instant::now() + timeout;
-    let hand_over = |partition| offer_until_confirmed(arguments, partition, round, deadline);
+/// It waits for nodes that do not answer, but not for those that are stopping or not running.
+pub(super) async fn hand_over_all(arguments: &ManagerArguments, handover: Handover) -> Remainder {
+    let mut total = Remainder::default();
     // The last round has few records, and clients wait for each of its round trips.
-    let at_a_time = if round == HandoverRound::Last { usize::MAX } else { MAX_HANDOVERS };
-    let unconfirmed = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(at_a_time);
-    unconfirmed.collect::<Vec<u64>>().await.into_iter().sum()
+    let at_a_time = if handover.round == Round::Last { usize::MAX } else { MAX_HANDOVERS };
+    let hand_over = |partition| offer_until_confirmed(arguments, partition, handover);
+    let mut remainders = stream::iter(arguments.partitions.iter()).map(hand_over).buffer_unordered(at_a_time);
+    while let Some(Remainder { refused, unanswered }) = remainders.next().await {
+        total.refused += refused;
+        total.unanswered += unanswered;
+    }
+    total
 }
 
-/// Repeats [`offer`] for as long as a successor may yet answer. Returns the number of records that it gives up.
-async fn offer_until_confirmed(
-    arguments: &ManagerArguments,
-    partition: Partition,
-    round: HandoverRound,
-    deadline: Instant,
-) -> u64 {
+/// Repeats [`offer`] for as long as a successor may yet answer.
+async fn offer_until_confirmed(arguments: &ManagerArguments, partition: Partition, handover: Handover) -> Remainder {
+    let Handover { round, deadline, .. } = handover;
     let owners = &arguments.owners;
     // The announces that are still in the owner's mailbox belong to this round.
     owners.visit(partition, |_, _| ()).await;
     let mut window = match round {
-        HandoverRound::First { .. } => Window::ALL,
-        HandoverRound::Last if owners.unconfirmed.contains(partition) => owners.unconfirmed.take(partition),
-        HandoverRound::Last => return 0,
+        Round::Trial | Round::First => Window::ALL,
+        Round::Last if owners.unconfirmed.contains(partition) => owners.unconfirmed.take(partition),
+        Round::Last => return Remainder::default(),
     };
     loop {
-        window.from = window.from.min(owners.unconfirmed.take(partition).from);
+        // During a trial, this node still holds the partition, so a confirmation is no reason to drop anything.
+        if round != Round::Trial {
+            window.from = window.from.min(owners.unconfirmed.take(partition).from);
+        }
         let routes = arguments.routes.load_full();
         let successors = successors_at_exit(&routes, partition);
         if let Ok(Some(refused)) = timeout_at(deadline, offer(arguments, partition, window, &successors)).await {
-            return refused;
+            return Remainder { refused, unanswered: 0 };
         }
-        if Instant::now() >= deadline || !successors.iter().any(|link| is_worth_waiting_for(link, &routes, round)) {
+        if Instant::now() >= deadline || !successors.iter().any(|link| is_worth_waiting_for(link, &routes, handover)) {
             break;
         }
         sleep(RETRY_DELAY).await;
     }
-    if round != HandoverRound::Last {
+    if round == Round::First {
         owners.unconfirmed.add_since(partition, window.from);
-        return 0;
     }
     // The count is missing if the owner is unavailable. Zero would mean that all are confirmed, so one is assumed.
-    count_records(owners, partition, window).await.unwrap_or(1)
+    Remainder { refused: 0, unanswered: count_records(owners, partition, window).await.unwrap_or(1) }
 }
 
-fn is_worth_waiting_for(link: &Link, routes: &Routes, round: HandoverRound) -> bool {
+/// Only a node that can neither stay nor return with its records waits for nodes that are down.
+fn is_worth_waiting_for(link: &Link, routes: &Routes, handover: Handover) -> bool {
     let is_alive = routes.table.index_of(&link.target().id).is_some_and(|node| routes.table.node(node).alive);
-    let waits_for_dead = round == HandoverRound::First { returns_with_snapshot: false };
+    let waits_for_dead = handover.round == Round::First && !handover.returns_with_disk();
     (is_alive || waits_for_dead) && link.connect_failure() != Some(ConnectFailure::Refused)
 }
 

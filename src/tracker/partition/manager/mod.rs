@@ -28,9 +28,8 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr};
 use tidings_api::ManagerStatus;
-use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::{Health, Link, Links};
-use tidings_cluster::membership::SEED_PATIENCE;
+use tidings_cluster::membership::Gossip;
 use tidings_cluster::membership::events::{self, MemberEvent};
 use tidings_cluster::{Members, NodeId, PartitionSet};
 use tidings_common::clock::{Clock, Uptime};
@@ -43,34 +42,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use self::comparisons::Comparisons;
-pub use self::handover::HandoverRound;
+pub use self::handover::Remainder;
 use self::inventory::Inventory;
 use self::outliers::{Detector, Reading};
 use self::pull_job::PullJob;
 pub use self::status::SharedStatus;
 use self::topology::{OwnState, Topology};
 use crate::access::Emergency;
+use crate::lifecycle::Handover;
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::owner::{OwnerIndex, Owners};
 use crate::partition::routes::SharedRoutes;
 
-/// The manager's interface to gossip.
-pub trait Gossip: Send + Sync + 'static {
-    /// Advertises which partitions this node holds.
-    fn set_held(&self, held: PartitionSet);
-    /// Advertises that this node is leaving.
-    fn set_leaving(&self);
-    /// Advertises that this process is stopping.
-    fn set_stopping(&self);
-    /// Returns the measured clock offsets of other nodes.
-    fn clocks(&self) -> &Clocks;
-}
-
 pub struct ManagerArguments {
     /// The name of this node.
     pub me: NodeId,
-    /// Whether this node was configured with seeds, so that it expects to find other nodes.
-    pub has_seeds: bool,
     pub partitions: PartitionCount,
     /// Replicas in each region.
     pub replicas: u8,
@@ -102,8 +88,6 @@ pub struct ManagerArguments {
 pub const MANAGER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time the membership must be stable before a partition without a holder counts as new.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
-/// Settle delay for a node without seeds that no other has contacted. After a restart, those that know it soon do.
-const FIRST_NODE_SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// Time without work after which the manager is steady.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// Maximum time that a pull waits for a restarted owner to be restored from its snapshot.
@@ -114,6 +98,8 @@ pub enum ManagerMessage {
     Members(Arc<Members>),
     /// These are now the nodes that an operator has removed from the cluster.
     Removed(BTreeSet<NodeId>),
+    /// The node has found its cluster or given up the search, so a partition without a holder may be new.
+    Searched,
     /// It is time for the periodic work.
     Tick,
     /// A pull or a comparison has ended.
@@ -128,10 +114,12 @@ pub enum ManagerMessage {
     Unreachable(bool),
     /// Takes this node out of the placement. The sender is notified once the live nodes that replace it hold its partitions.
     Leave(oneshot::Sender<()>),
+    /// Undoes [`Self::Leave`].
+    Stay,
     /// The process is stopping, so other holders must serve its partitions.
     Stop,
-    /// After [`Self::Stop`], hands over records within this time. Yields the number that no node has confirmed.
-    HandOverAll(HandoverRound, Duration, oneshot::Sender<u64>),
+    /// Hands over all records. Unless it is a trial, it must follow [`Self::Stop`].
+    HandOverAll(Handover, oneshot::Sender<Remainder>),
 }
 
 pub struct PartitionManager;
@@ -159,7 +147,7 @@ pub struct ManagerState {
     detector: Detector,
     /// For each restarted owner, a token that is cancelled once its snapshot is restored.
     restores: BTreeMap<OwnerIndex, CancellationToken>,
-    started: Uptime,
+    has_searched: bool,
     /// When the membership last changed.
     members_changed: Uptime,
     /// When a tick last found something to reconcile or to watch.
@@ -197,7 +185,7 @@ impl Actor for PartitionManager {
             comparisons: Comparisons::default(),
             detector: Detector::new(now),
             restores: BTreeMap::new(),
-            started: now,
+            has_searched: false,
             members_changed: now,
             busy_at: now,
             tenure: Tenure::Staying,
@@ -221,6 +209,7 @@ impl Actor for PartitionManager {
                 state.refresh_routes();
             }
             ManagerMessage::Removed(nodes) => state.topology.set_removed(nodes),
+            ManagerMessage::Searched => state.has_searched = true,
             ManagerMessage::Tick => state.tick(&myself).await,
             ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
             ManagerMessage::HandoverFinished(partition) => state.inventory.handover_ended(partition, state.now()),
@@ -230,17 +219,21 @@ impl Actor for PartitionManager {
             ManagerMessage::Leave(done) => {
                 tracing::info!(event = "leave_started", "leaving the cluster, handing partitions to other nodes");
                 state.tenure = Tenure::Leaving(done);
-                state.arguments.gossip.set_leaving();
+                state.arguments.gossip.set_leaving(true);
+            }
+            ManagerMessage::Stay => {
+                state.tenure = Tenure::Staying;
+                state.arguments.gossip.set_leaving(false);
             }
             ManagerMessage::Stop => {
                 state.is_stopping = true;
                 state.arguments.gossip.set_stopping();
                 state.advertise();
             }
-            ManagerMessage::HandOverAll(round, timeout, done) => {
+            ManagerMessage::HandOverAll(round, done) => {
                 let arguments = state.arguments.clone();
                 // The caller may be gone.
-                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, round, timeout).await) });
+                tokio::spawn(async move { done.send(handover::hand_over_all(&arguments, round).await) });
             }
         }
         Ok(())
@@ -413,12 +406,7 @@ impl ManagerState {
 
     /// Whether other nodes have had time to advertise what they hold.
     fn is_settled(&self, now: Uptime) -> bool {
-        let settle = match self.members.0.len() {
-            2.. => SETTLE_DELAY,
-            _ if self.arguments.has_seeds => SEED_PATIENCE,
-            _ => FIRST_NODE_SETTLE_DELAY,
-        };
-        now.duration_since(self.members_changed.max(self.started)) >= settle
+        self.has_searched && now >= self.members_changed + SETTLE_DELAY
     }
 
     fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tidings_cluster::gossip_transport::clocks::Clocks;
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, ReplyTo, Security, Service, testing};
+use tidings_cluster::membership::{Gossip, Sightings};
 use tidings_cluster::rpc::{Hello, ReplicationReply, ReplicationRequest};
 use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingTable, StableMember};
 use tidings_common::clock::{SystemClock, Uptime};
@@ -13,8 +14,8 @@ use tidings_config::Settings;
 use tidings_swarm::{KeyedHash, PartitionCount, Quota};
 use tidings_telemetry::trace::Traces;
 
+use super::ManagerArguments;
 use super::topology::{OwnState, Topology, TopologyChanges};
-use super::{Gossip, ManagerArguments};
 use crate::access::Emergency;
 use crate::partition::owner::Owners;
 use crate::partition::routes::Routes;
@@ -48,7 +49,13 @@ pub(crate) struct StubGossip {
 impl Gossip for StubGossip {
     fn set_held(&self, _: PartitionSet) {}
 
-    fn set_leaving(&self) {}
+    fn set_leaving(&self, _: bool) {}
+
+    fn set_has_lists(&self, _: bool) {}
+
+    fn sightings(&self) -> Sightings {
+        Sightings::default()
+    }
 
     fn set_stopping(&self) {}
 
@@ -114,7 +121,6 @@ impl View {
         let arguments = Arc::new(ManagerArguments {
             links: links(me.as_str(), 1).await,
             me,
-            has_seeds: true,
             partitions: PARTITIONS,
             replicas: 2,
             emergency: Arc::new(Emergency::new(&Settings::default())),

@@ -276,7 +276,7 @@ impl Topology {
         for member in &mut members.0 {
             if member.id == self.arguments.me {
                 member.held.clone_from(own.held);
-                member.leaving |= own.leaving;
+                member.leaving = own.leaving;
                 member.stopping |= own.stopping;
             } else {
                 let link = self.remotes.get(&member.id).map(|remote| &remote.link);

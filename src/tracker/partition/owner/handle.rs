@@ -277,6 +277,12 @@ impl Owners {
         self.load().iter().map(|handle| handle.status.records()).sum()
     }
 
+    /// Whether any owner had a live peer or a kept count at its last tick.
+    pub fn has_peers_or_counts(&self) -> bool {
+        let is_used = |it: &Totals| it.leechers + it.partial_seeds + it.seeders + it.kept_counts > 0;
+        self.load().iter().any(|handle| handle.status.totals.lock().iter().any(is_used))
+    }
+
     /// Maps a partition to one of `count` owners.
     #[inline]
     pub fn owner_of(&self, partition: Partition, count: usize) -> OwnerIndex {

@@ -5,8 +5,7 @@
 //! the allowance of the link. It may reject the requests that meet the restart of one of its own owner actors.
 //!
 //! A node of an open tracker is running in this sense from 20 s after its start, whatever its history. Only a first
-//! transfer of lists that still makes progress extends that time. The [lifecycle](crate::sim::lifecycle::public)
-//! simulation, which has the lists, checks that part.
+//! transfer of lists that still makes progress extends that time.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use tidings_common::clock::Uptime;
 
 use crate::sim::World;
 use crate::sim::clients::CLIENT_TIMEOUT;
-use crate::sim::plan::{Profile, name};
+use crate::sim::plan::{Profile, Tracker, name};
 
 pub const NAME: &str = "availability";
 /// The longest time from the start of a node to its first answer.
@@ -92,11 +91,17 @@ pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Uptime)]
     }
 }
 
-/// Checks a node that begins to serve now, after a start at `started`.
-pub fn check_startup(world: &World, node: usize, started: Uptime) {
-    let took = world.now().duration_since(started);
-    if took > MAX_STARTUP && !world.faults.lock().stalled(node, started, world.now()) {
-        world.violated(NAME, format!("{} took {took:?} to start", name(node)));
+/// Checks that every node has begun to listen in time, and that those of an open tracker also answer.
+pub fn check_startups(world: &World) {
+    let now = world.now();
+    for (node, state) in world.nodes.lock().iter().filter(|(_, state)| now > state.started + MAX_STARTUP) {
+        let Some(running) = &state.running else { continue };
+        let listens = running.member.lifecycle.borrow().status().listens;
+        let refuses = world.plan.tracker == Tracker::Open && running.member.access.lists().refuses_clients();
+        let is_late = !listens || (refuses && running.view().tables.moved_bytes() < 64 << 10);
+        if is_late && !world.faults.lock().stalled(*node, state.started, now) {
+            world.violated(NAME, format!("{} does not answer its clients yet", name(*node)));
+        }
     }
 }
 

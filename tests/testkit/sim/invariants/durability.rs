@@ -78,7 +78,7 @@ fn disrupted(world: &World, faults: &FaultLog, last: &Op, acked: Uptime, now: Up
         // Its queues overflow throughout the run.
         || plan.profile == Profile::Overflow
         // Every node that has it may be stopped.
-        || plan.profile == Profile::Restarts
+        || plan.profile.may_stop_all()
         || faults.crashed(last.region, last.sent.saturating_sub(REFILL_PERIOD), now) > 1
         // A crash may have erased it before it was replicated.
         || faults.crashed(last.region, last.sent, faults.replicated(last.region, acked)) > 0

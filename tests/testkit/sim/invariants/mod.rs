@@ -22,9 +22,11 @@ pub mod tail_latency;
 
 use std::collections::BTreeMap;
 
+use tidings_common::clock::Uptime;
+
 use super::World;
 use super::dump::Dump;
-use super::plan::Profile;
+use super::plan::{Profile, Tracker};
 
 /// The names of all invariants.
 pub const ALL: [&str; 19] = [
@@ -61,6 +63,11 @@ pub struct Observations {
 
 /// Runs the periodic checks, ten times per simulated second.
 pub fn check_periodic(world: &World, observed: &mut Observations) {
+    // Such a run has no peers, or faults that no plan records.
+    if world.plan.faults_end == Uptime::MAX {
+        return;
+    }
+    availability::check_startups(world);
     stable_links::check(world, &mut observed.links);
     stable_ownership::check(world, &mut observed.ownership);
     bounded_queues::check(world);
@@ -79,7 +86,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, observed: &Obse
     exact_counts::check_final(world, dumps);
     one_event::check_final(world);
     stable_ownership::check_final(world, &observed.ownership);
-    if world.plan.accounting {
+    if world.plan.tracker == Tracker::Private {
         super::accounting::check_final(world, dumps.keys().copied());
     }
     check_coverage(world);
@@ -96,10 +103,10 @@ fn check_coverage(world: &World) {
     };
     let mut names = vec![availability::NAME, bounded_queues::NAME, by_profile];
     // Such a run may end with one node, which has lost everything.
-    if world.plan.profile != Profile::Restarts {
+    if !world.plan.profile.may_stop_all() {
         names.extend([convergence::NAME, survival::NAME]);
     }
-    if !matches!(world.plan.profile, Profile::Restarts | Profile::Steady) {
+    if !world.plan.profile.may_stop_all() && world.plan.profile != Profile::Steady {
         names.push(durability::NAME);
     }
     if world.plan.webtorrent {

@@ -10,7 +10,6 @@ use tidings_api::MemberState;
 use tidings_cluster::link::LinkLimits;
 
 use crate::sim::faults::REPAIR_PERIOD;
-use crate::sim::plan::Profile;
 use crate::sim::sickness::Endpoint;
 use crate::sim::{NodeState, World};
 
@@ -39,7 +38,7 @@ pub fn check(world: &World, observed: &mut LinkCounters) {
     let before = std::mem::take(&mut observed.0);
     let nodes = world.nodes.lock();
     // Nodes that have restarted while their seeds were down do not know each other. The first node is the seed of all.
-    if world.plan.profile == Profile::Restarts && !is_undisturbed(world, &nodes[&0]) {
+    if world.plan.profile.may_stop_all() && !is_undisturbed(world, &nodes[&0]) {
         return;
     }
     let undisturbed: Vec<_> = nodes.iter().filter(|(_, node)| is_undisturbed(world, node)).collect();

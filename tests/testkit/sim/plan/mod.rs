@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
 use tidings_common::clock::Uptime;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
@@ -31,7 +32,7 @@ pub const PROBATION: Duration = Duration::from_secs(30);
 pub const RETURN_PERIOD: Duration = Duration::from_secs(48);
 
 /// The fault mix and workload of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Profile {
     /// Sequential crashes, restarts, joins and leaves on a healthy network. Invariants hold throughout.
     Nodes,
@@ -60,17 +61,53 @@ pub enum Profile {
     /// One to five nodes stop, start, join and leave in any order. Half of the runs add crashes, cuts, freezes and
     /// starvation.
     Restarts,
+    /// An [operator](super::operator) founds, fills, restarts and replaces the hosts of an open or closed tracker.
+    Operations,
+    /// An [operator](super::operator) runs a private tracker for years, with failing disks and wrong clocks.
+    Years,
+}
+
+/// Whom the cluster serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Tracker {
+    #[default]
+    Open,
+    Closed,
+    /// The nodes also run the ledger, with clients of its own.
+    Private,
+}
+
+/// What the firewall of one host drops. Established connections pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Firewall {
+    All,
+    Gossip,
+    Tcp,
+    InboundTcp,
+}
+
+impl Firewall {
+    pub(super) const ALL: [Self; 4] = [Self::All, Self::Gossip, Self::Tcp, Self::InboundTcp];
+
+    pub(super) fn blocks_gossip(self) -> bool {
+        matches!(self, Self::All | Self::Gossip)
+    }
 }
 
 impl Profile {
     /// Whether nodes are stopped and started gracefully.
     pub fn has_restarts(self) -> bool {
-        matches!(self, Self::Rolling | Self::Restarts)
+        self == Self::Rolling || self.may_stop_all()
+    }
+
+    /// Whether all nodes that have a record, or all seeds, may be stopped at once.
+    pub fn may_stop_all(self) -> bool {
+        matches!(self, Self::Restarts | Self::Operations)
     }
 }
 
 /// The nodes that each node is configured to contact.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Seeds {
     /// The first three nodes.
     FirstThree,
@@ -78,7 +115,7 @@ pub enum Seeds {
     FirstOnly,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct NodeSpec {
     pub region: usize,
     /// Wall clock offset in milliseconds.
@@ -86,14 +123,14 @@ pub struct NodeSpec {
 }
 
 /// Many peers that join a dedicated swarm at once.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Burst {
     pub at: Uptime,
     pub region: usize,
     pub peers: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub enum Event {
     /// A node crashes and restarts. If `silent`, its host fails too, so its connections are not closed.
     Crash { node: usize, down: Duration, silent: bool },
@@ -107,6 +144,8 @@ pub enum Event {
     Split { region: usize, time: Duration },
     /// One node is cut off from all others, but not from its clients.
     Isolate { node: usize, time: Duration },
+    /// A host drops one protocol or one direction.
+    Firewall { node: usize, firewall: Firewall, time: Duration },
     /// All links between nodes have at least this latency.
     Slow { latency: Duration, time: Duration },
     /// A node, link or region is slow, stalling or lossy.
@@ -121,13 +160,12 @@ pub enum Event {
     Stop { node: usize, down: Duration },
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Plan {
     pub seed: u64,
     pub profile: Profile,
     pub chitchat: bool,
-    /// Whether the nodes also run accounting, with clients of its own.
-    pub accounting: bool,
+    pub tracker: Tracker,
     /// Whether the nodes also serve WebTorrent, with clients of its own.
     pub webtorrent: bool,
     /// Protocol version range that nodes switch to when they restart.
@@ -158,11 +196,6 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Stands for a choice that plans no longer make, so that the recorded seeds keep their plans.
-fn skip_draw(random: &mut SmallRng) {
-    random.random::<u64>();
-}
-
 impl Plan {
     /// Generates a plan with scripted gossip. The seed also selects the profile, and whether WebTorrent is on.
     pub fn new(seed: u64) -> Self {
@@ -182,7 +215,6 @@ impl Plan {
             },
         };
         let plan = Self::of(seed, profile);
-        // Further traffic changes the timing of a run, so these classes spare the regression seeds that had none.
         if matches!(seed % 11, 3 | 6 | 9) { plan.with_webtorrent() } else { plan }
     }
 
@@ -229,12 +261,11 @@ impl Plan {
             nodes.push(NodeSpec { region: 0, clock: 0 });
         }
         let replicas = if random.random_bool(0.2) { 3 } else { 2 };
-        skip_draw(&mut random);
         let mut plan = Self {
             seed,
             profile,
             chitchat: false,
-            accounting: false,
+            tracker: Tracker::Open,
             webtorrent: false,
             upgrade: None,
             regions,
@@ -280,6 +311,7 @@ impl Plan {
             }
             Profile::Rolling => plan.rolling_restart(&mut random),
             Profile::Restarts => plan.restarts(&mut random),
+            Profile::Operations | Profile::Years => return plan.operated(&mut random),
             Profile::Regions => plan.paused_regions(&mut random),
             Profile::Bursts => plan.bursts(&mut random),
             Profile::Wan => {
@@ -418,7 +450,6 @@ impl Plan {
                 self.events.push((during, Event::Sick { sickness: second, time: rest }));
             }
             1 | 2 => {
-                skip_draw(random);
                 let down = Duration::from_millis(random.random_range(500..5_000));
                 self.events.push((during, Event::Crash { node: neighbour, down, silent: random.random_bool(0.4) }));
             }

@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use tidings_common::clock::Uptime;
 
-use super::{Event, NodeSpec, Plan, Profile, Seeds, WARMUP_END, secs};
+use super::{Event, NodeSpec, Plan, Profile, STEP, Seeds, Tracker, WARMUP_END, secs};
 use crate::sim::sickness::{Scope, Sickness};
 
 const MAX_NODES: usize = 5;
@@ -16,6 +16,35 @@ impl Plan {
     /// Generates a plan with graceful restarts. One in four is a rolling restart.
     pub fn with_restarts(seed: u64) -> Self {
         Self::of(seed, if seed.is_multiple_of(4) { Profile::Rolling } else { Profile::Restarts })
+    }
+
+    /// Generates a plan that an operator fills in as it runs. Three in five are of a private tracker.
+    pub fn with_operator(seed: u64) -> Self {
+        Self::of(seed, if seed % 5 < 3 { Profile::Years } else { Profile::Operations })
+    }
+
+    pub(super) fn operated(mut self, random: &mut SmallRng) -> Self {
+        self.disks = (0..3).collect();
+        self.hint_bytes = 64 << 10;
+        self.local_latency = STEP;
+        if self.profile == Profile::Years {
+            let nodes = vec![NodeSpec { region: 0, clock: 0 }; 3];
+            return Self {
+                tracker: Tracker::Private,
+                regions: 1,
+                nodes,
+                gossip_loss: 0.0,
+                faults_end: Uptime::MAX,
+                ..self
+            };
+        }
+        self.regions = random.random_range(2..4);
+        self.nodes = (0..self.regions).map(|region| NodeSpec { region, clock: 0 }).collect();
+        self.tracker = if random.random_bool(0.5) { Tracker::Open } else { Tracker::Closed };
+        self.seeds = if random.random_bool(0.5) { Seeds::FirstOnly } else { Seeds::FirstThree };
+        // An ordinary import takes up to a second to reach another node.
+        self.wan.bandwidth = Some(24_000);
+        Self { clients: 2, faults_end: Uptime::from_secs(280), end: Uptime::from_secs(280 + 50), ..self }
     }
 
     pub(super) fn rolling_restart(&mut self, random: &mut SmallRng) {

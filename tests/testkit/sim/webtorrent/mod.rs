@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tidings_cluster::NodeId;
 use tidings_config::Settings;
 use tidings_node::server::Core;
 use tidings_node::server::features::WebTorrentTracker;
 use tidings_node::server::frontends::http_context;
-use tidings_tracker::access::{Access, FileLists};
+use tidings_node::server::member::Member;
+use tidings_tracker::access::Access;
 use tidings_tracker::frontend::http::{HttpContext, HttpOptions, serve_in_memory};
 use tidings_tracker::workers::Workers;
 use tidings_webtorrent::{Parts, WebTorrent};
@@ -42,34 +42,25 @@ pub(super) fn seed(seed: u64) {
     RANDOM.set(SmallRng::seed_from_u64(seed ^ 0x77eb));
 }
 
-/// Starts WebTorrent with seeded randomness, and returns it with its access rules.
-pub(super) fn start(core: &Core, settings: &Settings, me: NodeId) -> (Arc<WebTorrent>, Arc<Access>) {
-    let access = Arc::new(Access::new(FileLists::default(), settings, 7, core.common.emergency.clone()));
+/// Starts WebTorrent with seeded randomness.
+pub(super) fn start(settings: &Settings, core: &Core, access: Arc<Access>) -> Arc<dyn WebTorrentTracker> {
     let mut settings = settings.clone();
     settings.limits.fit_into(u64::MAX);
     let random = || RANDOM.with_borrow_mut(|random| random.random());
     let outcomes = core.common.outcomes.clone();
-    let parts = Parts { me, router: core.router.clone(), access: access.clone(), outcomes, random };
-    (Arc::new(WebTorrent::start(&settings, parts, core.workers.group())), access)
+    let parts = Parts { me: settings.node.id.as_str().into(), router: core.router.clone(), access, outcomes, random };
+    Arc::new(WebTorrent::start(&settings, parts, core.workers.group()))
 }
 
 /// Serves WebSockets until the returned workers stop, unless WebTorrent is off.
-pub(super) fn serve(
-    world: &World,
-    node: usize,
-    core: &Core,
-    settings: &Settings,
-    started: Option<(Arc<WebTorrent>, Arc<Access>)>,
-) -> Workers {
+pub(super) fn serve(world: &World, node: usize, Member { core, settings, access, webtorrent, .. }: &Member) -> Workers {
     let workers = core.workers.group();
-    let Some((webtorrent, access)) = started else { return workers };
-    webtorrent.clone().spawn_renewal(&workers);
-
+    let Some(webtorrent) = webtorrent.clone() else { return workers };
     let options = HttpOptions::new(settings).expect("the default header is valid");
     let context =
-        Arc::new(HttpContext { upgrades: Some(webtorrent), ..http_context(options, core, access, None, None, false) });
+        HttpContext { upgrades: Some(webtorrent), ..http_context(options, core, access.clone(), None, None, false) };
     let (listener, connections) = mpsc::channel(BACKLOG);
-    workers.spawn_graceful("http", |stop| serve_in_memory(connections, context, stop));
-    world.nodes.lock().get_mut(&node).expect("registered").listener = Some(listener);
+    workers.spawn_graceful("http", |stop| serve_in_memory(connections, Arc::new(context), stop));
+    world.node(node, |state| state.listener = Some(listener));
     workers
 }

@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-use turmoil::Sim;
 
 use super::socket::{Socket, Software, address};
 use crate::sim::World;
-use crate::sim::chaos::Chaos;
 use crate::sim::plan::{Event, NodeSpec, Plan, Profile, WARMUP_END};
-use crate::sim::run::{STEP, hosts};
+use crate::sim::run::{STEP, Simulation};
 use crate::sim::wan::Path;
 
 /// The delay between regions, in each direction.
@@ -23,15 +21,14 @@ pub struct Client(usize);
 
 pub struct Script {
     world: Arc<World>,
-    sim: Sim<'static>,
-    chaos: Chaos,
+    simulation: Simulation,
     sockets: Vec<Socket>,
 }
 
 impl Script {
     /// Starts a node in each of `regions`, and waits until the cluster has formed.
     pub fn start(regions: &[usize]) -> Self {
-        let world = World::new(Plan {
+        let simulation = Simulation::new(Plan {
             webtorrent: true,
             regions: regions.iter().max().expect("a node") + 1,
             nodes: regions.iter().map(|&region| NodeSpec { region, clock: 0 }).collect(),
@@ -42,7 +39,7 @@ impl Script {
             faults_end: Uptime::MAX,
             ..Plan::of(1, Profile::Steady)
         });
-        let mut script = Self { sim: hosts(&world), chaos: Chaos::new(&world), world, sockets: Vec::new() };
+        let mut script = Self { world: simulation.world.clone(), simulation, sockets: Vec::new() };
         script.advance(WARMUP_END.since_start());
         script
     }
@@ -63,7 +60,7 @@ impl Script {
     }
 
     pub fn apply(&mut self, event: Event) {
-        self.chaos.apply(&mut self.sim, event);
+        self.simulation.apply(event);
     }
 
     /// Makes a running node advertise another address for links. New connections to the old one are refused.
@@ -100,9 +97,7 @@ impl Script {
     }
 
     fn step(&mut self) {
-        self.chaos.step(&mut self.sim);
-        self.sim.step().expect("no host fails");
-        *self.world.time.lock() = Uptime::ZERO + self.sim.elapsed();
+        self.simulation.step();
         for socket in &mut self.sockets {
             socket.exchange(&self.world);
         }

@@ -8,7 +8,7 @@ use tidings_common::record_log::{RecordLog, Uncommitted};
 use tidings_private::Shortfall;
 use tidings_tracker::metadata::TABLES_DIR;
 
-use super::{CRASH_IS_NO_DAMAGE, NODES, REPAIR_TIME, SCRUBBED, Simulation};
+use super::{CRASH_IS_NO_DAMAGE, NODES, Operator, REPAIR_TIME, SCRUBBED, TORN_WRITES};
 use crate::sim::disk::Damage;
 
 const LOGS: [&str; 3] = [TABLES_DIR, ACCOUNTS_DIR, JOURNAL_DIR];
@@ -24,35 +24,35 @@ pub(super) enum Integrity {
     Scrubbed,
 }
 
-impl Simulation {
+impl Operator<'_> {
     /// Damages any file of a node, whether or not it is running. Returns `false` if it has none.
     pub(super) fn damage_file(&mut self, node: usize, damage: Damage) -> bool {
-        let Some(file) = self.hosts[node].disk.damage(damage, &mut self.random) else { return false };
-        self.log(format!("{file} of n{node} is damaged"));
-        self.integrity[node] = Integrity::Damaged { since: self.now };
-        self.working_since[node] = self.now;
+        let Some(file) = self.disk(node).damage(damage, &mut self.random) else { return false };
+        self.world.trace(format!("{file} of n{node} is damaged"));
+        self.integrity[node] = Integrity::Damaged { since: self.world.now() };
+        self.working_since[node] = self.world.now();
         self.destroy_copies(node);
         true
     }
 
     pub(super) fn lose_log(&mut self, node: usize) {
-        self.hosts[node].kill();
-        self.hosts[node].disk.remove(LOGS.choose(&mut self.random).expect("not empty"));
+        self.simulation.kill(node);
+        self.disk(node).remove(LOGS.choose(&mut self.random).expect("not empty"));
         self.destroy_copies(node);
     }
 
     /// Tears one of a running node's next writes, which ends the process. That must lose no copy of anything.
     pub(super) fn lose_power(&mut self, node: usize) {
-        self.hosts[node].disk.lose_power_after(self.random.random_range(0..12), &mut self.random);
+        self.disk(node).lose_power_after(self.random.random_range(0..12), &mut self.random);
     }
 
     /// Ends the processes that have lost power.
     pub(super) fn follow_power(&mut self) {
         for node in 0..NODES {
-            if self.hosts[node].process.is_some() && self.hosts[node].disk.has_lost_power() {
-                self.log(format!("n{node} has lost power"));
-                self.report.torn_writes += 1;
-                self.hosts[node].kill();
+            if !self.simulation.is_down(node) && self.disk(node).has_lost_power() {
+                self.world.trace(format!("n{node} has lost power"));
+                self.world.checked(TORN_WRITES);
+                self.simulation.kill(node);
             }
         }
     }
@@ -68,20 +68,22 @@ impl Simulation {
 
     pub(super) fn check_files(&mut self) {
         for node in 0..NODES {
-            let Some(process) = self.hosts[node].usable() else { continue };
+            let Some(process) = self.usable(node) else { continue };
             let reported = process.private.shortfalls().into_iter().find(|it| matches!(it, Shortfall::Damaged { .. }));
             match (self.integrity[node], reported) {
                 (Integrity::Untouched, Some(damage)) => {
-                    self.violated(CRASH_IS_NO_DAMAGE, format!("n{node}: {damage:?}"))
+                    self.world.violated(CRASH_IS_NO_DAMAGE, format!("n{node}: {damage:?}"))
                 }
-                (Integrity::Damaged { .. }, Some(_)) => self.integrity[node] = Integrity::Damaged { since: self.now },
+                (Integrity::Damaged { .. }, Some(_)) => {
+                    self.integrity[node] = Integrity::Damaged { since: self.world.now() }
+                }
                 (Integrity::Damaged { since }, None)
-                    if since.max(self.working_since[node]) + REPAIR_TIME <= self.now =>
+                    if since.max(self.working_since[node]) + REPAIR_TIME <= self.world.now() =>
                 {
                     self.integrity[node] = Integrity::Scrubbed;
-                    self.report.repairs += 1;
+                    self.world.checked(SCRUBBED);
                     if let Some(file) = self.damaged_file(node) {
-                        self.violated(SCRUBBED, format!("n{node} neither reports nor repairs {file}"));
+                        self.world.violated(SCRUBBED, format!("n{node} neither reports nor repairs {file}"));
                     }
                 }
                 _ => {}
@@ -91,7 +93,7 @@ impl Simulation {
 
     /// Verifies a copy of a node's disk.
     fn damaged_file(&self, node: usize) -> Option<String> {
-        let disk = self.hosts[node].disk.copy();
+        let disk = self.disk(node).copy();
         let volume = disk.mount();
         LOGS.into_iter().find_map(|name| {
             let mut log = RecordLog::open(volume.clone(), name, Uncommitted::Keep).expect("the disk works");

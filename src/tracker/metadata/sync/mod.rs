@@ -1,4 +1,9 @@
 //! The metadata RPC service: nodes broadcast table digests, and pull from any node whose digest differs.
+//!
+//! A firewall may let only one of two nodes connect to the other. That node then does the work of both: it asks for the
+//! other's digests, and pushes what the other would pull.
+
+pub(super) mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,35 +14,43 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::NodeId;
-use tidings_cluster::link::{Class, Link, LinkError, Links, ReplyTo, Service};
+use tidings_cluster::link::{Class, Link, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
 use tidings_common::clock::Uptime;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use self::transfer::{SyncError, push, serve, sync_table};
+use super::Metadata;
+use super::MetadataError;
 use super::change::{Version, VersionVector};
-use super::table::{ChangePage, Replica, Scope};
-use super::{Metadata, MetadataError};
+use super::table::ChangePage;
 use crate::workers::Workers;
+use serde_bytes::ByteBuf;
+use tidings_common::faults;
 
 /// Interval between rounds of digests while nothing changes. Bounds the delay before catch-up after a reconnect. A node
 /// that stays connected gets the same digests only in every other round.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for a node that lacks the tables and has heard from no other, because its clients are waiting.
-const FIRST_DIGEST_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for a node that is going, or that lacks the tables and has heard from no other.
+const URGENT_DIGEST_INTERVAL: Duration = Duration::from_millis(100);
 /// Coalesces the digests of a burst of writes.
 const MIN_DIGEST_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that a node may take to serve a request, not counting the transfer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for a full page at 9 kB/s. A dead connection or a stalled disk fails the request much sooner.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
-const MAX_PAGE_RETRIES: usize = 5;
-const PAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Mismatches of a table beyond this are dropped, and detected again with the next digest.
 const MAX_PENDING_SYNCS: usize = 1024;
 /// Listed among the digests by a node whose tables are complete. No table has this name.
 const COMPLETE: &str = "";
+/// Listed by a node that is stopping or wants to leave, so that no other relies on its copy.
+const GOING: &str = "/going";
+/// Listed with the [`PROGRESS_UNIT`]s that a running transfer has moved, because one page can take minutes.
+const PROGRESS: &str = "/progress";
+/// In bytes. A transfer at 9 kB/s moves several within [`SILENCE`], and pings alone need minutes for one.
+const PROGRESS_UNIT: u64 = 16 << 10;
+/// The first protocol version with [`MetadataRequest::Exchange`] and [`MetadataRequest::Merge`].
+const ONE_WAY_VERSION: u16 = 4;
 /// A node without digests for this long is silent.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time for which a table may differ from another node's without being pulled successfully.
@@ -52,6 +65,10 @@ pub enum MetadataRequest {
     Changes { table: String, seen: VersionVector, after: Option<Version> },
     /// Reads all changes above `after`, even from a damaged table.
     AllChanges { table: String, after: Option<Version> },
+    /// Like `Digests`, and asks for those of the receiver.
+    Exchange(BTreeMap<String, u64>),
+    /// Stores changes of a table whose vector is `source`, and advances the receiver's vector to `covered`.
+    Merge { table: String, changes: Vec<ByteBuf>, covered: VersionVector, source: VersionVector },
 }
 
 /// The reply to a [`MetadataRequest`].
@@ -61,6 +78,11 @@ pub enum MetadataReply {
     Changes(ChangePage),
     /// The table is damaged, so it is no source.
     Damaged,
+    Digests(BTreeMap<String, u64>),
+    /// The table's vector after the merge.
+    Merged {
+        seen: VersionVector,
+    },
 }
 
 impl Request for MetadataRequest {
@@ -68,20 +90,8 @@ impl Request for MetadataRequest {
     type Reply = MetadataReply;
 
     fn size_hint(&self) -> usize {
-        if matches!(self, Self::Digests(_)) { 0 } else { 100_000 }
+        if matches!(self, Self::Digests(_) | Self::Exchange(_)) { 0 } else { 100_000 }
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum SyncError {
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    #[error("unexpected reply")]
-    UnexpectedReply,
-    #[error("one copy is damaged, and the other cannot repair it")]
-    Damaged,
-    #[error(transparent)]
-    Metadata(#[from] MetadataError),
 }
 
 /// Serves the local tables to other nodes and keeps them in sync.
@@ -91,6 +101,7 @@ pub struct MetadataService {
     /// One queue and worker per table, so that a large import does not delay changes to the other tables.
     queues: Arc<BTreeMap<&'static str, SyncQueue>>,
     remotes: Arc<Mutex<BTreeMap<NodeId, RemoteState>>>,
+    is_going: Arc<AtomicBool>,
 }
 
 /// What this node knows about the tables of another. All times are uptimes.
@@ -106,16 +117,24 @@ struct RemoteState {
     synced: BTreeSet<&'static str>,
     /// For each table, the time of the first difference that has been neither pulled nor resolved.
     behind_since: BTreeMap<&'static str, Uptime>,
+    /// For each table, when its digest or the node's [`PROGRESS`] last advanced, and the most [`PROGRESS`] since the
+    /// digest did. A pull that fails starts over, which is no progress.
+    advanced: BTreeMap<&'static str, (Uptime, u64)>,
+}
+
+/// How another node's copy of a table follows this one's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    Equal,
+    /// It differs, and has advanced within the last seconds.
+    Copying,
+    Behind,
 }
 
 /// How the tables of this node compare with those of another that is sending its digests.
 #[derive(Clone, Debug)]
 pub struct TableAgreement {
     pub node: NodeId,
-    /// Whether the other node's tables are [complete](Metadata::is_complete).
-    pub is_complete: bool,
-    /// The uptime at which all tables were last equal.
-    pub equal_at: Option<Uptime>,
     /// Whether this node has fetched every table since it came into contact with the other.
     pub has_synced: bool,
     /// A table whose difference has lasted longer than a pull should take.
@@ -131,15 +150,22 @@ struct SyncQueue {
     has_synced: AtomicBool,
     /// Like `has_synced`, but not counting nodes that had nothing either.
     has_loaded: AtomicBool,
-    /// The link of the running pull, and the bytes of bulk traffic that it had received before.
-    pull: Mutex<Option<(Arc<Link>, u64)>>,
+    /// The link of the running pull or push, and the bytes of bulk traffic that it had moved before.
+    transfer: Mutex<Option<(Arc<Link>, u64)>>,
     /// Like `has_synced`, but counting only complete nodes.
     is_complete: AtomicBool,
 }
 
 impl SyncQueue {
     fn is_pulling(&self) -> bool {
-        self.pull.lock().is_some()
+        self.transfer.lock().is_some()
+    }
+
+    /// Returns the other node of the running transfer, and the bytes that have moved since its start. They include the
+    /// other bulk traffic on its link, behind which its pages have to wait.
+    fn moved(&self) -> Option<(NodeId, u64)> {
+        let (link, before) = self.transfer.lock().clone()?;
+        Some((link.target().id.clone(), bulk_bytes(&link) - before))
     }
 
     fn push(&self, node: &NodeId) {
@@ -151,11 +177,16 @@ impl SyncQueue {
     }
 }
 
+fn bulk_bytes(link: &Link) -> u64 {
+    let bulk = link.status().bulk;
+    bulk.bytes_in + bulk.bytes_out
+}
+
 impl MetadataService {
     /// Starts the synchronization workers. The caller must register the returned service.
     pub fn start(metadata: Arc<Metadata>, links: &Arc<Links>, workers: &Workers) -> Self {
         let queues = Arc::new(metadata.tables.keys().map(|name| (*name, SyncQueue::default())).collect());
-        let service = Self { metadata, queues, remotes: Arc::default() };
+        let service = Self { metadata, queues, remotes: Arc::default(), is_going: Arc::default() };
         let state = (service.clone(), links.clone());
         workers.spawn("metadata-digests", state.clone(), |(service, links)| service.broadcast_digests(links));
         for &table in service.queues.keys() {
@@ -177,41 +208,46 @@ impl MetadataService {
     }
 
     /// Whether the first pull of a table since startup has found more than a page of changes, and is still going on.
-    pub(crate) fn is_catching_up(&self) -> bool {
+    pub fn is_catching_up(&self) -> bool {
         let mut first_pulls = self.queues.iter().filter(|(_, it)| it.is_pulling() && !it.has_synced.load(Relaxed));
         first_pulls.any(|(table, _)| self.metadata.tables[table].is_partial())
     }
 
-    /// Returns the bytes that have arrived since the start of the longest running pull. They include the other bulk
-    /// traffic on its link, behind which its pages have to wait.
-    pub(crate) fn received_bytes(&self) -> u64 {
-        let pulls = self.queues.values().filter_map(|queue| queue.pull.lock().clone());
-        pulls.map(|(link, before)| link.status().bulk.bytes_in - before).max().unwrap_or(0)
+    /// Returns the bytes that the longest running transfer has moved.
+    pub fn moved_bytes(&self) -> u64 {
+        self.queues.values().filter_map(SyncQueue::moved).map(|(_, bytes)| bytes).max().unwrap_or(0)
     }
 
-    /// Pulls the tables that are not complete yet from the connected nodes that send no digests. A firewall may keep
-    /// those from connecting to this node, while it can connect to them.
-    pub(crate) fn pull_from_silent_nodes(&self, links: &Links) {
-        let mut silent = links.all();
-        silent.retain(|link| link.is_connected(Class::Bulk) && !self.remotes.lock().contains_key(&link.target().id));
-        // The order must be the same in every run of a simulation.
-        silent.sort_by(|a, b| a.target().id.cmp(&b.target().id));
-        for queue in self.queues.values().filter(|queue| !queue.is_complete.load(Relaxed) && !queue.is_pulling()) {
-            for link in &silent {
-                queue.push(&link.target().id);
-            }
-        }
+    /// Tells the other nodes whether this one is about to go. While it is, it asks for their digests more often.
+    pub fn set_going(&self, is_going: bool) {
+        self.is_going.store(is_going, Relaxed);
+        self.metadata.shared.changed.notify_one();
     }
 
     /// Whether this node has fetched every table of `node`, and still gets its digests.
-    pub(crate) fn has_copied(&self, node: &NodeId) -> bool {
+    pub fn has_copied(&self, node: &NodeId) -> bool {
         self.agreements().iter().any(|agreement| agreement.node == *node && agreement.has_synced)
     }
 
-    /// Whether the latest digests of `node` equal this one's, for all tables whose name `matters`.
-    pub(crate) fn agrees_with(&self, node: &NodeId, matters: impl Fn(&str) -> bool) -> bool {
-        let Some(digests) = self.remotes.lock().get(node).map(|remote| remote.digests.clone()) else { return false };
-        self.metadata.tables.iter().all(|(name, table)| !matters(name) || digests.get(*name) == Some(&table.digest()))
+    /// Whether `node` is staying, and has had the same tables as this one at some time after `since`. If these are
+    /// complete, it must know that its own are too.
+    pub fn has_confirmed(&self, node: &NodeId, since: Uptime) -> bool {
+        self.remotes.lock().get(node).is_some_and(|remote| {
+            let is_as_complete = remote.is_complete || !self.metadata.is_complete();
+            remote.equal_at > Some(since) && is_as_complete && !remote.digests.contains_key(GOING)
+        })
+    }
+
+    /// Compares the copy of `table` on `node` with this one's.
+    pub fn progress(&self, node: &NodeId, table: &str) -> Progress {
+        let now = self.metadata.shared.clock.uptime();
+        let is_moving = self.queues[table].moved().is_some_and(|(to, bytes)| to == *node && bytes >= PROGRESS_UNIT);
+        match self.remotes.lock().get(node) {
+            Some(remote) if remote.digests.get(table) == Some(&self.metadata.tables[table].digest()) => Progress::Equal,
+            Some(remote) if remote.advanced.get(table).is_some_and(|(at, _)| now < *at + SILENCE) => Progress::Copying,
+            _ if is_moving => Progress::Copying,
+            _ => Progress::Behind,
+        }
     }
 
     /// Whether all `expected` nodes are sending their digests, and every node's digest of `table` equals this one's.
@@ -234,8 +270,6 @@ impl MetadataService {
             let diverged = behind.find(|(_, since)| now.duration_since(**since) >= TOLERATED_DIFFERENCE);
             TableAgreement {
                 node: node.clone(),
-                is_complete: remote.is_complete,
-                equal_at: remote.equal_at,
                 has_synced: remote.synced.len() == self.queues.len(),
                 diverged: diverged.map(|(table, _)| *table),
             }
@@ -261,21 +295,41 @@ impl MetadataService {
         }
     }
 
+    fn digests(&self) -> BTreeMap<String, u64> {
+        // Read first, so that the digests are those of the complete tables.
+        let marks = [
+            self.metadata.is_complete().then_some((COMPLETE, 0)),
+            self.is_going.load(Relaxed).then_some((GOING, 0)),
+            Some((PROGRESS, self.moved_bytes() / PROGRESS_UNIT)).filter(|(_, units)| *units > 0),
+        ];
+        let digests = self.metadata.tables.iter().map(|(name, table)| (*name, table.digest()));
+        digests.chain(marks.into_iter().flatten()).map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// Sends this node's digests, and compares those of the reply.
+    async fn exchange(self, link: Arc<Link>, digests: BTreeMap<String, u64>) {
+        let reply = link.call(Class::Bulk, &MetadataRequest::Exchange(digests), link.timeout(REQUEST_TIMEOUT)).await;
+        if let Ok(MetadataReply::Digests(digests)) = reply {
+            self.compare_digests(&link.target().id, &digests);
+        }
+    }
+
     async fn broadcast_digests(self, links: Arc<Links>) {
         // What the last round has sent, by node and incarnation.
         let mut sent = BTreeMap::new();
         loop {
-            // Read first, so that the digests are those of the complete tables.
-            let mark = self.metadata.is_complete().then(|| (COMPLETE.to_owned(), 0));
-            let digests = self.metadata.tables.iter().map(|(name, table)| ((*name).to_owned(), table.digest()));
-            let request = MetadataRequest::Digests(digests.chain(mark).collect());
+            let digests = self.digests();
+            let request = MetadataRequest::Digests(digests.clone());
+            let is_going = self.is_going.load(Relaxed);
             let mut all = links.all();
             // The order must be the same in every run of a simulation.
             all.sort_by(|a, b| a.target().id.cmp(&b.target().id));
             let sent_before = std::mem::take(&mut sent);
             for link in all.iter().filter(|link| link.is_connected(Class::Bulk)) {
                 let recipient = (link.target().id.clone(), link.target().incarnation);
-                if sent_before.get(&recipient) != Some(&request) {
+                if is_one_way(link, &links) || (is_going && link.version() >= ONE_WAY_VERSION) {
+                    tokio::spawn(self.clone().exchange(link.clone(), digests.clone()));
+                } else if sent_before.get(&recipient) != Some(&request) {
                     link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
                     // A node that has just started rejects digests until it sends its own.
                     let heard_at = self.remotes.lock().get(&link.target().id).map(|remote| remote.heard_at);
@@ -287,7 +341,7 @@ impl MetadataService {
             let shared = &self.metadata.shared;
             let earliest = Instant::now() + MIN_DIGEST_INTERVAL;
             let is_waiting = !self.metadata.is_complete() && self.remotes.lock().is_empty();
-            let interval = if is_waiting { FIRST_DIGEST_INTERVAL } else { DIGEST_INTERVAL };
+            let interval = if is_waiting || is_going { URGENT_DIGEST_INTERVAL } else { DIGEST_INTERVAL };
             let _ = timeout(shared.clock.until_tick(interval), shared.changed.notified()).await;
             sleep_until(earliest).await;
         }
@@ -310,13 +364,12 @@ impl MetadataService {
             if futile.get(&node) == Some(&attempt) {
                 continue;
             }
-            *queue.pull.lock() = Some((link.clone(), link.status().bulk.bytes_in));
-            let result = sync_table(table, &self.metadata.tables[table], &*link).await;
-            *queue.pull.lock() = None;
+            *queue.transfer.lock() = Some((link.clone(), bulk_bytes(&link)));
+            let result = self.sync(table, &link, &links).await;
+            *queue.transfer.lock() = None;
             let error = match result {
-                Ok(is_source_complete) => {
+                Ok(()) => {
                     futile.remove(&node);
-                    self.mark_synced(table, &node, is_source_complete);
                     continue;
                 }
                 Err(SyncError::Damaged) => {
@@ -336,6 +389,18 @@ impl MetadataService {
         }
     }
 
+    async fn sync(&self, table: &'static str, link: &Link, links: &Links) -> Result<(), SyncError> {
+        let local = &self.metadata.tables[table];
+        let is_source_complete = sync_table(table, local, link).await?;
+        self.mark_synced(table, &link.target().id, is_source_complete);
+        if is_one_way(link, links) && self.progress(&link.target().id, table) != Progress::Equal {
+            push(table, local, link).await?;
+            // The next digests show whether that has worked.
+            self.metadata.shared.changed.notify_one();
+        }
+        Ok(())
+    }
+
     fn compare_digests(&self, from: &NodeId, digests: &BTreeMap<String, u64>) {
         let now = self.metadata.shared.clock.uptime();
         let differs =
@@ -349,6 +414,14 @@ impl MetadataService {
             // A node that has just started is waiting for this one's digests.
             if !digests.contains_key(COMPLETE) && (remote.is_complete || remote.digests.is_empty()) {
                 self.metadata.shared.changed.notify_one();
+            }
+            let moved = digests.get(PROGRESS).copied().unwrap_or(0);
+            for &name in self.queues.keys().filter(|_| !remote.digests.is_empty()) {
+                if remote.digests.get(name) != digests.get(name) {
+                    remote.advanced.insert(name, (now, 0));
+                } else if moved > remote.advanced.get(name).map_or(0, |(_, most)| *most) {
+                    remote.advanced.insert(name, (now, moved));
+                }
             }
             remote.digests.clone_from(digests);
             remote.is_complete = digests.contains_key(COMPLETE);
@@ -369,130 +442,31 @@ impl MetadataService {
     }
 }
 
+/// Whether this node has to do the work of the other end of `link` too, because that has no connection to this one.
+fn is_one_way(link: &Link, links: &Links) -> bool {
+    link.version() >= ONE_WAY_VERSION
+        && !links.inbound_nodes().contains(&link.target().id)
+        && !faults::NEED_BOTH_DIRECTIONS.is_on()
+}
+
 impl Service for MetadataService {
     type Request = MetadataRequest;
 
     fn handle(&self, from: &NodeId, request: MetadataRequest, reply: ReplyTo<MetadataReply>) {
-        if let MetadataRequest::Digests(digests) = &request {
+        if let MetadataRequest::Digests(digests) | MetadataRequest::Exchange(digests) = &request {
             self.compare_digests(from, digests);
-            return reply.send(&MetadataReply::Done, true);
+            let is_asked = matches!(request, MetadataRequest::Exchange(_));
+            return reply
+                .send(&if is_asked { MetadataReply::Digests(self.digests()) } else { MetadataReply::Done }, true);
         }
         let metadata = self.metadata.clone();
         tokio::spawn(async move {
             let volume = metadata.volume().clone();
-            match timeout(REQUEST_TIMEOUT, volume.run(move || read(&metadata, &request))).await {
+            match timeout(REQUEST_TIMEOUT, volume.run(move || serve(&metadata, &request))).await {
                 Ok(Ok(page)) => reply.send(&page, true),
                 Ok(Err(MetadataError::Malformed)) => reply.reject(RejectReason::Malformed),
                 _ => reply.reject(RejectReason::Overloaded),
             }
         });
-    }
-}
-
-/// Serves a read request. Blocks on disk I/O.
-pub(super) fn read(metadata: &Metadata, request: &MetadataRequest) -> Result<MetadataReply, MetadataError> {
-    let find = |table: &str| metadata.tables.get(table).ok_or(MetadataError::Malformed);
-    let is_complete = metadata.is_complete();
-    let page = match request {
-        MetadataRequest::Digests(_) => return Ok(MetadataReply::Done),
-        MetadataRequest::Changes { table, .. } if find(table)?.damage().is_some() => return Ok(MetadataReply::Damaged),
-        MetadataRequest::Changes { table, seen, after } => find(table)?.read_changes(seen, *after)?,
-        MetadataRequest::AllChanges { table, after } => find(table)?.read_changes(&VersionVector::default(), *after)?,
-    };
-    Ok(MetadataReply::Changes(ChangePage { is_complete, ..page }))
-}
-
-/// One incarnation of a remote node.
-pub(super) trait Remote {
-    async fn request(&self, request: MetadataRequest) -> Result<MetadataReply, SyncError>;
-}
-
-impl Remote for Link {
-    async fn request(&self, request: MetadataRequest) -> Result<MetadataReply, SyncError> {
-        // An abandoned transfer starts over, so every page after the first is worth retrying.
-        if let MetadataRequest::Changes { after: Some(_), .. } | MetadataRequest::AllChanges { after: Some(_), .. } =
-            request
-        {
-            for _ in 0..MAX_PAGE_RETRIES {
-                if let Ok(reply) = self.call(Class::Bulk, &request, PAGE_TIMEOUT).await {
-                    return Ok(reply);
-                }
-                sleep(PAGE_RETRY_DELAY).await;
-            }
-        }
-        Ok(self.call(Class::Bulk, &request, PAGE_TIMEOUT).await?)
-    }
-}
-
-/// Brings the local replica up to date with a remote one. Returns whether that one is complete.
-pub(super) async fn sync_table(name: &str, local: &Arc<dyn Replica>, remote: &impl Remote) -> Result<bool, SyncError> {
-    if local.damage().is_some() {
-        let Source { covered, scope, .. } = pull(name, local, remote, Scope::All).await?;
-        if scope == Scope::All {
-            let table = local.clone();
-            local.volume().run(move || table.finish_repair(&covered)).await?;
-        } else if local.damage().is_some() {
-            return Err(SyncError::Damaged);
-        }
-    }
-    let source = pull(name, local, remote, Scope::New).await?;
-    let (seen, checksum) = local.state();
-    if seen == source.seen && checksum != source.checksum {
-        // One side lacks a change that its vector covers. Each takes what the other has, and drops nothing.
-        pull(name, local, remote, Scope::All).await?;
-        tracing::debug!(event = "metadata_compared", table = name, "merged all changes of another node");
-    }
-    Ok(source.is_complete)
-}
-
-/// The state of a remote table at the end of a pull.
-struct Source {
-    seen: VersionVector,
-    checksum: u64,
-    /// Whether it was complete from the first page on.
-    is_complete: bool,
-    /// Its vector at the first page.
-    covered: VersionVector,
-    /// Which of its changes were merged.
-    scope: Scope,
-}
-
-/// Merges the changes in `scope`. A source that cannot repair a damaged table only supplies what that has had before.
-async fn pull(
-    name: &str,
-    local: &Arc<dyn Replica>,
-    remote: &impl Remote,
-    mut scope: Scope,
-) -> Result<Source, SyncError> {
-    let mut after = None;
-    let mut first_seen = None;
-    let mut was_complete = true;
-    loop {
-        let request = match scope {
-            Scope::New => MetadataRequest::Changes { table: name.to_owned(), seen: local.state().0, after },
-            Scope::Covered | Scope::All => MetadataRequest::AllChanges { table: name.to_owned(), after },
-        };
-        let page = match remote.request(request).await? {
-            MetadataReply::Changes(page) if page.next.is_none() || page.next > after => page,
-            MetadataReply::Damaged => return Err(SyncError::Damaged),
-            _ => return Err(SyncError::UnexpectedReply),
-        };
-        if scope == Scope::All && !local.can_repair_from(&page) {
-            scope = Scope::Covered;
-        }
-        let ChangePage { changes, next, seen, checksum, is_complete, .. } = page;
-        // The vector advances only with the last page, because a compacted change may be superseded by one on a later
-        // page. It advances only to the vector of the first page, because later arrivals may be behind the cursor.
-        let first_seen = first_seen.get_or_insert_with(|| seen.clone());
-        let advances = next.is_none() && scope != Scope::Covered;
-        let covered = if advances { first_seen.clone() } else { VersionVector::default() };
-        let table = local.clone();
-        let source = seen.clone();
-        local.volume().run(move || table.merge(&changes, &covered, &source, scope)).await?;
-        was_complete &= is_complete;
-        if next.is_none() {
-            return Ok(Source { seen, checksum, is_complete: was_complete, covered: first_seen.clone(), scope });
-        }
-        after = next;
     }
 }

@@ -9,7 +9,7 @@ use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::MetadataError;
 
 use super::oracle::Promise;
-use super::{NODES, Simulation};
+use super::{NODES, Operator};
 
 const USERS: u32 = 12;
 const TORRENTS: u8 = 6;
@@ -73,7 +73,7 @@ pub(super) fn populate(private: &Private) {
     private.save_torrents((0..TORRENTS).map(|torrent| torrent_spec(torrent, 100)).collect()).expect("valid");
 }
 
-impl Simulation {
+impl Operator<'_> {
     /// Issues a token at a node, and then edits, withdraws, reinstates or imports something there.
     pub(super) fn administer(&mut self, node: usize) {
         let Some(private) = self.writable(node) else { return };
@@ -114,20 +114,20 @@ impl Simulation {
     }
 
     fn writable(&self, node: usize) -> Option<Arc<Private>> {
-        self.hosts[node].usable().map(|it| it.private.clone()).filter(|it| it.has_tables())
+        self.usable(node).map(|it| it.private.clone()).filter(|it| it.has_tables())
     }
 
     fn issue_token(&mut self, node: usize, private: &Private, user: u32) {
         let request = TokenRequest { user: Some(user.to_string()), info_hash: None, ttl_seconds: 86_400 };
         // The user may be banned or removed.
         if let Ok(issued) = private.issue_token(&request) {
-            self.tokens.push(Token { node, starts: self.hosts[node].starts, user, text: issued.token });
+            self.tokens.push(Token { node, starts: self.starts(node), user, text: issued.token });
         }
     }
 
     /// Forgets the tokens that this process has issued to the selected users, and returns the promises to refuse them.
     fn take_tokens(&mut self, node: usize, is_selected: impl Fn(u32) -> bool) -> Vec<Promise> {
-        let starts = self.hosts[node].starts;
+        let starts = self.starts(node);
         let taken = self.tokens.extract_if(.., |it| it.node == node && it.starts == starts && is_selected(it.user));
         taken.map(|token| Promise::TokenRevoked(token.text)).collect()
     }
@@ -185,16 +185,16 @@ impl Simulation {
             Action::RotateSecretWithGrace => private.rotate_token_secret(1 << 30).map(drop),
         };
         match result {
-            Ok(()) => self.log(format!("{action:?} n{node}")),
+            Ok(()) => self.world.trace(format!("{action:?} n{node}")),
             Err(ManageError::Metadata(MetadataError::Closed | MetadataError::Damaged { .. })) => return,
             Err(error @ ManageError::Metadata(_)) => panic!("the disk works: {error}"),
-            Err(error) => return self.log(format!("{action:?} n{node} is refused: {error}")),
+            Err(error) => return self.world.trace(format!("{action:?} n{node} is refused: {error}")),
         }
         for promise in &retracted {
             self.oracle.retract(promise);
         }
         for promise in promises {
-            self.oracle.promise(promise, node, Some(node), self.now);
+            self.oracle.promise(promise, node, Some(node), self.world.now());
         }
     }
 }

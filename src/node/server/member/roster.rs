@@ -1,17 +1,21 @@
-//! Keeps the roster current: a node adds itself, and is struck off once it has left.
+//! Keeps the roster current: a node adds itself once its tables are complete. It strikes itself off when it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorRef;
+use tidings_admin::ClusterView;
 use tidings_api::{MemberState, MemberStatus};
 use tidings_common::clock::Clock;
-use tidings_tracker::partition::{ManagerMessage, SharedStatus};
+use tidings_config::Settings;
+use tidings_tracker::partition::ManagerMessage;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::{Expectation, Roster};
-use tidings_tracker::workers::run_blocking;
 use tokio::time::sleep;
+
+use super::Member;
+use crate::server::Cluster;
 
 type Rows = BTreeMap<String, Expectation>;
 
@@ -19,39 +23,47 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Checks after which any node makes a deletion that the first one has not, as when its disk is full.
 const CHECKS_UNTIL_TAKEOVER: u32 = 30;
+/// The first protocol version in which a public node strikes itself off.
+const SIGN_OFF_VERSION: u16 = 4;
 
-/// The settings of this node that concern the roster.
-#[derive(Clone)]
-pub(super) struct Role {
-    pub me: String,
-    /// Gateway nodes stay off the roster, because they hold no data and do not see each other.
-    pub is_gateway: bool,
-    /// In private mode, a leaving node strikes itself off once it has handed over its data.
-    pub is_private: bool,
+/// Starts keeping the roster current, and applying its removals.
+pub(super) fn start(member: &Member, cluster: &Cluster) {
+    let Member { settings, tables, tenure, .. } = member;
+    let state = (tables.roster.clone(), cluster.manager().clone(), cluster.view().clock);
+    tenure.spawn("removals", state, |(roster, manager, clock)| forward_removals(roster, manager, clock));
+    let state = (cluster.view(), Arc::new(settings.clone()), tables.clone());
+    tenure.spawn("roster", state, |(view, settings, tables)| maintain(view, settings, tables));
 }
 
-pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, tables: Arc<Tables>, clock: Arc<dyn Clock>) {
-    let Role { me, is_gateway, is_private } = role;
+async fn maintain(view: ClusterView, settings: Arc<Settings>, tables: Arc<Tables>) {
+    let ClusterView { status, clock, links, .. } = &view;
     let Tables { roster, metadata, .. } = &*tables;
+    let me = &settings.node.id;
+    // Gateway nodes stay off the roster, because they hold no data and do not see each other.
+    let is_gateway = settings.cluster.weight == 0;
+    let cannot_sign_off = |node: &str| {
+        let link = links.link(&node.into()).filter(|_| !settings.private.enabled);
+        link.is_some_and(|link| link.is_revoked() || (1..SIGN_OFF_VERSION).contains(&link.version()))
+    };
     // A node that joins takes any row as a sign that it has met a complete node.
-    while !is_private && !metadata.is_complete() && !metadata.is_damaged() {
+    while !metadata.is_complete() && !metadata.is_damaged() {
         sleep(CHECK_INTERVAL).await;
     }
     let mut checks_with_obsolete_row = 0;
     loop {
         let members = &status.now.load_full().members;
         let rows: Rows = roster.list().into_iter().collect();
-        let obsolete = obsolete_row(members, &rows, is_private);
+        let obsolete = obsolete_row(members, &rows, cannot_sign_off);
         checks_with_obsolete_row = if obsolete.is_some() { checks_with_obsolete_row + 1 } else { 0 };
-        let is_due = first_writer(members, &rows) == Some(&me) || checks_with_obsolete_row > CHECKS_UNTIL_TAKEOVER;
-        let change = match missing_own_row(members, &me, &rows).filter(|_| !is_gateway) {
+        let is_due = first_writer(members, &rows) == Some(me) || checks_with_obsolete_row > CHECKS_UNTIL_TAKEOVER;
+        let change = match missing_own_row(members, me, &rows).filter(|_| !is_gateway) {
             Some(own) => Some((me.clone(), Some(own))),
             // A deletion may race with the node's return, which then adds its row again.
             None => obsolete.filter(|_| is_due).map(|node| (node, None)),
         };
         if let Some((node, expectation)) = change {
             let roster = roster.clone();
-            if let Err(error) = run_blocking(move || roster.set(node, expectation)).await {
+            if let Err(error) = metadata.volume().run(move || roster.set(node, expectation)).await {
                 // A failing disk is a health condition of its own.
                 tracing::debug!(worker = "roster", %error, "cannot update the roster");
                 sleep(RETRY_DELAY).await;
@@ -62,7 +74,7 @@ pub(super) async fn maintain(status: Arc<SharedStatus>, role: Role, tables: Arc<
 }
 
 /// Tells the partition manager which nodes an operator has removed. Never returns.
-pub(super) async fn forward_removals(roster: Roster, manager: ActorRef<ManagerMessage>, clock: Arc<dyn Clock>) {
+async fn forward_removals(roster: Roster, manager: ActorRef<ManagerMessage>, clock: Arc<dyn Clock>) {
     let mut forwarded = BTreeSet::new();
     loop {
         let rows = roster.list().into_iter().filter(|(_, expectation)| *expectation == Expectation::Removed);
@@ -83,10 +95,10 @@ fn missing_own_row(members: &[MemberStatus], me: &str, rows: &Rows) -> Option<Ex
     (rows.get(me) != Some(&running)).then_some(running)
 }
 
-/// Returns a node that is expected but has left, or that was removed but is back.
-fn obsolete_row(members: &[MemberStatus], rows: &Rows, is_private: bool) -> Option<String> {
+/// Returns a node that is expected but has left and `cannot_sign_off`, or that was removed but is back.
+fn obsolete_row(members: &[MemberStatus], rows: &Rows, cannot_sign_off: impl Fn(&str) -> bool) -> Option<String> {
     let is_obsolete = |member: &&MemberStatus| match rows.get(&member.id) {
-        Some(Expectation::Running { .. }) => member.state == MemberState::Left && !is_private,
+        Some(Expectation::Running { .. }) => member.state == MemberState::Left && cannot_sign_off(&member.id),
         Some(Expectation::Removed) => member.state == MemberState::Up,
         None => false,
     };

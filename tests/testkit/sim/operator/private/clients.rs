@@ -9,12 +9,13 @@ use tidings_protocol::Event;
 use tokio::task::JoinHandle;
 
 use super::oracle::{Nodes, Promise};
-use super::{NODES, Simulation, node};
+use super::{NODES, Operator};
+use crate::sim::plan;
 use crate::transfers::Transfers;
 
 const CLIENTS: u32 = 8;
 /// Chance that an idle client announces in a step.
-const ANNOUNCE_CHANCE: f64 = 0.03;
+const ANNOUNCE_CHANCE: f64 = 0.06;
 
 pub(super) struct Client {
     account: AccountId,
@@ -89,7 +90,7 @@ impl Clients {
     }
 }
 
-impl Simulation {
+impl Operator<'_> {
     /// Collects replies, and sends new announces. A client repeats an announce until it is answered.
     pub(super) fn run_clients(&mut self, must_finish: bool) {
         self.collect_replies(must_finish);
@@ -107,10 +108,12 @@ impl Simulation {
             // A `started` that has not waited for a disk promises nothing, and its loss must cost nothing.
             if let Some(timeline) = recorded.timeline() {
                 let write = timeline.writes.iter().find(|write| write.error.is_none()).expect("it is stored");
-                let holder = (0..NODES).find(|holder| write.node == Some(node::id(*holder))).unwrap_or(receiver);
+                let holder = (0..NODES)
+                    .find(|holder| write.node == Some(plan::name(*holder).as_str().into()))
+                    .unwrap_or(receiver);
                 let holder = Some(holder).filter(|holder| destroyed & 1 << holder == 0);
                 let credit = Promise::Credit(client.account, client.transfers.totals);
-                self.oracle.promise(credit, receiver, holder, self.now);
+                self.oracle.promise(credit, receiver, holder, self.world.now());
             }
             client.echo = client.echoes.then(|| report.receipt(stamp, time));
             let has_stopped = client.transfers.event == Event::Stopped;
@@ -124,16 +127,16 @@ impl Simulation {
     }
 
     fn send_announces(&mut self) {
+        let is_serving = |node: &usize| self.world.node(*node, |state| state.serving.is_some());
+        let processes: Vec<_> = (0..NODES)
+            .map(|node| self.process(node).filter(|it| is_serving(&node) && it.private.has_tables()))
+            .collect();
         for client in self.clients.all.iter_mut().filter(|client| !client.is_done && client.request.is_none()) {
             let receiver = self.random.random_range(0..NODES);
-            let Some(process) = self.hosts[receiver].process.as_ref().filter(|it| it.private.has_tables()) else {
+            let Some(process) = processes[receiver].as_ref().filter(|_| self.random.random_bool(ANNOUNCE_CHANCE))
+            else {
                 continue;
             };
-            if self.leaving.as_ref().is_some_and(|leave| leave.node == receiver && leave.has_stopped_serving)
-                || !self.random.random_bool(ANNOUNCE_CHANCE)
-            {
-                continue;
-            }
             let Transfers { event, uploaded, downloaded, left, totals } = client.transfers;
             let counters = Counters::new(uploaded, downloaded, 0);
             let report =
@@ -142,7 +145,7 @@ impl Simulation {
             self.clients.transferred.insert(account, totals);
             let accounting = process.private.accounting.clone();
             let sent = report.clone();
-            let task = process.runtime.spawn(async move { accounting.record_timed(account, sent).await });
+            let task = process.running.runtime.spawn(async move { accounting.record_timed(account, sent).await });
             let time = process.private.unix_seconds() as u32;
             client.request = Some(Request { receiver, report, time, task, destroyed: 0 });
         }

@@ -1,0 +1,68 @@
+//! Waits for the other members to confirm a change of a list.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use tidings_api::{AclCopy, AclName, ApiClient, ClientError, CopyState};
+use tidings_tools::failure::Failure;
+use tidings_tools::output::tell;
+use tokio::time::{Instant, sleep};
+
+use crate::admin::AdminArgs;
+
+const INTERVAL: Duration = Duration::from_millis(50);
+/// Time for which a member that is up may make no progress.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// A transfer that still makes progress after this long goes on without the command.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+
+/// Mentions the members that lack the list for a good reason, and fails if any other does.
+pub(crate) fn confirm(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
+    let copies = node.call(async |client| wait(client, list).await);
+    let copies =
+        copies.map_err(|error| Failure::Unfinished(anyhow!("the change is stored, but not confirmed: {error}")))?;
+    let mut behind = Vec::new();
+    for AclCopy { node, state } in copies {
+        match state {
+            CopyState::Confirmed => {}
+            CopyState::Copying => tell(format!("note: {node} is still copying {list}")),
+            CopyState::Older => {
+                tell(format!("note: {node} runs the previous release, and has not confirmed the change yet"))
+            }
+            CopyState::Down => tell(format!("note: {node} is down, and gets the change when it returns")),
+            CopyState::Behind => behind.push(node),
+        }
+    }
+    if behind.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Unfinished(anyhow!(
+        "the change is stored, but not yet in force on {}; `tidings status` shows what keeps it from arriving",
+        behind.join(" and ")
+    )))
+}
+
+/// Returns the copies once none is worth waiting for.
+async fn wait(client: &ApiClient, list: AclName) -> Result<Vec<AclCopy>, ClientError> {
+    let start = Instant::now();
+    let mut copying_at = BTreeMap::new();
+    loop {
+        let copies = match client.acl_copies(list).await {
+            // A node of the previous release cannot tell.
+            Err(ClientError::Rejected { status, .. }) if status.as_u16() == 404 => return Ok(Vec::new()),
+            result => result?.copies,
+        };
+        for copy in copies.iter().filter(|copy| copy.state == CopyState::Copying) {
+            copying_at.insert(copy.node.clone(), Instant::now());
+        }
+        let is_awaited = |copy: &AclCopy| {
+            let is_settled = matches!(copy.state, CopyState::Confirmed | CopyState::Down);
+            !is_settled && copying_at.get(&copy.node).unwrap_or(&start).elapsed() < PATIENCE
+        };
+        if !copies.iter().any(is_awaited) || start.elapsed() >= MAX_WAIT {
+            return Ok(copies);
+        }
+        sleep(INTERVAL).await;
+    }
+}

@@ -1,0 +1,56 @@
+//! Feeds the lifecycle, and passes its decisions on to the stores and to admission.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_common::clock::Clock;
+use tidings_tracker::access::Access;
+use tidings_tracker::lifecycle::{Phase, SharedLifecycle, Start, Status, Store};
+use tokio::time::sleep;
+
+use super::search::Scout;
+
+/// Interval between observations while clients wait for the node to listen, or may be refused.
+const STARTING_INTERVAL: Duration = Duration::from_millis(50);
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Driver {
+    pub lifecycle: SharedLifecycle,
+    pub start: Start,
+    pub stores: Vec<Arc<dyn Store>>,
+    pub access: Arc<Access>,
+    /// `None` on a standalone node.
+    pub scout: Option<Arc<Scout>>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Driver {
+    /// Never returns.
+    pub(super) async fn run(self) {
+        loop {
+            let mut status = self.step().await;
+            if status.is_founding {
+                status = self.step().await;
+            }
+            let is_starting = status.phase < Phase::Serving || !status.listens;
+            sleep(if is_starting { STARTING_INTERVAL } else { self.clock.until_tick(INTERVAL) }).await;
+        }
+    }
+
+    async fn step(&self) -> Status {
+        let search = self.scout.as_deref().map(Scout::search).unwrap_or_default();
+        let reports: Vec<_> = self.stores.iter().map(|store| store.report()).collect();
+        let now = self.clock.uptime();
+        self.lifecycle.send_modify(|lifecycle| {
+            lifecycle.observe(&self.start, now, &search, &reports);
+            // Before anybody can see that the node listens.
+            self.access.set_missing(lifecycle.status().missing_lists.as_ref());
+        });
+        let status = self.lifecycle.borrow().status().clone();
+        for store in &self.stores {
+            store.follow(&status).await;
+        }
+        status
+    }
+}
