@@ -617,8 +617,8 @@ pub struct Cluster {
     /// How long a node may be down before its partitions are reassigned.
     #[serde(with = "humantime_serde")]
     pub rebalance_delay: Duration,
-    /// Time for which a stopping node waits for other nodes to confirm its peers. A leaving node first waits as long for them
-    /// to pull its partitions.
+    /// Time for which a stopping node waits for other nodes to confirm its data. A node that is asked to leave stays if it
+    /// gets no confirmation within this time.
     #[serde(with = "humantime_serde")]
     pub leave_timeout: Duration,
 }

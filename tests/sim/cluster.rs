@@ -36,10 +36,12 @@
 //! peers. `webtorrent_sweep.rs` has WebTorrent in every seed, and `webtorrent.rs` tests its timers.
 //!
 //! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
-//! runs replace it with scripted gossip; the few runs that use it are not reproducible. The membership view, links,
-//! manager, owners and router are always production code, running over turmoil's TCP.
+//! runs replace it with scripted gossip; the few runs that use it are not reproducible. Each node is the real member,
+//! with its lifecycle, tables, partitions and ledger, on turmoil's TCP and a disk in memory.
 //!
-//! **Limitations.** Threads, files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted
+//! **Operators.** `lifecycle.rs` adds an operator, who changes lists or users, replaces disks and closes single ports.
+//!
+//! **Limitations.** Threads, real files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted
 //! after a cut, so the connection stays broken until the link detects it. Otherwise packet loss adds at most the time
 //! of two consecutive retransmissions to a round trip, and a SYN is never lost. Only stream payload uses bandwidth. A
 //! stall delays a node's messages in both directions, and its owners send no deltas, but its other timers keep running.

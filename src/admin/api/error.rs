@@ -73,8 +73,8 @@ pub enum ApiError {
     #[error("no other node has confirmed all data yet")]
     LeavePending,
     #[error(
-        "this node stays, because no node that stays has confirmed {0}; `tidings status` shows what keeps the nodes \
-         apart. To stop this node and keep its disk, send it SIGTERM"
+        "this node stays, because it may have the last copy of {0}; `tidings status` shows why no other node has \
+         confirmed them. To stop this node and keep its disk, send it SIGTERM"
     )]
     LeaveRefused(String),
     #[error(

@@ -17,10 +17,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 The other nodes take over its partitions and stop expecting it. After SIGTERM or Ctrl-C, it is expected back instead.
 
 The node goes on serving until other nodes have confirmed its lists, counts, peers, users and totals. It then stops, and
-the command exits with 0. If no node confirms them within cluster.leave_timeout, the command says what is missing and
-exits with 1, and the node stays. Interrupting the command does not interrupt the node.
-
-Keep the disk until `tidings status` on another node lists this one as left.
+the command exits with 0. If no node confirms them within cluster.leave_timeout, the command fails and says what is
+missing, and the node stays. Interrupting the command does not interrupt the node.
 
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
 admin-token in node.data_dir or, if that is off, in cluster.keys_dir. Without --token-file, the path comes from the

@@ -196,7 +196,7 @@ enum Command {
         #[command(flatten)]
         target: AdminArgs,
     },
-    /// Hand off a node's partitions and shut it down
+    /// Hand a node's data over to the others, and shut it down
     Leave(leave::Args),
     /// Back up a running node
     Backup(backup::BackupArgs),

@@ -164,7 +164,8 @@ fn node_that_cannot_copy_the_list_serves_and_says_so_until_its_source_is_removed
         let error = cluster.try_run("us-1", &command, "").expect_err(&command);
         assert!(error.contains("incomplete") && error.contains("lacks the access lists"), "{command}: {error}");
     }
-    cluster.try_run("us-1", "acl add blocked-networks 203.0.113.0/24", "").unwrap();
+    let error = cluster.try_run("us-1", "acl add blocked-networks 203.0.113.0/24", "").unwrap_err();
+    assert!(error.contains("stored, but not yet in force on eu-1"), "{error}");
 
     cluster.signal("eu-1", Signal::KILL);
     wait_until("eu-1 is removed", || cluster.try_run("us-1", "cluster remove eu-1", "").is_ok());

@@ -67,7 +67,7 @@ fn last_copy_of_the_lists_stays_until_another_node_has_it() {
         firewall(&cluster.network, "-A", chain, RPC);
     }
     cluster.launch("us-1", &joined(&cluster));
-    wait_until("eu-1 knows us-1", || cluster.try_status("eu-1").is_some_and(|it| it.to_string().contains("us-1")));
+    wait_until("eu-1 knows us-1", || !cluster.member("eu-1", "us-1").is_null());
 
     let error = cluster.try_run("eu-1", "cluster leave", "").unwrap_err();
     assert!(error.contains("this node stays") && error.contains("access lists"), "{error}");
@@ -123,7 +123,7 @@ fn empty_node_is_not_ready_while_a_seed_with_data_answers_on_its_other_port() {
         firewall(&cluster.network, "-A", chain, GOSSIP);
     }
     let started = Instant::now();
-    cluster.launch("us-1", &[]);
+    cluster.launch("us-1", &[format!("cluster.seeds=[\"{}\"]", cluster.gossip("eu-1"))]);
     wait_for_loading(&cluster, "us-1", "has data and answers over TCP");
     sleep(Duration::from_secs(13).saturating_sub(started.elapsed()));
     assert!(!is_ready(&cluster, "us-1") && is_served(&cluster, "us-1", 1));

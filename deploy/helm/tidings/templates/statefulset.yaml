@@ -24,8 +24,8 @@ spec:
       annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
     spec:
       {{- include "tidings.pod" . | nindent 6 }}
-      # After the pause, a minute covers node.shutdown_delay, cluster.leave_timeout and the final snapshot.
-      terminationGracePeriodSeconds: {{ add $pause 60 }}
+      # After the pause, this covers a leave that fails, the stop that follows it, and the final snapshot.
+      terminationGracePeriodSeconds: {{ add $pause 90 }}
       affinity: {{- include "tidings.affinity" . | nindent 8 }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
