@@ -1,20 +1,19 @@
 //! Load over UDP (BEP 15).
 
-mod format;
 mod source;
 
+use std::borrow::Cow;
 use std::io::ErrorKind;
 
 use mio::event::Event;
 use mio::{Events, Interest, Token};
 use tidings_protocol::Counts;
-use tidings_protocol::udp::{Response, TransactionId, encode_connect, parse_response};
+use tidings_protocol::udp::{Options, Response, TransactionId, encode_connect, encode_scrape, parse_response};
 
-use self::format::{convert_response, encode_request};
 use self::source::{Purpose, QueuedJob, Sent, Source};
 use crate::error::Error;
 use crate::in_flight::{InFlight, MAX_IN_FLIGHT, Nanos, PendingRequest};
-use crate::job::Job;
+use crate::job::{Job, TrackerResponse};
 use crate::population::Population;
 use crate::sockets::{MAX_FAILURES, MAX_QUEUED, SECOND, Sockets, WorkerState};
 use crate::spec::Spec;
@@ -75,57 +74,45 @@ impl<'a> Worker<'a> {
     }
 
     fn connect(&mut self, source: usize) {
-        let now = self.core.now();
-        if let Some(id) = self.begin(source, Purpose::Connect, now, 0) {
+        if self.send(source, Purpose::Connect, self.core.now(), 0) {
             self.sources[source].connecting = true;
-            self.out.clear();
-            encode_connect(&mut self.out, id);
-            self.send(source);
         }
     }
 
-    fn launch(
-        &mut self,
-        workload: &mut dyn Workload,
-        source: usize,
-        purpose: Purpose,
-        scheduled: Nanos,
-        attempts: u32,
-    ) {
-        let (job, connects) = match purpose {
-            Purpose::Job(job) => (job, false),
-            Purpose::ConnectFor(job) => (job, true),
-            Purpose::Connect => return,
-        };
-        let Some(transaction_id) = self.begin(source, purpose, scheduled, attempts) else {
-            return self.skip(workload, source, job, scheduled);
-        };
-        self.sources[source].in_flight += 1;
-        self.out.clear();
-        if connects {
-            encode_connect(&mut self.out, transaction_id);
+    /// Sends a job or, if that is the `purpose`, the connect request that precedes it.
+    fn launch(&mut self, workload: &mut dyn Workload, source: usize, purpose: fn(Job) -> Purpose, queued: QueuedJob) {
+        let QueuedJob { job, scheduled, attempts } = queued;
+        if self.send(source, purpose(job), scheduled, attempts) {
+            self.sources[source].in_flight += 1;
         } else {
-            self.encode(source, job, transaction_id);
+            self.skip(workload, source, job, scheduled);
         }
-        self.send(source);
     }
 
-    fn begin(&mut self, source: usize, purpose: Purpose, scheduled: Nanos, attempts: u32) -> Option<TransactionId> {
-        let sent = self.core.now();
-        let job = Sent { purpose, target: self.sources[source].target, attempts };
-        self.in_flight.begin(PendingRequest { job, source: source as u32, scheduled, sent }).map(TransactionId)
-    }
-
-    fn encode(&mut self, source: usize, job: Job, transaction_id: TransactionId) {
-        let ids = (self.sources[source].last_connection_id(), transaction_id);
-        let job = (&job, self.core.spec.num_want);
-        encode_request(&mut self.out, &mut self.hashes, self.core.population, job, ids);
-    }
-
-    /// Sends the datagram in `self.out`.
-    fn send(&mut self, source: usize) {
+    /// Sends a request. Returns `false` if too many are in flight.
+    fn send(&mut self, at: usize, purpose: Purpose, scheduled: Nanos, attempts: u32) -> bool {
+        let WorkerState { spec, population, .. } = self.core;
+        let source = &self.sources[at];
+        let job = Sent { purpose, target: source.target, attempts };
+        let pending = PendingRequest { job, source: at as u32, scheduled, sent: self.core.now() };
+        let Some(id) = self.in_flight.begin(pending).map(TransactionId) else { return false };
+        self.out.clear();
+        match purpose {
+            Purpose::Connect | Purpose::ConnectFor(_) => encode_connect(&mut self.out, id),
+            Purpose::Job(Job::Scrape { first, count }) => {
+                self.hashes.clear();
+                self.hashes.extend((first..first + u32::from(count)).map(|swarm| population.info_hash(swarm).0));
+                encode_scrape(&mut self.out, source.last_connection_id(), id, &self.hashes);
+            }
+            Purpose::Job(job) => {
+                if let Some(params) = population.params(&job, spec.num_want) {
+                    params.encode_udp(&mut self.out, source.last_connection_id(), id, Options::default());
+                }
+            }
+        }
         self.core.stats.sent += 1;
-        self.sources[source].send(&self.out, &mut self.core.stats.io);
+        source.send(&self.out, &mut self.core.stats.io);
+        true
     }
 
     /// Drains a socket, stopping early when nothing is in flight: epoll reports the next datagram anyway.
@@ -163,10 +150,10 @@ impl<'a> Worker<'a> {
             (Purpose::Job(job), _) => job,
             // The source has failed over in the meantime.
             (Purpose::Connect, Response::Connect { .. }) if pending.job.target != self.sources[source].target => return,
-            (purpose, Response::Connect { connection_id, .. }) => {
+            (_, Response::Connect { connection_id, .. }) => {
                 self.core.stats.record_latency(RequestKind::Connect, now - pending.sent);
                 self.sources[source].set_connection_id(connection_id, now);
-                return self.connected(workload, source, purpose, pending.scheduled, pending.job.attempts);
+                return self.connected(workload, source, &pending);
             }
             (_, Response::Error { message, .. }) => {
                 self.core.stats.errors.add(&String::from_utf8_lossy(message));
@@ -178,28 +165,21 @@ impl<'a> Worker<'a> {
                 return self.fail(workload, &pending);
             }
         };
-        // Moved out so that the response can borrow it while `self` is mutated.
-        let mut counts = std::mem::take(&mut self.counts);
-        self.record_response(workload, source, &pending, job, response, &mut counts);
-        self.counts = counts;
-    }
-
-    fn record_response(
-        &mut self,
-        workload: &mut dyn Workload,
-        source: usize,
-        pending: &PendingRequest<Sent>,
-        job: Job,
-        response: Response<'_>,
-        counts: &mut Vec<Counts>,
-    ) {
-        let now = self.core.now();
-        let Some(response) = convert_response(response, counts) else {
-            self.core.stats.malformed.add("unexpected connect response");
-            return self.fail(workload, pending);
+        let response = match response {
+            Response::Announce { peers, .. } => TrackerResponse::Announce(peers),
+            Response::Scrape { entries, .. } => {
+                self.counts.clear();
+                self.counts.extend(entries.iter());
+                TrackerResponse::Scrape(Cow::Borrowed(&self.counts))
+            }
+            Response::Error { message, .. } => TrackerResponse::Error(String::from_utf8_lossy(message)),
+            Response::Connect { .. } => {
+                self.core.stats.malformed.add("unexpected connect response");
+                return self.fail(workload, &pending);
+            }
         };
         if !self.core.stats.record_response(&job, self.core.spec.num_want, [pending.scheduled, now], &response) {
-            return self.fail(workload, pending);
+            return self.fail(workload, &pending);
         }
         let source = &mut self.sources[source];
         source.in_flight -= 1;
@@ -208,24 +188,14 @@ impl<'a> Worker<'a> {
     }
 
     /// Sends the requests that were waiting for a connection ID.
-    fn connected(
-        &mut self,
-        workload: &mut dyn Workload,
-        source: usize,
-        purpose: Purpose,
-        scheduled: Nanos,
-        attempts: u32,
-    ) {
-        match purpose {
-            Purpose::ConnectFor(job) => {
-                self.sources[source].in_flight -= 1;
-                self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
-            }
-            _ => {
-                self.sources[source].connecting = false;
-                while let Some(QueuedJob { job, scheduled, attempts }) = self.sources[source].waiting.pop_front() {
-                    self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
-                }
+    fn connected(&mut self, workload: &mut dyn Workload, source: usize, pending: &PendingRequest<Sent>) {
+        if let Sent { purpose: Purpose::ConnectFor(job), attempts, .. } = pending.job {
+            self.sources[source].in_flight -= 1;
+            self.launch(workload, source, Purpose::Job, QueuedJob { job, scheduled: pending.scheduled, attempts });
+        } else {
+            self.sources[source].connecting = false;
+            while let Some(queued) = self.sources[source].waiting.pop_front() {
+                self.launch(workload, source, Purpose::Job, queued);
             }
         }
     }
@@ -290,16 +260,17 @@ impl<'a> Worker<'a> {
 
     /// Sends a request, or queues it until there is a connection ID.
     fn request(&mut self, workload: &mut dyn Workload, source: usize, job: Job, scheduled: Nanos, attempts: u32) {
+        let queued = QueuedJob { job, scheduled, attempts };
         if self.core.spec.connect_each {
-            self.launch(workload, source, Purpose::ConnectFor(job), scheduled, attempts);
+            self.launch(workload, source, Purpose::ConnectFor, queued);
         } else if self.sources[source].connection_id(self.core.now()).is_some() {
-            self.launch(workload, source, Purpose::Job(job), scheduled, attempts);
+            self.launch(workload, source, Purpose::Job, queued);
         } else {
             if !self.sources[source].connecting {
                 self.connect(source);
             }
             if self.sources[source].waiting.len() < MAX_QUEUED {
-                self.sources[source].waiting.push_back(QueuedJob { job, scheduled, attempts });
+                self.sources[source].waiting.push_back(queued);
             } else {
                 self.skip(workload, source, job, scheduled);
             }
