@@ -12,7 +12,7 @@ use crate::population::Population;
 use crate::private::{PASSKEY_PLACEHOLDER, Site};
 use crate::spec::{Arrivals, Mix, Spec, Target, Transport};
 use crate::stats::Progress;
-use crate::verify::{Census, CensusState, CensusWorkload};
+use crate::verify::{Census, Findings, Pass, Verify};
 use crate::workload::MixedLoad;
 
 /// The load restarts at this interval, which applies new targets and bounds the per-second timeline.
@@ -101,7 +101,7 @@ impl LiveLoad {
             let spec = self.spec.lock().clone();
             let mut engine = Engine::new(&spec, &self.population)?;
             let load = |worker| MixedLoad::new(&self.population, spec.mix, worker);
-            engine.run(load, Pace::Open(PHASE_DURATION), &self.progress)?;
+            engine.run(load, Pace::Timed(PHASE_DURATION), &self.progress)?;
         }
     }
 
@@ -118,13 +118,14 @@ impl LiveLoad {
             timeout: Duration::from_millis(500),
             ..self.spec.lock().clone()
         };
-        let state = CensusState::new(&self.population);
+        let acknowledged: Vec<_> = self.population.present().collect();
+        let findings = Findings::new(&self.population, true);
         let mut engine = Engine::new(&spec, &self.population)?;
         let mut passes = 0;
         loop {
-            engine.run(|_| CensusWorkload::new(&state), Pace::All, &Progress::default())?;
+            engine.run(|_| Verify::new(&findings, Pass::Observe), Pace::All, &Progress::default())?;
             passes += 1;
-            match state.end_pass() {
+            match findings.census(&acknowledged) {
                 // A hedged or stale reply lacks the peers that are still being replicated.
                 Some(census) if census.missing > 0 && passes < CENSUS_PASSES => std::thread::sleep(CENSUS_INTERVAL),
                 census => return Ok(census),

@@ -63,32 +63,29 @@ impl<'a> Engine<'a> {
 pub(crate) enum Pace {
     /// Closed loop until the workload is exhausted.
     All,
-    /// Closed loop for a fixed time.
-    Closed(Duration),
-    /// Open loop for a fixed time.
-    Open(Duration),
+    /// For a fixed time, in an open loop if the spec has a rate.
+    Timed(Duration),
 }
 
 impl Pace {
     fn duration(self) -> Option<Nanos> {
         match self {
             Self::All => None,
-            Self::Closed(duration) | Self::Open(duration) => Some(duration.as_nanos() as Nanos),
+            Self::Timed(duration) => Some(duration.as_nanos() as Nanos),
         }
     }
 
     fn pacer(self, spec: &Spec, worker: u32, start: Nanos) -> Option<Pacer> {
-        let Self::Open(duration) = self else { return None };
         let (rate, arrivals) = spec.open?;
         let rate = f64::from(rate) / f64::from(spec.workers);
-        let end = start + duration.as_nanos() as Nanos;
+        let end = start + self.duration()?;
         Some(Pacer::new(rate, arrivals, start, end, spec.seed.wrapping_add(u64::from(worker) << 32)))
     }
 }
 
 /// Runs one phase and drains the requests still in flight at its end.
-fn run_phase<'a>(
-    sockets: &mut (impl Sockets<'a> + ?Sized),
+fn run_phase(
+    sockets: &mut dyn Sockets<'_>,
     workload: &mut dyn Workload,
     pace: Pace,
     worker: u32,
@@ -154,12 +151,7 @@ fn run_phase<'a>(
 }
 
 /// Closed loop: fills the window of a source.
-fn top_up<'a>(
-    sockets: &mut (impl Sockets<'a> + ?Sized),
-    workload: &mut dyn Workload,
-    source: usize,
-    may_give_up: bool,
-) {
+fn top_up(sockets: &mut dyn Sockets<'_>, workload: &mut dyn Workload, source: usize, may_give_up: bool) {
     while sockets.has_capacity(source, may_give_up) {
         let Some(job) = sockets.source(source).and_then(|index| workload.next(index)) else { return };
         let now = sockets.core().now();

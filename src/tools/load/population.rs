@@ -207,12 +207,15 @@ impl Population {
     /// The expected number of peers in each swarm.
     pub(crate) fn expected(&self) -> Vec<u32> {
         let mut expected = vec![0; self.swarms as usize];
-        for peer in 0..self.peers() {
-            if self.state(peer) != PeerState::Absent {
-                expected[self.swarm_of(peer) as usize] += 1;
-            }
+        for peer in self.present() {
+            expected[self.swarm_of(peer) as usize] += 1;
         }
         expected
+    }
+
+    /// Returns the peers that were acknowledged and have not stopped.
+    pub(crate) fn present(&self) -> impl Iterator<Item = u32> {
+        (0..self.peers()).filter(|peer| self.state(*peer) != PeerState::Absent)
     }
 }
 

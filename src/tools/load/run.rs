@@ -39,7 +39,7 @@ impl<'a> LoadTest<'a> {
     /// Sends the mixed load for `duration`, or until [`Progress::stop`] is called.
     pub fn load(&mut self, duration: Duration, progress: &Progress) -> Result<PhaseReport, Error> {
         self.has_announced = true;
-        let pace = if self.spec.open.is_some() { Pace::Open(duration) } else { Pace::Closed(duration) };
+        let pace = Pace::Timed(duration);
         let stats = self.engine.run(|worker| MixedLoad::new(self.population, self.spec.mix, worker), pace, progress)?;
         Ok(PhaseReport { name: "load", stats, recall: Vec::new() })
     }
