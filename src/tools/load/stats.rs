@@ -145,13 +145,9 @@ impl Stats {
         all
     }
 
-    pub(crate) fn responses(&self, kind: RequestKind) -> u64 {
-        self.latency(kind).len()
-    }
-
     /// Number of valid responses, including connects.
     pub fn total_responses(&self) -> u64 {
-        RequestKind::ALL.into_iter().map(|kind| self.responses(kind)).sum()
+        RequestKind::ALL.into_iter().map(|kind| self.latency(kind).len()).sum()
     }
 
     /// Number of requests that were lost, were never sent, or got an error or a malformed response.

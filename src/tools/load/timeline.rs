@@ -4,8 +4,8 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 use crate::in_flight::Nanos;
+use crate::sockets::SECOND;
 
-const SECOND: Nanos = 1_000_000_000;
 const MICRO: Nanos = 1000;
 /// Maximum rows: one hour, at about 11 kB per row.
 const MAX_ROWS: usize = 3600;

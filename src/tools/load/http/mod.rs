@@ -41,7 +41,6 @@ pub(crate) struct Worker<'a> {
     sources: Vec<Source>,
     connections: Vec<Connection>,
     busy: usize,
-    waiting: usize,
     next_sweep: Nanos,
 }
 
@@ -62,7 +61,7 @@ impl<'a> Worker<'a> {
             sources.push(Source { index, target, idle, waiting: VecDeque::new(), failures: 0 });
         }
         let core = WorkerState::new(spec, population)?;
-        Ok(Self { core, sources, connections, busy: 0, waiting: 0, next_sweep: 0 })
+        Ok(Self { core, sources, connections, busy: 0, next_sweep: 0 })
     }
 
     fn target(&self, source: usize) -> &'a Target {
@@ -285,7 +284,6 @@ impl<'a> Worker<'a> {
         self.busy -= 1;
         let source = c.source;
         if let Some((job, scheduled)) = self.sources[source].waiting.pop_front() {
-            self.waiting -= 1;
             self.start(connection, job, scheduled);
         } else {
             self.sources[source].idle.push(connection);
@@ -322,7 +320,6 @@ impl<'a> Sockets<'a> for Worker<'a> {
             self.start(connection, job, scheduled);
         } else if s.waiting.len() < MAX_QUEUED {
             s.waiting.push_back((job, scheduled));
-            self.waiting += 1;
         } else {
             self.core.stats.record_unsent(scheduled);
             workload.failed(s.index, job);
@@ -354,7 +351,8 @@ impl<'a> Sockets<'a> for Worker<'a> {
     }
 
     fn is_idle(&self) -> bool {
-        self.busy == 0 && self.waiting == 0
+        // A request is queued only while all connections of its source are busy.
+        self.busy == 0
     }
 
     fn next_expiry(&self) -> Option<Nanos> {
