@@ -108,7 +108,7 @@ impl Exporter {
         let rounds = self.rounds.lock();
         let counts = rounds.iter().flat_map(|((module, target), [passed, failed])| {
             [("passed", passed), ("failed", failed)].map(|(outcome, count)| {
-                ([&*self.vantage, module.label(), target, outcome].map(str::to_owned), *count as f64)
+                ([&*self.vantage, module.into_str(), target, outcome].map(str::to_owned), *count as f64)
             })
         });
         out.by_label(&probe_metrics::ROUNDS, counts);
@@ -169,7 +169,7 @@ pub(crate) enum QueryError {
     TargetTooLong,
     #[error("invalid target: {0}")]
     InvalidTarget(#[from] UrlError),
-    #[error("module {} requires {expected}", module.label())]
+    #[error("module {} requires {expected}", module.into_str())]
     WrongTarget { module: Module, expected: &'static str },
     #[error("no CA certificates loaded; start the prober with --ca FILE")]
     NoRoots,
@@ -193,11 +193,6 @@ pub(crate) enum Module {
 }
 
 impl Module {
-    /// Name used in URLs and metric labels.
-    pub(crate) const fn label(self) -> &'static str {
-        self.into_str()
-    }
-
     /// Default module for a URL scheme.
     pub(crate) const fn for_scheme(scheme: Scheme) -> Self {
         match scheme {
@@ -208,7 +203,7 @@ impl Module {
     }
 
     pub(crate) fn parse(name: &str) -> Result<Self, QueryError> {
-        let found = Self::VARIANTS.iter().copied().find(|module| module.label() == name);
+        let found = Self::VARIANTS.iter().copied().find(|module| module.into_str() == name);
         found.ok_or_else(|| QueryError::UnknownModule { name: name.to_owned() })
     }
 
@@ -249,7 +244,7 @@ mod tests {
     #[test]
     fn module_names_round_trip() {
         for &module in Module::VARIANTS {
-            assert_eq!(Module::parse(module.label()).unwrap(), module);
+            assert_eq!(Module::parse(module.into_str()).unwrap(), module);
         }
         assert!(Module::parse("icmp").unwrap_err().to_string().contains("udp_announce, http_announce"));
     }

@@ -24,14 +24,6 @@ pub(crate) struct Identities {
     pub observer: AnnounceParams,
 }
 
-impl Identities {
-    /// Moves the seeder to a reserved swarm.
-    pub(crate) fn use_health_check_swarm(&mut self, random: &mut StdRng) {
-        let info_hash = health_check::info_hash(random.random());
-        self.seeder = AnnounceParams { info_hash, ..self.seeder };
-    }
-}
-
 /// Returns the first announce of a new peer that has `left` bytes to download.
 pub fn random_peer(info_hash: InfoHash, left: i64, random: &mut StdRng) -> AnnounceParams {
     let mut peer_id = *b"-TI0000-            ";

@@ -92,45 +92,37 @@ pub(crate) fn exposition(
     outcomes: &BTreeMap<(Module, String), ProbeResult>,
 ) -> Exposition {
     let mut out = Exposition::new(format);
-    let all = || {
-        outcomes.iter().map(|((module, target), outcome)| {
-            ([vantage.to_owned(), module.label().to_owned(), target.clone()], outcome)
-        })
-    };
+    let all = || outcomes.iter().map(|((module, target), outcome)| ([vantage, module.into_str(), target], outcome));
     let flag = |flag: bool| f64::from(u8::from(flag));
     out.by_label(&metric::SUCCESS, all().map(|(labels, outcome)| (labels, flag(outcome.passed))));
     out.by_label(&metric::DURATION, all().map(|(labels, outcome)| (labels, outcome.elapsed.as_secs_f64())));
     let phases = all().flat_map(|(labels, outcome)| {
-        outcome.phases.iter().map(move |(phase, elapsed)| (with(&labels, phase), elapsed.as_secs_f64()))
+        outcome.phases.iter().map(move |(phase, elapsed)| (with(labels, phase), elapsed.as_secs_f64()))
     });
     out.by_label(&metric::PHASE_DURATION, phases);
     let reasons =
-        all().flat_map(|(labels, outcome)| outcome.reasons.iter().map(move |reason| (with(&labels, reason), 1.0)));
+        all().flat_map(|(labels, outcome)| outcome.reasons.iter().map(move |reason| (with(labels, reason), 1.0)));
     out.by_label(&metric::FAILURE, reasons);
     out.by_label(&metric::RETRANSMISSIONS, all().map(|(labels, outcome)| (labels, f64::from(outcome.retransmissions))));
     out.by_label(&metric::LOSS, all().filter_map(|(labels, outcome)| Some((labels, outcome.loss?.ratio()))));
-    let nodes = all().flat_map(|(labels, outcome)| {
-        let [vantage, module, target] = labels;
-        let labels = move |node: &str, region: &str| {
-            [vantage.clone(), module.clone(), target.clone(), node.to_owned(), region.to_owned()]
-        };
-        outcome.nodes.iter().map(move |[node, region]| (labels(node, region), 1.0))
+    let nodes = all().flat_map(|([vantage, module, target], outcome)| {
+        outcome.nodes.iter().map(move |[node, region]| ([vantage, module, target, node, region], 1.0))
     });
     out.by_label(&metric::NODE, nodes);
     let probed = || all().filter(|(_, outcome)| !outcome.addresses.is_empty());
     let counts = probed().flat_map(|(labels, outcome)| {
         [("ipv4", true), ("ipv6", false)].map(|(family, is_ipv4)| {
             let count = outcome.addresses.keys().filter(|ip| ip.is_ipv4() == is_ipv4).count();
-            (with(&labels, family), count as f64)
+            (with(labels, family), count as f64)
         })
     });
     out.by_label(&metric::ADDRESSES, counts);
     let addresses = probed().flat_map(|(labels, outcome)| {
-        outcome.addresses.iter().map(move |(ip, passed)| (with(&labels, &ip.to_string()), flag(*passed)))
+        outcome.addresses.iter().map(move |(ip, passed)| (with(labels, &ip.to_string()), flag(*passed)))
     });
     out.by_label(&metric::ADDRESS_SUCCESS, addresses);
     let untried = probed()
-        .flat_map(|(labels, outcome)| outcome.untried.iter().map(move |ip| (with(&labels, &ip.to_string()), 1.0)));
+        .flat_map(|(labels, outcome)| outcome.untried.iter().map(move |ip| (with(labels, &ip.to_string()), 1.0)));
     out.by_label(&metric::ADDRESS_UNTRIED, untried);
     let expiries = all().filter_map(|(labels, outcome)| Some((labels, outcome.certificate_expires? as f64)));
     out.by_label(&metric::CERTIFICATE_EXPIRY, expiries);
@@ -139,6 +131,6 @@ pub(crate) fn exposition(
     out
 }
 
-fn with([vantage, module, target]: &[String; 3], extra: &str) -> [String; 4] {
-    [vantage.clone(), module.clone(), target.clone(), extra.to_owned()]
+fn with([vantage, module, target]: [&str; 3], extra: &str) -> [String; 4] {
+    [vantage, module, target, extra].map(str::to_owned)
 }

@@ -7,6 +7,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::client::AnnounceParams;
+use tidings_protocol::health_check;
 use tidings_protocol::udp::TransactionId;
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +59,7 @@ impl<'a> Round<'a> {
         let mut identities = identities(addresses.len(), random);
         if spec.health_check {
             for identities in identities.iter_mut() {
-                identities.use_health_check_swarm(random);
+                identities.seeder.info_hash = health_check::info_hash(random.random());
             }
         }
         let probes = addresses.into_iter().zip(identities).map(|((url, report), identities)| TargetProbe {

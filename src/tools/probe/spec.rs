@@ -10,7 +10,7 @@ use tidings_protocol::Family;
 use tidings_protocol::client::{AnyCertificate, TrackerUrl};
 
 /// Time limits of a probe.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     /// Timeout for each request.
     pub timeout: Duration,
@@ -21,7 +21,7 @@ pub struct Limits {
 }
 
 /// Targets and options of a probe.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Spec {
     pub targets: Vec<TrackerUrl>,
     /// Stop after the connect phase.
@@ -48,19 +48,7 @@ pub struct Spec {
 impl Spec {
     /// Creates a strict probe of all phases, without TLS or tracing.
     pub fn new(targets: Vec<TrackerUrl>, limits: Limits) -> Self {
-        Self {
-            targets,
-            only_connect: false,
-            only_scrape: false,
-            health_check: false,
-            limits,
-            independent: false,
-            skip_loss: false,
-            allow_stale: false,
-            family: None,
-            tls: None,
-            trace: false,
-        }
+        Self { targets, limits, ..Self::default() }
     }
 
     /// Reduces the probe to a health check: one announce and one scrape per target, which also pass on a tracker that

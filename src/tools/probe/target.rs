@@ -220,12 +220,8 @@ impl Report {
         let start = clock.uptime();
         let result = work.await;
         let elapsed = clock.uptime().duration_since(start);
-        let (done, failed) = match result {
-            Ok(done) => (Some(done), None),
-            Err(reason) => (None, Some(reason)),
-        };
-        self.phases.push(Phase { name, elapsed, retransmissions: 0, failed });
-        done
+        self.phases.push(Phase { name, elapsed, retransmissions: 0, failed: result.as_ref().err().cloned() });
+        result.ok()
     }
 
     /// Runs a phase that consists of one validated announce.
