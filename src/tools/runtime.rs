@@ -24,9 +24,14 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
 
 /// Returns a token that is cancelled on SIGINT or SIGTERM. Must be called within a runtime.
 pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
+    cancelled_by(&[SignalKind::interrupt(), SignalKind::terminate()]).context("cannot install a signal handler")
+}
+
+/// Returns a token that any of these signals cancels. Must be called within a runtime.
+pub(crate) fn cancelled_by(signals: &[SignalKind]) -> std::io::Result<CancellationToken> {
     let token = CancellationToken::new();
-    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let mut signal = signal(kind).context("cannot install a signal handler")?;
+    for kind in signals {
+        let mut signal = signal(*kind)?;
         let token = token.clone();
         tokio::spawn(async move {
             signal.recv().await;

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tidings_api::{ApiClient, SavedUser, TorrentInfo, TorrentSpec, TorrentsRequest, UserPage, UserSpec, UsersRequest};
 use tidings_load::{LiveLoad, Site};
 use tidings_protocol::InfoHash;
@@ -90,21 +90,16 @@ impl Clients {
 
     /// Starts the window of [`Self::stats_since_mark`].
     pub(super) fn mark(&self) {
-        let mut windows = self.windows.lock();
-        self.update(&mut windows);
+        let mut windows = self.windows();
         windows.marked = Window::new(self.counts());
     }
 
     pub(super) fn stats(&self) -> ClientStats {
-        let mut windows = self.windows.lock();
-        self.update(&mut windows);
-        self.within(&windows.all)
+        self.within(&self.windows().all)
     }
 
     pub(super) fn stats_since_mark(&self) -> ClientStats {
-        let mut windows = self.windows.lock();
-        self.update(&mut windows);
-        self.within(&windows.marked)
+        self.within(&self.windows().marked)
     }
 
     /// Returns the error that stopped a load generator, if any.
@@ -167,11 +162,15 @@ impl Clients {
         ]
     }
 
-    fn update(&self, windows: &mut Windows) {
+    /// Locks the windows, and brings their maximum latency up to date.
+    fn windows(&self) -> MutexGuard<'_, Windows> {
+        let mut windows = self.windows.lock();
         let max_latency = self.regions.iter().map(|region| region.load.progress().take_max_latency()).max();
-        for window in [&mut windows.all, &mut windows.marked] {
+        let Windows { all, marked } = &mut *windows;
+        for window in [all, marked] {
             window.max_latency = window.max_latency.max(max_latency.unwrap_or_default());
         }
+        windows
     }
 
     fn within(&self, window: &Window) -> ClientStats {

@@ -241,14 +241,8 @@ impl Route<'_> {
 }
 
 /// The set of isolated regions, shared by all relay tasks.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Cuts(watch::Sender<BTreeSet<&'static str>>);
-
-impl Default for Cuts {
-    fn default() -> Self {
-        Self(watch::Sender::new(BTreeSet::new()))
-    }
-}
 
 impl Cuts {
     /// Isolates a region. Returns `false` if it was already isolated.

@@ -122,7 +122,7 @@ impl fmt::Display for ClientStats {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&table(&self.cluster))?;
+        f.write_str(&columns(&HEADER, &rows(&self.cluster)))?;
         for (label, target) in self.faults() {
             if !target.is_empty() {
                 writeln!(f, "{label}: {}", target.join(", "))?;
@@ -148,10 +148,6 @@ pub(super) fn rows(view: &View) -> Vec<[String; 6]> {
         ]
     };
     view.nodes.iter().map(row).collect()
-}
-
-fn table(view: &View) -> String {
-    columns(&HEADER, &rows(view))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use ratatui::crossterm::event::KeyCode;
 use tokio::runtime::Builder;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -23,6 +23,7 @@ use super::topology::{Topology, round_trip};
 use super::workdir::{self, WorkDir};
 use crate::failure::Failure;
 use crate::output::print;
+use crate::runtime::cancelled_by;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_PENDING_EVENTS: usize = 64;
@@ -53,17 +54,18 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> {
     let started = Instant::now();
-    let mut signals = Signals::new().context("cannot install signal handlers")?;
+    let signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let stop = cancelled_by(&signals).context("cannot install signal handlers")?;
     let listener = control::listen(&workdir.dir).context("cannot open the control socket")?;
     print(&format!("Starting {} nodes in {} regions ...\n", options.nodes, options.regions))?;
     let demo = Rc::new(tokio::select! {
-        () = signals.next() => return Ok(()),
+        () = stop.cancelled() => return Ok(()),
         demo = open(options, workdir) => demo?,
     });
     let (events, printed) = mpsc::channel(MAX_PENDING_EVENTS);
     spawn_local(control::serve(listener, demo.clone(), events.clone()));
     let ready = tokio::select! {
-        () = signals.next() => return Ok(()),
+        () = stop.cancelled() => return Ok(()),
         ready = demo.wait_for_convergence(Goal::Partitions, started) => ready,
         failed = failed_start(&demo) => return Err(failed),
     };
@@ -99,7 +101,7 @@ async fn run_async(options: &Options, workdir: &WorkDir) -> Result<(), Failure> 
         }
     };
     tokio::select! {
-        () = signals.next() => {}
+        () = stop.cancelled() => {}
         () = end => {}
         done = ui.run(&demo, events, printed) => done?,
     }
@@ -253,25 +255,5 @@ impl Ui {
             None => print(&format!("{text}\n"))?,
         }
         Ok(())
-    }
-}
-
-/// The signals that end the demo.
-struct Signals([Signal; 3]);
-
-impl Signals {
-    fn new() -> io::Result<Self> {
-        let [interrupt, terminate, hangup] =
-            [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(signal);
-        Ok(Self([interrupt?, terminate?, hangup?]))
-    }
-
-    async fn next(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.0;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
     }
 }
