@@ -25,7 +25,7 @@ pub(crate) struct HostFacts {
     pub receive_buffer: Option<u64>,
     pub rmem_max: Option<u64>,
     /// Hard limit on open files.
-    pub descriptors: Option<u64>,
+    pub descriptors: u64,
     pub conntrack: Option<Conntrack>,
     /// Whether the clock is synchronised by NTP.
     pub synchronised: Option<bool>,
@@ -37,7 +37,7 @@ impl HostFacts {
             receive_buffer: granted(),
             rmem_max: number("/proc/sys/net/core/rmem_max"),
             // `getrlimit` returns `None` for unlimited.
-            descriptors: Some(getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX)),
+            descriptors: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
             conntrack: Conntrack::read(),
             synchronised: is_clock_synchronised(),
         }
@@ -70,19 +70,15 @@ impl HostFacts {
 
     /// Judges the limit of this process, which a node started from here would inherit.
     pub(crate) fn check_descriptors(&self, settings: &Settings, report: &mut Report) {
-        match self.descriptors {
-            None => report.skip("descriptors", "cannot read the open file limit"),
-            Some(limit) => {
-                if fit_connections(&mut settings.clone(), Some(limit)).is_some() {
-                    let connections = settings.limits.max_http_connections;
-                    report.advise(
-                        "descriptors",
-                        format!("the open file limit ({limit}) is too low for {connections} HTTP connections"),
-                        "The node lowers limits.max_http_connections, so it evicts and rejects connections sooner.",
-                        "set LimitNOFILE=65536 (systemctl edit tidings) or --ulimit nofile=65536 (Docker)".into(),
-                    );
-                }
-            }
+        let limit = self.descriptors;
+        if fit_connections(&mut settings.clone(), Some(limit)).is_some() {
+            let connections = settings.limits.max_http_connections;
+            report.advise(
+                "descriptors",
+                format!("the open file limit ({limit}) is too low for {connections} HTTP connections"),
+                "The node lowers limits.max_http_connections, so it evicts and rejects connections sooner.",
+                "set LimitNOFILE=65536 (systemctl edit tidings) or --ulimit nofile=65536 (Docker)".into(),
+            );
         }
     }
 

@@ -24,7 +24,7 @@ fn healthy_host() -> HostFacts {
     HostFacts {
         receive_buffer: Some(8 << 20),
         rmem_max: Some(8 << 20),
-        descriptors: Some(1 << 20),
+        descriptors: 1 << 20,
         conntrack: Some(Conntrack::new(10, 262_144, 262_144)),
         synchronised: Some(true),
     }
@@ -44,7 +44,7 @@ fn reports_host_resource_problems() {
     assert_eq!(host(|_| ()), [""; 0]);
     assert_eq!(host(|it| it.receive_buffer = Some(4 << 20)), ["receive-buffer"]);
     assert_eq!(host(|it| it.receive_buffer = Some(212_992)), ["receive-buffer"]);
-    assert_eq!(host(|it| it.descriptors = Some(1024)), ["descriptors"]);
+    assert_eq!(host(|it| it.descriptors = 1024), ["descriptors"]);
     assert_eq!(host(|it| it.synchronised = Some(false)), ["clock"]);
     assert_eq!(host(|it| it.conntrack = Some(Conntrack::new(0, 8192, 8192))), ["conntrack"], "a new host with 1 GB");
     assert_eq!(host(|it| it.conntrack = Some(Conntrack::new(0, 1 << 20, 4096))), ["conntrack"], "too few buckets");
