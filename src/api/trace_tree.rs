@@ -68,6 +68,11 @@ struct Parent {
     within: Interval,
 }
 
+/// Formats nanoseconds as milliseconds.
+pub fn millis(nanos: i128) -> String {
+    format!("{:.3} ms", nanos as f64 / 1e6)
+}
+
 impl Tree {
     /// Returns the earliest start and the latest end, in nanoseconds since the Unix epoch.
     pub fn range(&self) -> (i128, i128) {

@@ -14,7 +14,7 @@ use tidings_tools::output::{Reader, counted, print, print_json, print_part};
 use tidings_tools::runtime::block_on;
 use tidings_tools::target::AdminTarget;
 use tidings_tools::trace::list::{SeenTraces, table};
-use tidings_tools::trace::{AnnounceOptions, announce, otlp, waterfall};
+use tidings_tools::trace::{announce, otlp, waterfall};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::AdminArgs;
@@ -147,9 +147,7 @@ impl Args {
     async fn show(self, node: &AdminTarget) -> Result<(), Failure> {
         match (&self.action, &self.id) {
             (Some(Action::Announce(args)), _) => {
-                let options =
-                    AnnounceOptions { info_hash: args.info_hash.clone(), at: args.at.clone(), wait: args.wait };
-                let announced = announce(&options, node).await?;
+                let announced = announce(node, &args.info_hash, args.at.as_deref(), args.wait).await?;
                 if !self.common.json {
                     let peers = counted(announced.peers, "peer", "peers");
                     print(&format!(

@@ -1,7 +1,7 @@
 //! The traces pages: a list of recent traces, and a waterfall for one trace.
 
 use maud::{Markup, html};
-use tidings_api::trace_tree::{self, Row, Tree};
+use tidings_api::trace_tree::{self, Row, Tree, millis};
 use tidings_api::{ListedTrace, NodeSpan, TraceReport, TracesReport};
 
 use super::format::{count, table_head, time};
@@ -193,10 +193,6 @@ fn coverage_notes(missing: &[String], retention_disabled: &[String]) -> Markup {
             p.note { "Trace retention is disabled on " (retention_disabled.join(", ")) "." }
         }
     }
-}
-
-fn millis(nanos: i128) -> String {
-    format!("{:.3} ms", nanos as f64 / 1e6)
 }
 
 #[cfg(test)]

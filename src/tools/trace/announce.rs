@@ -26,17 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A trace is final after this long without new spans. It covers several cross-region batches, sent every 100 ms.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-/// The announce to send.
-#[derive(Debug)]
-pub struct AnnounceOptions {
-    /// 40 hexadecimal digits.
-    pub info_hash: String,
-    /// Tracker URL; the queried node if `None`.
-    pub at: Option<String>,
-    /// Maximum time to wait for the complete trace.
-    pub wait: Duration,
-}
-
 /// Result of a traced announce.
 #[derive(Debug)]
 pub struct Announced {
@@ -46,16 +35,16 @@ pub struct Announced {
     pub report: TraceReport,
 }
 
-/// Announces a synthetic peer, waits for the trace, and stops the peer.
-pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<Announced, Failure> {
-    let info_hash: InfoHash = options.info_hash.parse().context("HASH").map_err(Failure::Settings)?;
-    if !WAIT_RANGE.contains(&options.wait) {
+/// Announces a synthetic peer at the URL `at` or else at `node`, waits up to `limit` for the trace, and stops the peer.
+pub async fn announce(node: &AdminTarget, hash: &str, at: Option<&str>, limit: Duration) -> Result<Announced, Failure> {
+    let info_hash: InfoHash = hash.parse().context("HASH").map_err(Failure::Settings)?;
+    if !WAIT_RANGE.contains(&limit) {
         return Err(Failure::Settings(anyhow!("--wait must be between 100ms and 1m")));
     }
     // Fetched even with `--at`, to fail before announcing if the admin API is unreachable.
     let addresses = node.client.node().await.map_err(|error| node.failure(error))?.addresses;
-    let url = match &options.at {
-        Some(url) => url.clone(),
+    let url = match at {
+        Some(url) => url.to_owned(),
         None => tracker_url(&addresses, node)?,
     };
     let url: TrackerUrl = url.parse().with_context(|| format!("--at {url}")).map_err(Failure::Settings)?;
@@ -77,7 +66,7 @@ pub async fn announce(options: &AnnounceOptions, node: &AdminTarget) -> Result<A
         anyhow::Ok((reply.peers.len(), session.local_ip()))
     };
     let (peers, local) = send(&params, Some(&trace)).await.with_context(|| format!("announce to {url} failed"))?;
-    let report = wait(node, &trace.id, options.wait).await;
+    let report = wait(node, &trace.id, limit).await;
     let stopped = AnnounceParams { event: Event::Stopped, num_want: 0, ..params };
     // If this fails, the peer expires after announce.peer_ttl.
     let _ = send(&stopped, None).await;

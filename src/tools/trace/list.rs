@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
 use tidings_api::ListedTrace;
+use tidings_api::trace_tree::millis;
 use tidings_telemetry::trace::{TraceReason, TraceSummary};
 
-use super::waterfall::millis;
 use crate::output::aligned_columns;
 
 fn cells(listed: &ListedTrace) -> [String; 8] {

@@ -5,4 +5,4 @@ pub mod list;
 pub mod otlp;
 pub mod waterfall;
 
-pub use self::announce::{AnnounceOptions, Announced, announce};
+pub use self::announce::{Announced, announce};

@@ -1,7 +1,7 @@
 //! Renders a trace as a text waterfall, one line per span.
 
 use tidings_api::NodeSpan;
-use tidings_api::trace_tree::{Joined, Row, Tree};
+use tidings_api::trace_tree::{Joined, Row, Tree, millis};
 
 use crate::output::aligned_columns;
 
@@ -85,11 +85,6 @@ fn remarks(span: &NodeSpan, row: &Row) -> String {
     let orphan = row.orphan.then(|| "  parent span missing".to_owned());
     let attributes = Some(attributes(span)).filter(|list| row.depth > 0 && !list.is_empty());
     failed.into_iter().chain(orphan).chain(attributes.map(|list| format!("  {}", list.join(" ")))).collect()
-}
-
-/// Formats nanoseconds as milliseconds.
-pub(crate) fn millis(nanos: i128) -> String {
-    format!("{:.3} ms", nanos as f64 / 1e6)
 }
 
 #[cfg(test)]
