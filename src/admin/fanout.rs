@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use tidings_api::{MemberState, MemberStatus};
+use tidings_api::{MemberState, MemberStatus, ReportStatus};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::{Class, Link, LinkError};
 use tidings_cluster::rpc::{self, Request, ServiceId, TrackerReply, TrackerRequest};
@@ -85,20 +85,10 @@ impl ReportRequest {
     }
 }
 
-/// A remote member, with its report and the latency of the request.
+/// A remote member, with its report and the latency of the request, or the reason why there is none.
 pub(crate) struct MemberReport<T> {
     pub(crate) member: MemberStatus,
-    pub(crate) report: Result<(T, Duration), ReportError>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReportError {
-    /// Gateway nodes have no links to each other.
-    NotLinked,
-    /// There is no connection, or the request timed out.
-    Unreachable,
-    /// The request was rejected, or the reply is not a valid report.
-    UnexpectedReply,
+    pub(crate) report: Result<(T, Duration), ReportStatus>,
 }
 
 /// The reports of all nodes, including this one. Both lists are sorted by node ID.
@@ -128,7 +118,7 @@ impl<T: DeserializeOwned> Reports<T> {
         let own = &context.settings.node;
         let mut nodes = BTreeMap::from([(own.id.clone(), (own.region.clone(), local))]);
         for MemberReport { member, report } in others {
-            if needs_gateways || !matches!(report, Err(ReportError::NotLinked)) {
+            if needs_gateways || !matches!(report, Err(ReportStatus::NotLinked)) {
                 nodes.insert(member.id, (member.region, report.ok().map(|(report, _)| report)));
             }
         }
@@ -156,8 +146,8 @@ pub(crate) async fn query_members<T: DeserializeOwned>(
     let requests = others.map(|member| async move {
         let report = match view.links.link(&NodeId::from(&*member.id)) {
             Some(link) => query(context, &link, request).await,
-            None if member.state.is_alive() => Err(ReportError::NotLinked),
-            None => Err(ReportError::Unreachable),
+            None if member.state.is_alive() => Err(ReportStatus::NotLinked),
+            None => Err(ReportStatus::NotResponding),
         };
         MemberReport { member: member.clone(), report }
     });
@@ -195,17 +185,17 @@ async fn query<T: DeserializeOwned>(
     context: &Context,
     link: &Link,
     request: &ReportRequest,
-) -> Result<(T, Duration), ReportError> {
+) -> Result<(T, Duration), ReportStatus> {
     let timeout = (timeout(link) + request.extra_time()).min(MAX_REMOTE_TIMEOUT);
     let sent = context.clock.uptime();
     match link.call(Class::Bulk, request, timeout).await {
         Ok(bytes) if bytes.len() <= MAX_REPORT_BYTES => {
             let latency = context.clock.uptime().duration_since(sent);
-            let report = rpc::decode(&bytes).map_err(|_| ReportError::UnexpectedReply)?;
+            let report = rpc::decode(&bytes).map_err(|_| ReportStatus::NoReport)?;
             Ok((report, latency))
         }
-        Ok(_) | Err(LinkError::Rejected(_)) => Err(ReportError::UnexpectedReply),
-        Err(_) => Err(ReportError::Unreachable),
+        Ok(_) | Err(LinkError::Rejected(_)) => Err(ReportStatus::NoReport),
+        Err(_) => Err(ReportStatus::NotResponding),
     }
 }
 

@@ -30,13 +30,10 @@ pub(crate) struct ReadinessReport {
 }
 
 impl ReadinessReport {
-    /// Returns the report as it would be without a check.
-    pub(crate) fn without(&self, excluded: Excluded) -> Self {
-        let target = match excluded {
-            Excluded::Demoted => "demoted",
-        };
+    /// Returns the report as it would be if the node were not demoted.
+    pub(crate) fn without_demotion(&self) -> Self {
         let mut report = self.clone();
-        report.checks.retain(|check| check.target != target);
+        report.checks.retain(|check| check.target != "demoted");
         report.ready = report.checks.iter().all(|check| check.ok);
         report
     }

@@ -116,8 +116,8 @@ async fn ready(state: SharedState, query: Result<Query<ReadyQuery>, QueryRejecti
         return text(StatusCode::BAD_REQUEST, "only `demoted` can be excluded\n");
     };
     let mut report = state.readiness.report().await;
-    if let Some(excluded) = query.exclude {
-        report = Arc::new(report.without(excluded));
+    if let Some(Excluded::Demoted) = query.exclude {
+        report = Arc::new(report.without_demotion());
     }
     json(if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &*report)
 }

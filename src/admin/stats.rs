@@ -42,10 +42,8 @@ struct Statistics {
 /// WebTorrent's share of the totals.
 #[derive(Debug, PartialEq, Serialize)]
 struct WebTorrentStatistics {
-    sockets: u64,
-    swarms: u64,
-    peers: u64,
-    seeders: u64,
+    #[serde(flatten)]
+    summary: WebTorrentSummary,
     leechers: u64,
 }
 
@@ -130,16 +128,15 @@ impl Statistics {
 
 impl WebTorrentStatistics {
     fn new(summary: &WebTorrentSummary) -> Self {
-        let WebTorrentSummary { sockets, swarms, peers, seeders, .. } = *summary;
-        Self { sockets, swarms, peers, seeders, leechers: peers - seeders }
+        Self { summary: summary.clone(), leechers: summary.peers - summary.seeders }
     }
 
     fn table(&self) -> Markup {
         table(&[
-            ("Sockets", self.sockets.to_string()),
-            ("Swarms", self.swarms.to_string()),
-            ("Peers", self.peers.to_string()),
-            ("Seeders", self.seeders.to_string()),
+            ("Sockets", self.summary.sockets.to_string()),
+            ("Swarms", self.summary.swarms.to_string()),
+            ("Peers", self.summary.peers.to_string()),
+            ("Seeders", self.summary.seeders.to_string()),
             ("Leechers", self.leechers.to_string()),
         ])
     }

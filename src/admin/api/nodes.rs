@@ -6,7 +6,7 @@ use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, 
 use super::summary::{self, millis};
 use super::webtorrent;
 use crate::context::Context;
-use crate::fanout::{self, MemberReport, ReportError, ReportRequest};
+use crate::fanout::{self, MemberReport, ReportRequest};
 use crate::health;
 use crate::response::ok;
 use crate::state::SharedState;
@@ -46,9 +46,7 @@ pub(crate) async fn gather(context: &Context) -> NodesReport {
 fn remote_row(MemberReport { member, report }: MemberReport<NodeSummary>) -> NodeRow {
     let (report_status, latency_millis, report) = match report {
         Ok((report, latency)) => (ReportStatus::Reported, Some(millis(latency)), Some(report)),
-        Err(ReportError::NotLinked) => (ReportStatus::NotLinked, None, None),
-        Err(ReportError::Unreachable) => (ReportStatus::NotResponding, None, None),
-        Err(ReportError::UnexpectedReply) => (ReportStatus::NoReport, None, None),
+        Err(status) => (status, None, None),
     };
     NodeRow { id: member.id, region: member.region, state: member.state, report_status, latency_millis, report }
 }

@@ -157,14 +157,11 @@ fn cells(node: &NodeRow, report: &NodeSummary) -> [String; COLUMNS.len()] {
 
 /// Returns the state of a node, unless it is up and nothing is wrong.
 pub(super) fn problem(node: &NodeRow) -> Option<&'static str> {
-    (!is_healthy(node)).then(|| state(node))
-}
-
-fn state(node: &NodeRow) -> &'static str {
     match (node.state, node.report_status) {
-        (MemberState::Up, ReportStatus::NotResponding) => "not responding",
-        (MemberState::Leaving, ReportStatus::NotResponding) => "leaving, not responding",
-        (state, _) => state.as_str(),
+        (MemberState::Up, ReportStatus::NotResponding) => Some("not responding"),
+        (MemberState::Up, _) => None,
+        (MemberState::Leaving, ReportStatus::NotResponding) => Some("leaving, not responding"),
+        (state, _) => Some(state.as_str()),
     }
 }
 
@@ -177,7 +174,7 @@ fn missing(node: &NodeRow) -> &'static str {
 }
 
 pub(super) fn is_healthy(node: &NodeRow) -> bool {
-    node.state == MemberState::Up && node.report_status != ReportStatus::NotResponding
+    problem(node).is_none()
 }
 
 /// Returns the distinct regions. Relies on the report being sorted by region.

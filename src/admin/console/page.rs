@@ -6,7 +6,7 @@ use tidings_config::Settings;
 
 use crate::response::document;
 
-/// A page of the console.
+/// A page of the console. The name of the variant is its title.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(const_into_str)]
 pub(super) enum View {
@@ -23,21 +23,8 @@ pub(super) enum View {
 
 impl View {
     /// The last segment of the page's path.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Overview => "",
-            Self::Partitions => "partitions",
-            Self::Network => "network",
-            Self::Swarms => "swarms",
-            Self::Lookup => "lookup",
-            Self::Users => "users",
-            Self::Events => "events",
-            Self::Traces => "traces",
-        }
-    }
-
-    const fn title(self) -> &'static str {
-        self.into_str()
+    pub(super) fn name(self) -> String {
+        if self == Self::Overview { String::new() } else { self.into_str().to_lowercase() }
     }
 }
 
@@ -57,7 +44,7 @@ pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content:
             nav aria-label="Views" {
                 @for other in views {
                     a href={ "/console/" (other.name()) } aria-current=[(other == view).then_some("page")] {
-                        (other.title())
+                        (other.into_str())
                     }
                 }
             }
@@ -65,5 +52,5 @@ pub(super) fn page(settings: &Settings, view: View, live: Option<&str>, content:
         }
         main #main tabindex="-1" data-live=[live] { (content) }
     };
-    document(&format!("{} – {node} – Tidings", view.title()), &head, &body)
+    document(&format!("{} – {node} – Tidings", view.into_str()), &head, &body)
 }
