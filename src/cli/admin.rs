@@ -1,6 +1,6 @@
 //! The arguments that admin commands share: the node to address, and the author and reason of a change.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::anyhow;
@@ -107,11 +107,7 @@ impl AdminArgs {
 
 /// Replaces a wildcard listen address with loopback.
 fn reachable(listen: SocketAddr) -> SocketAddr {
-    let ip: IpAddr = match listen.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
+    let ip = if listen.ip().is_unspecified() { families::loopback(listen.is_ipv4()) } else { listen.ip() };
     SocketAddr::new(ip, listen.port())
 }
 

@@ -1,7 +1,7 @@
 //! Text for health conditions and recent changes, shared by `status`, `lookup` and `doctor`.
 
 use anyhow::anyhow;
-use tidings_api::{Condition, ConditionGroup, MergedChange, RecentChange, Severity, UnservedRequests};
+use tidings_api::{Condition, MergedChange, RecentChange, Severity, UnservedRequests};
 
 use crate::failure::Failure;
 use crate::output::counted;
@@ -36,19 +36,14 @@ pub(crate) fn list(conditions: &[Condition]) -> String {
     for group in &groups {
         if !group.effects.is_empty() {
             out += &format!("{}.\n  {}\n  Effects:\n", line(group.cause), group.cause.runbook);
-            for effect in effects(group) {
-                out += &format!("    {effect}.\n");
+            for effect in fold(group.effects.iter().copied()) {
+                out += &format!("    {}.\n", effect.line());
             }
         } else if let Some(similar) = alone.iter().find(|similar| similar.first == group.cause) {
             out += &format!("{}.\n  {}\n", similar.line(), group.cause.runbook);
         }
     }
     out
-}
-
-/// Returns a line for each effect. Similar ones share a line.
-fn effects(group: &ConditionGroup<'_>) -> Vec<String> {
-    fold(group.effects.iter().copied()).iter().map(Similar::line).collect()
 }
 
 /// Conditions that differ only in their subjects and numbers.

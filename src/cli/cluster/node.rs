@@ -202,7 +202,8 @@ impl NodeArgs {
     /// Merges the node's identity, `assignments` and `--set` into the settings file, keeping its comments.
     pub(super) fn setup(&self, file: &Path, host: &str, assignments: Vec<String>) -> Result<Setup, Failure> {
         let (id, data_dir) = self.id_and_data_dir(file)?;
-        let configured = Some(existing(file)?).filter(|it| it.cluster.gossip_listen.is_some()).map(|it| it.node.region);
+        let Settings { node, cluster, .. } = existing(file)?;
+        let configured = cluster.gossip_listen.is_some().then_some(node.region);
         let region = self.region.clone().or(configured);
         let region =
             region.ok_or_else(|| Failure::Settings(anyhow!("a new node needs --region, such as --region eu")))?;
@@ -212,11 +213,7 @@ impl NodeArgs {
             assignment("node.data_dir", data_dir.display().to_string()),
             assignment("cluster.advertise_host", host),
         ];
-        let listeners = match existing(file)?
-            .cluster
-            .gossip_listen
-            .filter(|addr| addr.port() != 7071 || !addr.ip().is_unspecified())
-        {
+        let listeners = match cluster.gossip_listen.filter(|addr| addr.port() != 7071 || !addr.ip().is_unspecified()) {
             // The operator has chosen them.
             Some(_) => Vec::new(),
             None => vec![listen("cluster.gossip_listen", host, 7071), listen("cluster.rpc_listen", host, 7072)],

@@ -352,11 +352,12 @@ pub(super) fn fingerprint(location: &Location) -> Option<String> {
 }
 
 impl<'a> Checkpoint<'a> {
-    /// Also returns the offsets to resume from, which are empty unless the file belongs to this job.
-    pub(super) fn load(path: Option<&'a Path>, job: Job) -> Result<(Self, Offsets), NotACheckpoint> {
+    /// Also returns the offsets to resume from, which are empty unless the file belongs to this job. Fails if
+    /// the file holds something else, which must not be overwritten.
+    pub(super) fn load(path: Option<&'a Path>, job: Job) -> serde_json::Result<(Self, Offsets)> {
         let saved = path.and_then(|path| fs::read(path).ok()).filter(|bytes| !bytes.is_empty());
-        let saved = saved.map(|bytes| serde_json::from_slice::<Contents>(&bytes)).transpose();
-        let offsets = saved.map_err(|_| NotACheckpoint)?.filter(|saved| saved.job == job).map(|saved| saved.offsets);
+        let saved = saved.map(|bytes| serde_json::from_slice::<Contents>(&bytes)).transpose()?;
+        let offsets = saved.filter(|saved| saved.job == job).map(|saved| saved.offsets);
         Ok((Self { path, job, is_saved: offsets.is_some() }, offsets.unwrap_or_default()))
     }
 
@@ -378,7 +379,3 @@ impl<'a> Checkpoint<'a> {
         }
     }
 }
-
-/// The file holds something else, which must not be overwritten.
-#[derive(Debug)]
-pub(super) struct NotACheckpoint;
