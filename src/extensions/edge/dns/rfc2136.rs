@@ -128,15 +128,15 @@ impl Rfc2136Server {
         }
     }
 
-    async fn soa(&self) -> Result<(Soa<DnsName>, Ttl), DnsError> {
+    /// Returns the zone's SOA record and its TTL. `serial` replaces the current one.
+    async fn soa(&self, serial: Option<u32>) -> Result<(Soa<DnsName>, Ttl), DnsError> {
         let response = query(self.address, &self.zone, Rtype::SOA).await?;
         let section = response.answer().map_err(|_| DnsError::Malformed)?;
         let record = section.limit_to_in::<Soa<_>>().next().and_then(Result::ok).ok_or(DnsError::Malformed)?;
         let soa = record.data();
-        let ttl = record.ttl();
+        let serial = serial.map_or(soa.serial(), Serial::from);
         let [mname, rname] = [soa.mname(), soa.rname()].map(ToName::to_name);
-        let soa = Soa::new(mname, rname, soa.serial(), soa.refresh(), soa.retry(), soa.expire(), soa.minimum());
-        Ok((soa, ttl))
+        Ok((Soa::new(mname, rname, serial, soa.refresh(), soa.retry(), soa.expire(), soa.minimum()), record.ttl()))
     }
 
     /// Returns the addresses of the zone's name servers, which include secondaries that no setting names.
@@ -231,7 +231,7 @@ impl DnsServer for Rfc2136Server {
     }
 
     async fn serial(&self) -> Result<u32, DnsError> {
-        Ok(self.soa().await?.0.serial().into())
+        Ok(self.soa(None).await?.0.serial().into())
     }
 
     async fn wait_for_propagation(&self, text: &str, value: &str) -> Result<(), DnsError> {
@@ -242,33 +242,30 @@ impl DnsServer for Rfc2136Server {
     }
 
     async fn update(&self, change_set: &ChangeSet, serial: u32) -> Result<(), DnsError> {
-        let (soa, soa_ttl) = self.soa().await?;
-        let soa = Soa::new(
-            soa.mname().clone(),
-            soa.rname().clone(),
-            Serial::from(serial),
-            soa.refresh(),
-            soa.retry(),
-            soa.expire(),
-            soa.minimum(),
-        );
+        let (soa, soa_ttl) = self.soa(Some(serial)).await?;
 
         // Prerequisites make the update a compare-and-swap (RFC 2136, section 2.4).
         let mut message = self.start_update()?;
         let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
         for (record, set) in changed.chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set)))) {
-            match set {
-                Some(set) => push_set(&mut message, record, set, 0)?,
-                None => message.push((name(&record.name)?, Class::NONE, 0, empty_rdata(rtype(record.kind))?))?,
+            let Some(set) = set else {
+                message.push((name(&record.name)?, Class::NONE, 0, empty_rdata(rtype(record.kind))?))?;
+                continue;
+            };
+            for value in &set.values {
+                let data = encode(record.kind, value)?;
+                message.push((name(&record.name)?, Class::IN, 0, data))?;
             }
         }
         let mut message = message.authority();
         // Setting the serial explicitly keeps it comparable across independent servers.
         message.push((&self.zone, Class::IN, soa_ttl, soa))?;
         for RecordChange { record, to, .. } in &change_set.changes {
-            message.push((name(&record.name)?, Class::ANY, 0, empty_rdata(rtype(record.kind))?))?;
-            for (owner, ttl, data) in to.iter().flat_map(|set| values(record, set)).collect::<Result<Vec<_>, _>>()? {
-                message.push((owner, Class::IN, ttl, data))?;
+            let owner = name(&record.name)?;
+            message.push((&owner, Class::ANY, 0, empty_rdata(rtype(record.kind))?))?;
+            let Some(set) = to else { continue };
+            for value in &set.values {
+                message.push((&owner, Class::IN, set.ttl, encode(record.kind, value)?))?;
             }
         }
         self.send_update(message.additional()).await
@@ -301,27 +298,13 @@ fn decode(kind: RecordType, data: &[u8]) -> Option<String> {
     }
 }
 
-fn push_set(message: &mut Builder, record: &RecordKey, set: &RecordSet, ttl: u32) -> Result<(), DnsError> {
-    for value in values(record, set) {
-        let (owner, _, data) = value?;
-        message.push((owner, Class::IN, ttl, data))?;
-    }
-    Ok(())
-}
-
-/// Encodes each record of a set as name, TTL and RDATA.
-fn values<'a>(
-    record: &'a RecordKey,
-    set: &'a RecordSet,
-) -> impl Iterator<Item = Result<(DnsName, u32, UnknownRecordData<Vec<u8>>), DnsError>> + 'a {
-    set.values.iter().map(|value| {
-        let malformed = || DnsError::Value(value.clone());
-        let data = match record.kind {
-            RecordType::A => value.parse::<Ipv4Addr>().map_err(|_| malformed())?.octets().to_vec(),
-            RecordType::Aaaa => value.parse::<Ipv6Addr>().map_err(|_| malformed())?.octets().to_vec(),
-            RecordType::Txt => txt::encode(value).ok_or_else(malformed)?,
-        };
-        let data = UnknownRecordData::from_octets(rtype(record.kind), data).map_err(|_| malformed())?;
-        Ok((name(&record.name)?, set.ttl, data))
-    })
+/// Encodes a value of a [`RecordSet`] as RDATA.
+fn encode(kind: RecordType, value: &str) -> Result<UnknownRecordData<Vec<u8>>, DnsError> {
+    let malformed = || DnsError::Value(value.to_owned());
+    let data = match kind {
+        RecordType::A => value.parse::<Ipv4Addr>().map_err(|_| malformed())?.octets().to_vec(),
+        RecordType::Aaaa => value.parse::<Ipv6Addr>().map_err(|_| malformed())?.octets().to_vec(),
+        RecordType::Txt => txt::encode(value).ok_or_else(malformed)?,
+    };
+    UnknownRecordData::from_octets(rtype(kind), data).map_err(|_| malformed())
 }
