@@ -69,7 +69,7 @@ impl<'a> Lease<'a> {
 
     /// Replaces the TXT records of each name, conditional on still holding the lease. An empty set deletes them.
     pub(crate) async fn publish(&self, texts: &[(String, BTreeSet<String>)], now: u32) -> Result<(), DnsError> {
-        let serial = self.next_serial(now).await;
+        let serial = next_serial(&self.servers, now).await;
         let published = join_all(self.servers.iter().map(async |server| {
             let names: Vec<_> = texts.iter().map(|(name, _)| name.clone()).collect();
             let mut current = server.read(&names).await?;
@@ -93,16 +93,11 @@ impl<'a> Lease<'a> {
     }
 
     pub(crate) async fn release(self, now: u32) {
-        let serial = self.next_serial(now).await;
+        let serial = next_serial(&self.servers, now).await;
         let change = RecordChange { record: self.record.clone(), from: Some(self.set.clone()), to: None };
         let change_set = ChangeSet { changes: vec![change], unchanged: Records::new() };
         // On failure the lease simply expires.
         join_all(self.servers.iter().map(|server| server.update(&change_set, serial))).await;
-    }
-
-    async fn next_serial(&self, now: u32) -> u32 {
-        let serials = join_all(self.servers.iter().map(|server| server.serial())).await;
-        serials.into_iter().flatten().max().unwrap_or_default().saturating_add(1).max(now)
     }
 }
 

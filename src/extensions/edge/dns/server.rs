@@ -1,6 +1,7 @@
 //! The common interface of DNS providers, and their errors.
 
 use std::io;
+use std::ops::Deref;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -56,7 +57,7 @@ pub trait DnsServer: Send + Sync {
 }
 
 /// Returns a serial above that of every reachable server: normally `now`, in Unix seconds.
-pub(crate) async fn next_serial(servers: &[Box<dyn DnsServer>], now: u32) -> u32 {
+pub(crate) async fn next_serial<'a>(servers: &[impl Deref<Target = dyn DnsServer + 'a>], now: u32) -> u32 {
     let serials = join_all(servers.iter().map(|server| server.serial())).await;
     let greatest = serials.into_iter().flatten().max().unwrap_or_default();
     now.max(greatest.saturating_add(1))
