@@ -196,12 +196,7 @@ impl CertificateAgent {
     }
 
     fn record_attempt(&self, succeeded: bool) {
-        let mut schedule = self.schedule.get();
-        if succeeded {
-            schedule.succeeded();
-        } else {
-            schedule.failed(self.clock.uptime());
-        }
+        let schedule = if succeeded { Schedule::default() } else { self.schedule.get().failed(self.clock.uptime()) };
         self.schedule.set(schedule);
     }
 

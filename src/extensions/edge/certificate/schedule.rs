@@ -14,7 +14,7 @@ pub(crate) fn is_due(start: i64, end: i64, now: i64) -> bool {
     now >= end - (end - start) / 3
 }
 
-/// Retry state for failed orders.
+/// Retry state for failed orders. A successful order resets it to the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Schedule {
     /// Uptime of the first failure, and the number of consecutive failures.
@@ -22,14 +22,10 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub(crate) fn succeeded(&mut self) {
-        self.failing = None;
-    }
-
-    /// Records a failed order at uptime `now`.
-    pub(crate) fn failed(&mut self, now: Uptime) {
+    /// Returns the state after a further failed order, at uptime `now`.
+    pub(crate) fn failed(self, now: Uptime) -> Self {
         let (since, count) = self.failing.unwrap_or((now, 0));
-        self.failing = Some((since, count + 1));
+        Self { failing: Some((since, count + 1)) }
     }
 
     /// Returns the index of the CA to use at uptime `now`.
@@ -66,7 +62,7 @@ mod tests {
         assert_eq!((schedule.ca_index(now, 2), schedule.backoff(1.0)), (0, Duration::ZERO));
         let start = now;
         while schedule.ca_index(now, 2) == 0 {
-            schedule.failed(now);
+            schedule = schedule.failed(now);
             now += schedule.backoff(1.0);
             orders += 1;
         }
@@ -76,10 +72,10 @@ mod tests {
             now.duration_since(start)
         );
         assert!((4..10).contains(&orders), "{orders} orders within an hour");
-        schedule.succeeded();
+        schedule = Schedule::default();
         assert_eq!(schedule.ca_index(now, 2), 0);
         for _ in 0..100 {
-            schedule.failed(now);
+            schedule = schedule.failed(now);
         }
         assert!(
             schedule.backoff(0.0) >= Duration::from_secs(2700) && schedule.backoff(1.0) <= Duration::from_secs(3600)
