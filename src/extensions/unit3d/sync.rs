@@ -1,6 +1,7 @@
 //! Copies the site's users and torrents into the directory. The site gives up on a failed API call, so this repeats.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -61,6 +62,14 @@ impl<S: Schema> Target<S> {
         Self { table: table.clone(), before: table.snapshot() }
     }
 
+    /// Returns the earlier contents in pages, none of which is empty.
+    fn pages(&self) -> impl Iterator<Item = Vec<(S::Key, S::Value)>> {
+        let index = self.before.index();
+        let first = index.page(None, PAGE_ROWS);
+        let pages = successors(Some(first), |page| Some(index.page(Some(&page.last()?.0), PAGE_ROWS)));
+        pages.take_while(|page| !page.is_empty())
+    }
+
     /// Returns why to hold `wanted`, if it lacks too many of the rows for which `is_live` holds.
     fn check_removals(
         &self,
@@ -68,13 +77,9 @@ impl<S: Schema> Target<S> {
         is_live: fn(&S::Value) -> bool,
     ) -> Option<HeldReread> {
         let mut held = HeldReread { table: S::NAME, missing: 0, rows: 0 };
-        let mut page = self.before.index().page(None, PAGE_ROWS);
-        while let Some((last, _)) = page.last() {
-            for (key, _) in page.iter().filter(|(_, value)| is_live(value)) {
-                held.rows += 1;
-                held.missing += usize::from(!wanted.get(key).is_some_and(is_live));
-            }
-            page = self.before.index().page(Some(last), PAGE_ROWS);
+        for (key, _) in self.pages().flatten().filter(|(_, value)| is_live(value)) {
+            held.rows += 1;
+            held.missing += usize::from(!wanted.get(&key).is_some_and(is_live));
         }
         is_too_many(held.missing, held.rows).then_some(held)
     }
@@ -88,11 +93,9 @@ impl<S: Schema> Target<S> {
     fn reconcile(&self, wanted: BTreeMap<S::Key, S::Value>) -> Result<()> {
         let Self { table, before } = self;
         let is_untouched = |key: &S::Key| table.snapshot().index().get(key) == before.index().get(key);
-        let mut page = before.index().page(None, PAGE_ROWS);
-        while let Some((last, _)) = page.last() {
+        for page in self.pages() {
             let stale = page.iter().map(|(key, _)| key).filter(|key| !wanted.contains_key(key) && is_untouched(key));
             table.write(Mutation::Delete(stale.cloned().collect()), audit())?;
-            page = before.index().page(Some(last), PAGE_ROWS);
         }
         let mut changed = wanted.into_iter().filter(|(key, value)| before.index().get(key) != Some(value)).peekable();
         while changed.peek().is_some() {
@@ -135,12 +138,8 @@ impl Target<Users> {
 
     /// Adds the users whom the site has deleted. Nodes hide the peers of a removed user, but not those of an unknown one.
     fn with_removed(&self, mut wanted: BTreeMap<u32, User>) -> BTreeMap<u32, User> {
-        let mut page = self.before.index().page(None, PAGE_ROWS);
-        while let Some(&(last, _)) = page.last() {
-            for (id, user) in page {
-                wanted.entry(id).or_insert_with(|| if user.is_removed() { user } else { User::removed() });
-            }
-            page = self.before.index().page(Some(&last), PAGE_ROWS);
+        for (id, user) in self.pages().flatten() {
+            wanted.entry(id).or_insert_with(|| if user.is_removed() { user } else { User::removed() });
         }
         wanted
     }
