@@ -94,18 +94,16 @@ pub(super) struct Rows {
 impl Rows {
     /// Returns `None` if there are no rows.
     pub(super) fn collect(rows: impl IntoIterator<Item = Values>) -> Option<Self> {
-        let mut rows = rows.into_iter();
-        let mut all = Self::new(&rows.next()?);
+        let mut all = None;
         for row in rows {
-            all.push(&row);
+            all.get_or_insert_with(|| Self::like(&row)).push(&row);
         }
-        Some(all)
+        all
     }
 
-    fn new(first: &Values) -> Self {
-        let mut rows = Self { columns: first.clone(), json: String::new(), max_bytes: 1 };
-        rows.push(first);
-        rows
+    /// Returns no rows, with the columns of `row`.
+    fn like(row: &Values) -> Self {
+        Self { columns: row.clone(), json: String::new(), max_bytes: 1 }
     }
 
     fn push(&mut self, row: &Values) {
@@ -169,17 +167,14 @@ pub(super) struct Writes<'a> {
 impl Writes<'_> {
     /// Inserts a row, or merges it with one that exists. All such rows must have the same columns.
     pub(super) fn upsert(&mut self, row: Values) {
-        match &mut self.upserts {
-            Some(rows) => rows.push(&row),
-            None => self.upserts = Some(Rows::new(&row)),
-        }
+        self.upserts.get_or_insert_with(|| Rows::like(&row)).push(&row);
     }
 
     /// Merges a row with one that exists, which is cheaper. Each column has a cost, so omit those that stay the same.
     pub(super) fn update(&mut self, row: Values) {
         if row.len() > self.table.key.len() {
             let columns = row.iter().map(|(column, _)| *column).collect();
-            self.updates.entry(columns).and_modify(|rows| rows.push(&row)).or_insert_with(|| Rows::new(&row));
+            self.updates.entry(columns).or_insert_with(|| Rows::like(&row)).push(&row);
         }
     }
 
