@@ -55,10 +55,8 @@ enum Change {
     DeleteUser(u32),
     PutGroup(SiteGroup),
     DeleteGroup(u32),
-    Freeleech {
-        id: AccountId,
-        is_granted: bool,
-    },
+    PutFreeleech(AccountId),
+    DeleteFreeleech(AccountId),
     /// The site sends a client's name instead of its prefix, so the table must be reread.
     BannedClients,
 }
@@ -86,7 +84,8 @@ fn parse(resource: &str, is_put: bool, body: &[u8]) -> Result<Change, ApiError> 
     // Zero is a wildcard in the freeleech table.
     let required = |id: Option<u32>| id.filter(|id| *id > 0).ok_or(ApiError::Malformed);
     let hash = || keys.info_hash.as_ref().and_then(|it| it.parse::<InfoHash>().ok()).ok_or(ApiError::Malformed);
-    let freeleech = |grant: Grant| Change::Freeleech { id: grant.key(), is_granted: is_put };
+    let change = if is_put { Change::PutFreeleech } else { Change::DeleteFreeleech };
+    let freeleech = |grant: Grant| change(grant.key());
     Ok(match resource {
         "torrents" if is_put && !keys.is_deleted => {
             required(keys.id)?;
@@ -114,7 +113,7 @@ fn parse(resource: &str, is_put: bool, body: &[u8]) -> Result<Change, ApiError> 
 pub fn fuzz(body: &[u8]) {
     for resource in ["torrents", "users", "groups", "freeleech-tokens", "personal-freeleech", "featured-torrents"] {
         for change in [true, false].map(|is_put| parse(resource, is_put, body)) {
-            if let Ok(Change::Freeleech { id, .. }) = change {
+            if let Ok(Change::PutFreeleech(id) | Change::DeleteFreeleech(id)) = change {
                 assert_ne!(id, AccountId::default());
             }
         }
@@ -131,19 +130,16 @@ pub(crate) fn spawn(
     Box::pin(async move {
         let error = |status, message: String| (status, json!({ "error": message }).to_string());
         let result = match task {
-            Some(task) => task.await.ok(),
-            None => None,
+            Some(task) => task.await.unwrap_or(Err(ApiError::Stopping)),
+            None => Err(ApiError::Stopping),
         };
         match result {
-            Some(Ok(body)) => (StatusCode::OK, body.to_string()),
-            Some(Err(it @ ApiError::Malformed)) => error(StatusCode::BAD_REQUEST, it.to_string()),
-            Some(Err(it @ ApiError::NotFound)) => error(StatusCode::NOT_FOUND, it.to_string()),
-            Some(Err(it @ ApiError::NoReload)) => error(StatusCode::NOT_IMPLEMENTED, it.to_string()),
-            Some(Err(it @ ApiError::Reconciling)) => {
-                (StatusCode::ACCEPTED, json!({ "status": it.to_string() }).to_string())
-            }
-            Some(Err(it)) => error(StatusCode::SERVICE_UNAVAILABLE, it.to_string()),
-            None => error(StatusCode::SERVICE_UNAVAILABLE, ApiError::Stopping.to_string()),
+            Ok(body) => (StatusCode::OK, body.to_string()),
+            Err(it @ ApiError::Malformed) => error(StatusCode::BAD_REQUEST, it.to_string()),
+            Err(it @ ApiError::NotFound) => error(StatusCode::NOT_FOUND, it.to_string()),
+            Err(it @ ApiError::NoReload) => error(StatusCode::NOT_IMPLEMENTED, it.to_string()),
+            Err(it @ ApiError::Reconciling) => (StatusCode::ACCEPTED, json!({ "status": it.to_string() }).to_string()),
+            Err(it) => error(StatusCode::SERVICE_UNAVAILABLE, it.to_string()),
         }
     })
 }
@@ -251,12 +247,8 @@ impl Adapter {
             }
             Change::PutGroup(group) => write(&directory.groups, Mutation::Put(vec![(group.id, group.to_row())])).await,
             Change::DeleteGroup(id) => write(&directory.groups, Mutation::Delete(vec![id])).await,
-            Change::Freeleech { id, is_granted: true } => {
-                write(&directory.freeleech, Mutation::Put(vec![(id, ())])).await
-            }
-            Change::Freeleech { id, is_granted: false } => {
-                write(&directory.freeleech, Mutation::Delete(vec![id])).await
-            }
+            Change::PutFreeleech(id) => write(&directory.freeleech, Mutation::Put(vec![(id, ())])).await,
+            Change::DeleteFreeleech(id) => write(&directory.freeleech, Mutation::Delete(vec![id])).await,
             Change::BannedClients => {
                 self.banned_clients_changed.notify_one();
                 Ok(())
