@@ -239,6 +239,12 @@ fn name_hash(name: &str) -> u64 {
     SipHasher13::new().hash(name.as_bytes())
 }
 
+/// Returns the IDs that a secondary index has for `key`.
+fn ids_of<K: Copy + Ord>(index: &RowMap<(K, u32), ()>, key: K) -> impl Iterator<Item = u32> {
+    let rows = index.seek(move |(other, _)| *other < key);
+    rows.map_while(move |((other, id), ())| (*other == key).then_some(*id))
+}
+
 impl UserIndex {
     /// Returns a user who has not been removed.
     pub fn find(&self, id: u32) -> Option<&User> {
@@ -259,16 +265,13 @@ impl UserIndex {
 
     /// Returns the IDs of the users with this name, in order.
     pub fn find_name(&self, name: &str) -> Vec<u32> {
-        let hash = name_hash(name);
-        let rows = self.by_name.seek(|(other, _)| *other < hash).take_while(|((other, _), ())| *other == hash);
-        rows.map(|((_, id), ())| *id).filter(|id| self.find(*id).is_some_and(|user| user.name == name)).collect()
+        let ids = ids_of(&self.by_name, name_hash(name));
+        ids.filter(|id| self.find(*id).is_some_and(|user| user.name == name)).collect()
     }
 
     /// Returns the IDs of the removed users who had this name, in order.
     pub(crate) fn find_former_name(&self, name: &str) -> Vec<u32> {
-        let hash = name_hash(name);
-        let rows = self.by_former_name.seek(|(other, _)| *other < hash);
-        rows.map_while(|((other, id), ())| (*other == hash).then_some(*id)).collect()
+        ids_of(&self.by_former_name, name_hash(name)).collect()
     }
 
     /// Returns the passkeys of the users who have one in its grace period, with the IDs of those users.
@@ -288,8 +291,7 @@ impl UserIndex {
 
     /// Returns the IDs of a group's users.
     pub(super) fn members(&self, group: u32) -> impl Iterator<Item = u32> {
-        let rows = self.by_group.seek(move |(other, _)| *other < group);
-        rows.map_while(move |((other, id), ())| (*other == group).then_some(*id))
+        ids_of(&self.by_group, group)
     }
 
     fn remove(&mut self, id: u32) {
