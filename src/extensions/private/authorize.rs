@@ -18,7 +18,7 @@ use tidings_tracker::metadata::Index;
 
 use crate::authenticate::Identity;
 use crate::directory::{Grant, Torrent, TorrentStatus};
-use crate::permit::{Effect, UserPermit, Warning};
+use crate::permit::{Effect, UserPermit};
 use crate::slots::Downloader;
 use crate::{Private, parse_certificate, site};
 
@@ -191,9 +191,9 @@ impl Private {
         }
         let moderation = match torrent.status {
             TorrentStatus::Approved => None,
-            TorrentStatus::Pending => Some(Warning::Pending),
-            TorrentStatus::Rejected => Some(Warning::Rejected),
-            TorrentStatus::Postponed => Some(Warning::Postponed),
+            TorrentStatus::Pending => Some(TrackerMessage::Pending),
+            TorrentStatus::Rejected => Some(TrackerMessage::Rejected),
+            TorrentStatus::Postponed => Some(TrackerMessage::Postponed),
             TorrentStatus::Unknown | TorrentStatus::Removed => return Err(Refusal::UnknownTorrent),
         };
         let client = UserClient::new(identity.user.unwrap_or_default(), &transfer.peer_id);
@@ -205,7 +205,7 @@ impl Private {
         }
         let may_join = self.update_slot(request, &transfer, identity, &torrent, now);
         // Another node may have admitted the peer.
-        let effect = if may_join { Effect::Join } else { Effect::Expel(Warning::DownloadSlots) };
+        let effect = if may_join { Effect::Join } else { Effect::Expel };
         Ok(Decision { client, effect, entry: self.entry(request, &transfer, identity, &torrent, effect) })
     }
 
@@ -314,7 +314,7 @@ impl Private {
         let mut client = None;
         if self.directory.has_site() {
             factors = self.with_freeleech(account, factors);
-            let is_visible = !matches!(effect, Effect::Expel(_));
+            let is_visible = effect != Effect::Expel;
             client = Some(Box::new(describe_client(request, transfer, is_visible)));
         }
         let stream = stream(transfer, torrent);

@@ -33,10 +33,10 @@ pub(crate) struct UserPermit {
 pub(crate) enum Effect {
     /// The peer joins or stays, and gets other peers.
     Join,
-    /// The peer is kept out, although its announce succeeds.
-    Withhold(Warning),
-    /// Like `Withhold`, but the peer may be in the swarm, and is removed.
-    Expel(Warning),
+    /// The peer is kept out because of moderation, although its announce succeeds with this warning.
+    Withhold(TrackerMessage),
+    /// Like `Withhold`, but for lack of a download slot. The peer may be in the swarm, and is removed.
+    Expel,
     /// The peer leaves, and gets the swarm's counts.
     Leave,
     /// The peer leaves, but may not see the counts.
@@ -45,40 +45,13 @@ pub(crate) enum Effect {
     IgnoreStop,
 }
 
-/// Why a peer is kept out of a swarm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Warning {
-    Pending,
-    Rejected,
-    Postponed,
-    DownloadSlots,
-}
-
 impl Effect {
     const fn reaches_swarm(self) -> bool {
-        matches!(self, Self::Join | Self::Expel(_) | Self::Leave | Self::LeaveUninformed)
+        matches!(self, Self::Join | Self::Expel | Self::Leave | Self::LeaveUninformed)
     }
 
     const fn is_stop(self) -> bool {
         matches!(self, Self::Leave | Self::LeaveUninformed | Self::IgnoreStop)
-    }
-}
-
-impl Warning {
-    const fn message(self) -> TrackerMessage {
-        match self {
-            Self::Pending => TrackerMessage::Pending,
-            Self::Rejected => TrackerMessage::Rejected,
-            Self::Postponed => TrackerMessage::Postponed,
-            Self::DownloadSlots => TrackerMessage::DownloadSlots,
-        }
-    }
-
-    const fn reason(self) -> Reason {
-        match self {
-            Self::Pending | Self::Rejected | Self::Postponed => Reason::Moderation,
-            Self::DownloadSlots => Reason::DownloadSlots,
-        }
     }
 }
 
@@ -135,7 +108,7 @@ impl UserPermit {
         let reported = entry.as_ref().map(|(account, report)| (*account, Report { client: None, ..*report }));
         let recording = entry.map(|(account, report)| private.accounting.record_timed(account, report));
         let announce = match effect {
-            Effect::Expel(_) => Announce { event: Event::Stopped, ..announce },
+            Effect::Expel => Announce { event: Event::Stopped, ..announce },
             _ => announce,
         };
         let routing = effect.reaches_swarm().then(|| exchange.route(router, announce, Some(Box::new(user))));
@@ -160,10 +133,14 @@ impl UserPermit {
         }
         match effect {
             Effect::Join | Effect::Leave => served.completed = private.completions(&announce.info_hash),
-            Effect::Withhold(warning) | Effect::Expel(warning) => {
+            Effect::Withhold(warning) => {
+                served.warning = Some(warning);
+                served.shortfall = Some(Reason::Moderation);
+            }
+            Effect::Expel => {
                 served.reply = None;
-                served.warning = Some(warning.message());
-                served.shortfall = Some(warning.reason());
+                served.warning = Some(TrackerMessage::DownloadSlots);
+                served.shortfall = Some(Reason::DownloadSlots);
             }
             Effect::LeaveUninformed => served.reply = None,
             Effect::IgnoreStop => served.shortfall = Some(Reason::StopIgnored),

@@ -19,7 +19,7 @@ use tidings_tracker::metadata::testing::{START, WallClock, audit};
 use tidings_tracker::tables::Tables;
 
 use super::authorize::Decision;
-use super::permit::{Effect, Warning};
+use super::permit::Effect;
 use super::*;
 use crate::directory::{Grace, Group, Passkey, Restrictions, Torrent, TorrentStatus, User, passkey_digest};
 
@@ -204,7 +204,10 @@ fn announce_needs_a_permitted_user_and_an_approved_torrent() {
         (Request { torrent: UNREGISTERED, ..START_DOWNLOAD }, Err(Refusal::UnknownTorrent)),
         // A stranger must not learn which torrents are registered.
         (Request { torrent: UNREGISTERED, ..START_DOWNLOAD.by("stranger") }, Err(Refusal::UnknownPasskey)),
-        (Request { torrent: PENDING, ..START_DOWNLOAD }, Ok(Outcome::Unrecorded(Effect::Withhold(Warning::Pending)))),
+        (
+            Request { torrent: PENDING, ..START_DOWNLOAD },
+            Ok(Outcome::Unrecorded(Effect::Withhold(TrackerMessage::Pending))),
+        ),
         (Request { torrent: DELETED, ..START_DOWNLOAD }, Err(Refusal::DeletedTorrent)),
         (Request { refusal: Some(rate_limit), ..START_DOWNLOAD }, Err(rate_limit)),
     ];
@@ -259,7 +262,7 @@ fn site_rules_restrict_groups_slots_and_clients() {
         (START_DOWNLOAD.by("banned"), Err(Refusal::Disabled)),
         (START_DOWNLOAD.by("orphan"), Err(Refusal::Disabled)),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
-        (START_DOWNLOAD.by("busy"), Ok(Outcome::Recorded(Effect::Expel(Warning::DownloadSlots)))),
+        (START_DOWNLOAD.by("busy"), Ok(Outcome::Recorded(Effect::Expel))),
         (Request { torrent: FREELEECH, ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (Request { left: Some(0), ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
         (Request { torrent: FREELEECH, left: Some(0), ..START_DOWNLOAD.by("busy") }, Ok(SERVED)),
