@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::hash::Hash;
 
 use parking_lot::Mutex;
 use tidings_config::Limits;
@@ -42,9 +41,9 @@ struct Usage {
 /// The peers of each host and prefix in each swarm. A host's first seeder is not counted, so nothing shuts it out.
 #[derive(Default)]
 struct SwarmUsage {
-    by_host: Counter<(Id, u64)>,
-    by_prefix: Counter<(Id, u64)>,
-    seeders_by_host: Counter<(Id, u64)>,
+    by_host: Counter,
+    by_prefix: Counter,
+    seeders_by_host: Counter,
 }
 
 /// A peer, as far as the limits depend on it.
@@ -153,25 +152,20 @@ impl Member {
     }
 }
 
-/// A multiset.
-struct Counter<K>(HashMap<K, u32>);
+/// A multiset of pairs of a swarm and a host or prefix.
+#[derive(Default)]
+struct Counter(HashMap<(Id, u64), u32>);
 
-impl<K> Default for Counter<K> {
-    fn default() -> Self {
-        Self(HashMap::new())
-    }
-}
-
-impl<K: Hash + Eq> Counter<K> {
-    fn get(&self, key: &K) -> usize {
+impl Counter {
+    fn get(&self, key: &(Id, u64)) -> usize {
         self.0.get(key).map_or(0, |count| *count as usize)
     }
 
-    fn add(&mut self, key: K) {
+    fn add(&mut self, key: (Id, u64)) {
         *self.0.entry(key).or_default() += 1;
     }
 
-    fn remove(&mut self, key: K) {
+    fn remove(&mut self, key: (Id, u64)) {
         if let Entry::Occupied(mut entry) = self.0.entry(key) {
             *entry.get_mut() -= 1;
             if *entry.get() == 0 {
