@@ -89,11 +89,12 @@ impl WebTorrent {
         let supervisor = supervisor.without_backoff();
         supervisor.spawn("webtorrent-owner", owner.clone(), LocalOwner::run);
 
-        let Parts { me, router, access, outcomes, random } = parts;
         let connections = limits.max_http_connections.max(MIN_CONNECTIONS);
         let inbox_bytes = Pool::new(connections.saturating_mul(INBOX_BYTES_PER_CONNECTION));
+        let relay = Relay::new(&parts, inbox_bytes);
+        let Parts { me, router, access, outcomes, random } = parts;
         Self {
-            relay: Relay::new(me.clone(), router.clone(), outcomes.clone(), inbox_bytes, random()),
+            relay,
             registry: Registry::new(OwnerClient::new(me, router, owner.clone()), outcomes.clone(), random),
             owner,
             _supervisor: supervisor,

@@ -18,6 +18,7 @@ use tidings_tracker::access::{Charge, Full, Pool};
 use tidings_tracker::outcomes::Outcomes;
 use tidings_tracker::router::Router;
 
+use super::Parts;
 use super::inbox::{Arrival, Inbox};
 use super::service::WebTorrentRequest;
 use crate::owner::{HostHash, PeerKey, SocketId, Verdict};
@@ -98,21 +99,14 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// `first_socket` must be random, so that no signal for an earlier incarnation finds a socket.
-    pub(super) fn new(
-        me: NodeId,
-        router: Router,
-        outcomes: Arc<Outcomes>,
-        inbox_bytes: Pool,
-        first_socket: u64,
-    ) -> Self {
-        let next_socket = AtomicU64::new(first_socket);
+    pub(super) fn new(parts: &Parts, inbox_bytes: Pool) -> Self {
         Self {
-            me,
-            router,
-            outcomes,
+            me: parts.me.clone(),
+            router: parts.router.clone(),
+            outcomes: parts.outcomes.clone(),
             inboxes: RwLock::default(),
-            next_socket,
+            // Random, so that no signal for an earlier incarnation finds a socket.
+            next_socket: AtomicU64::new((parts.random)()),
             inbox_bytes,
             unconfirmed: Unconfirmed::default(),
         }
