@@ -20,7 +20,7 @@ const MAX_DORMANCY: Duration = Duration::from_hours(1);
 
 /// All times are uptimes.
 pub(super) struct Peers {
-    by_key: BTreeMap<PeerKey, Peer>,
+    pub(super) by_key: BTreeMap<PeerKey, Peer>,
     /// Whether the client is a browser, or has announced a peer again by itself. Only then does a missing announce mean
     /// that it has dropped a torrent, or that its tab is frozen.
     follows_interval: bool,
@@ -87,32 +87,8 @@ impl Peers {
         Self { by_key: BTreeMap::new(), follows_interval: is_browser }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.by_key.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
-    }
-
-    pub(super) fn get(&self, key: &PeerKey) -> Option<&Peer> {
-        self.by_key.get(key)
-    }
-
-    pub(super) fn get_mut(&mut self, key: &PeerKey) -> Option<&mut Peer> {
-        self.by_key.get_mut(key)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PeerKey, &Peer)> {
-        self.by_key.iter().map(|(key, peer)| (*key, peer))
-    }
-
     pub(super) fn keys(&self) -> Vec<PeerKey> {
         self.by_key.keys().copied().collect()
-    }
-
-    pub(super) fn remove(&mut self, key: &PeerKey) -> Option<Peer> {
-        self.by_key.remove(key)
     }
 
     /// Adds or renews a peer, which is told to return after `interval` seconds.
@@ -150,12 +126,12 @@ impl Peers {
     /// anacrolix/torrent 1.61 ignores the interval, and announces all its torrents only on a new socket. The peers of
     /// such a client expire together, which closes its socket. This must be rare, because it waits a minute to reconnect.
     pub(super) fn expired(&self, now: Uptime) -> Vec<PeerKey> {
-        let expired: Vec<_> = self.iter().filter(|(_, peer)| peer.has_expired(now)).map(|(key, _)| key).collect();
+        let mut expired = self.by_key.iter().filter(|(_, peer)| peer.has_expired(now));
         if self.follows_interval {
-            return expired;
+            return expired.map(|(key, _)| *key).collect();
         }
         // It does not say when it drops a torrent either, so it must list them anew from time to time.
-        let is_due = expired.iter().filter_map(|key| self.get(key)).any(|peer| now >= peer.renewed + MAX_DORMANCY);
+        let is_due = expired.any(|(_, peer)| now >= peer.renewed + MAX_DORMANCY);
         if is_due { self.keys() } else { Vec::new() }
     }
 }
@@ -193,7 +169,7 @@ mod tests {
     fn client_that_follows_the_interval_loses_only_what_it_has_dropped() {
         for offers in [1, 10] {
             let mut peers = with_two_torrents(offers);
-            peers.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(1));
+            peers.by_key.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(1));
             assert_eq!(announce(&mut peers, 1, offers, INTERVAL), Cause::Schedule);
             assert_eq!(peers.expired(Uptime::from_secs(299)), []);
             assert_eq!(peers.expired(Uptime::from_secs(300)), [key(2)]);
@@ -213,16 +189,16 @@ mod tests {
         let answers_until_the_end = |answerer: fn(u8) -> u8| {
             let mut peers = with_two_torrents(1);
             let mut answers = 0;
-            while !peers.get(&key(1)).unwrap().has_met_all() {
+            while !peers.by_key.get(&key(1)).unwrap().has_met_all() {
                 let mut from = Id([0; 20]);
                 from.0[19] = answerer(answers);
-                peers.get_mut(&key(1)).unwrap().note_answer(from, Uptime::from_secs(1));
+                peers.by_key.get_mut(&key(1)).unwrap().note_answer(from, Uptime::from_secs(1));
                 // The replacement of another offer may follow at once.
                 assert_eq!([(); 2].map(|()| announce(&mut peers, 1, 1, 1)), [Cause::Answer; 2]);
                 answers += 1;
             }
             announce(&mut peers, 1, 1, INTERVAL);
-            assert!(!peers.get(&key(1)).unwrap().has_met_all(), "a regular announce begins a new search");
+            assert!(!peers.by_key.get(&key(1)).unwrap().has_met_all(), "a regular announce begins a new search");
             answers
         };
         assert_eq!(answers_until_the_end(|_| 0), 11);
@@ -232,9 +208,9 @@ mod tests {
     #[test]
     fn peers_of_any_other_client_expire_together() {
         let mut peers = with_two_torrents(1);
-        peers.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(110));
+        peers.by_key.get_mut(&key(1)).unwrap().answered = Some(Uptime::from_secs(110));
         assert_eq!(announce(&mut peers, 1, 1, 115), Cause::Answer);
-        peers.get_mut(&key(1)).unwrap().renew(Uptime::from_secs(200));
+        peers.by_key.get_mut(&key(1)).unwrap().renew(Uptime::from_secs(200));
         assert_eq!(peers.expired(Uptime::from_secs(3599)), []);
         assert_eq!(peers.expired(Uptime::ZERO + MAX_DORMANCY), [key(1), key(2)]);
     }

@@ -103,7 +103,7 @@ impl Session {
     }
 
     pub(crate) fn has_peers(&self) -> bool {
-        !self.peers.is_empty()
+        !self.peers.by_key.is_empty()
     }
 
     /// Whether the socket has no use any more. Closing it also makes a client whose peers have expired announce again.
@@ -119,7 +119,7 @@ impl Session {
     /// Puts the suspended peers back, unless they have expired. Call it before passing on a message.
     pub(crate) fn resume(&mut self) {
         let suspended = std::mem::take(&mut self.suspended);
-        self.tracker.registry.restore(suspended.into_iter().filter(|peer| self.peers.get(&peer.key()).is_some()));
+        self.tracker.registry.restore(suspended.into_iter().filter(|peer| self.peers.by_key.contains_key(&peer.key())));
     }
 
     /// Charges a ping or a pong.
@@ -137,7 +137,7 @@ impl Session {
     /// and answers count only if the socket has not taken them.
     pub(crate) fn memory(&self) -> usize {
         let unread = if self.is_drained { 0 } else { self.inbox.bytes() };
-        self.peers.len() * PEER_BYTES + self.in_flight_bytes + self.outbox.bytes() + unread
+        self.peers.by_key.len() * PEER_BYTES + self.in_flight_bytes + self.outbox.bytes() + unread
     }
 
     /// Handles a message from the client.
@@ -202,8 +202,8 @@ impl Session {
     /// reconnect only for its next regular announce.
     pub(crate) fn farewell(&self) -> Vec<String> {
         let reply =
-            |(key, peer): (PeerKey, &Peer)| protocol::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
-        self.peers.iter().map(reply).collect()
+            |(key, peer): (&PeerKey, &Peer)| protocol::announce_reply(key.info_hash, &peer.counts, SHORT_INTERVAL);
+        self.peers.by_key.iter().map(reply).collect()
     }
 
     /// Records that the client has lost its socket.
@@ -234,22 +234,26 @@ impl Session {
         self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(ReplyKind::Normal, random)
     }
 
+    /// Describes to the gate a periodic announce of a leecher that has no offers.
+    fn summary(&self, info_hash: Id) -> tidings_protocol::Announce {
+        tidings_protocol::Announce {
+            info_hash: info_hash.into(),
+            peer: PeerAddr::new(self.client.caller.ip, 0),
+            event: Event::None,
+            seeder: false,
+            num_want: 0,
+            has_downloaded: false,
+            takes_both_families: false,
+        }
+    }
+
     fn refuse(&mut self, error: &ParseError, now: Uptime) -> Result<(), Unintelligible> {
         let Some(info_hash) = error.info_hash else {
             self.count_malformed();
             return Err(Unintelligible);
         };
         // With its torrent, so that a lookup finds it.
-        let peer = PeerAddr::new(self.client.caller.ip, 0);
-        let summary = tidings_protocol::Announce {
-            info_hash: info_hash.into(),
-            peer,
-            event: Event::None,
-            seeder: false,
-            num_want: 0,
-            has_downloaded: false,
-            takes_both_families: false,
-        };
+        let summary = self.summary(info_hash);
         self.gate(now).refuse(&self.sender(), Action::Announce, Some(summary), Refusal::BadParameter(error.message));
         self.outbox.push(protocol::announce_failure(info_hash, error.message, self.interval(now)));
         Ok(())
@@ -258,22 +262,12 @@ impl Session {
     fn announce(&mut self, mut announce: Announce, now: Uptime) {
         let Announce { info_hash, peer_id, event, seeder, .. } = announce;
         let key = PeerKey { info_hash, peer_id };
-        let ip = self.client.caller.ip;
         // Anyone may use these swarms, even with an allow list.
         if health_check::is_reserved(&info_hash.into()) {
             announce.offers.clear();
         }
         let num_want = announce.offers.len() as u16;
-        let peer = PeerAddr::new(ip, 0);
-        let summary = tidings_protocol::Announce {
-            info_hash: info_hash.into(),
-            peer,
-            event,
-            seeder,
-            num_want,
-            has_downloaded: false,
-            takes_both_families: false,
-        };
+        let summary = tidings_protocol::Announce { event, seeder, num_want, ..self.summary(info_hash) };
         let raw = RawAnnounce::WebSocket { peer_id: &peer_id.0, user_agent: self.client.user_agent.as_deref() };
         let admitted = self.gate(now).admit(&self.sender(), Operation::Announce(&summary, raw));
         // A peer that has been banned since its last announce must not go on receiving offers.
@@ -299,7 +293,7 @@ impl Session {
         let stored = if event == Event::Stopped { Ok(Cause::Schedule) } else { self.store(&announce, interval, now) };
         match stored {
             Ok(cause) => {
-                if self.peers.get(&key).is_some_and(Peer::has_met_all) {
+                if self.peers.by_key.get(&key).is_some_and(Peer::has_met_all) {
                     announce.offers.clear();
                 }
                 let offer_bytes = announce.offers.iter().map(|offer| size_of_val(offer) + offer.sdp.0.capacity()).sum();
@@ -339,13 +333,13 @@ impl Session {
         let Announce { info_hash, peer_id, seeder, .. } = *announce;
         let key = PeerKey { info_hash, peer_id };
         let member = Member { host: self.client.host, info_hash, seeder };
-        if let Some(known) = self.peers.get(&key) {
+        if let Some(known) = self.peers.by_key.get(&key) {
             if known.seeder != seeder {
                 self.tracker.quota.change_role(member)?;
             }
         } else {
             self.make_room_in_swarm(info_hash);
-            if self.peers.len() >= MAX_PEERS {
+            if self.peers.by_key.len() >= MAX_PEERS {
                 return Err(Limit::Host);
             }
             self.tracker.quota.add_peer(member)?;
@@ -372,7 +366,7 @@ impl Session {
     fn remove(&mut self, keys: Vec<PeerKey>) {
         let mut removed = Vec::with_capacity(keys.len());
         for key in keys {
-            let Some(Peer { seeder, .. }) = self.peers.remove(&key) else { continue };
+            let Some(Peer { seeder, .. }) = self.peers.by_key.remove(&key) else { continue };
             self.tracker.quota.remove_peer(Member { host: self.client.host, info_hash: key.info_hash, seeder });
             removed.push(key);
         }
@@ -383,7 +377,7 @@ impl Session {
         let Ok(mut exchange) = self.gate(now).admit(&self.sender(), Operation::Other(Action::Other)) else { return };
         let Answer { info_hash, peer_id, to_peer_id, offer_id, sdp } = answer;
         let pair = Pair { own: PeerKey { info_hash, peer_id }, offerer: to_peer_id };
-        let (Some(origin), Some(peer)) = (self.offers.take(&pair, now), self.peers.get_mut(&pair.own)) else {
+        let (Some(origin), Some(peer)) = (self.offers.take(&pair, now), self.peers.by_key.get_mut(&pair.own)) else {
             return exchange.refuse(Reason::UnexpectedAnswer);
         };
         peer.renew(now);
@@ -442,7 +436,7 @@ impl Session {
     fn respond(&mut self, mut exchange: Exchange, response: Response) {
         let (message, result) = match response {
             Response::Announce { key, result: Ok((counts, source)) } => {
-                let interval = match self.peers.get_mut(&key) {
+                let interval = match self.peers.by_key.get_mut(&key) {
                     Some(peer) => {
                         peer.counts = counts;
                         peer.interval
@@ -471,7 +465,7 @@ impl Session {
 
     /// Moves a signal to the outbox, which is empty. Returns what has become of it.
     fn pass_on(&mut self, signal: &Signal, origin: Origin, now: Uptime) -> Reason {
-        let Some(peer) = self.peers.get_mut(&signal.to) else { return Reason::RecipientGone };
+        let Some(peer) = self.peers.by_key.get_mut(&signal.to) else { return Reason::RecipientGone };
         if signal.kind == SignalKind::Answer {
             peer.note_answer(signal.from_peer_id, now);
             self.outbox.push(signal.message());
