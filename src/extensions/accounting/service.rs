@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ractor::rpc::CallResult;
 use ractor::{Actor, ActorRef, RpcReplyPort, SpawnErr};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Links;
@@ -151,10 +150,7 @@ impl Accounting {
     }
 
     async fn call<T: Send + 'static>(&self, message: impl FnOnce(RpcReplyPort<T>) -> Message) -> Option<T> {
-        match self.actor.call(message, Some(WRITE_TIMEOUT)).await {
-            Ok(CallResult::Success(reply)) => Some(reply),
-            Ok(CallResult::Timeout | CallResult::SenderError) | Err(_) => None,
-        }
+        self.actor.call(message, Some(WRITE_TIMEOUT)).await.ok()?.success_or(()).ok()
     }
 
     /// Waits briefly until all received entries are on disk. Call it before shutdown.

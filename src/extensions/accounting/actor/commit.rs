@@ -308,12 +308,12 @@ impl Ledger {
         // The caller goes on to ask for the latest stamp.
         self.publish();
         let stored = self.writer.stored(self.log.end);
-        let journal = self.shared.journal.clone();
+        let shared = self.shared.clone();
         let lead = self.lead;
         self.spawn_silent(async move {
             // The regular writes report a failing disk.
             if stored.await.is_ok() {
-                let _ = journal.run(move |journal| journal.commit(lead)).await;
+                let _ = shared.journal.run(move |journal| journal.commit(lead)).await;
             }
             let _ = reply.send(());
         });

@@ -53,10 +53,7 @@ pub(crate) struct Accounts {
 
 impl Accounts {
     pub(crate) fn new(checkpoint: Checkpoint, replayed: Vec<Batch>, arrivals: mpsc::Receiver<Batch>) -> Self {
-        let mut unsettled = Unsettled::default();
-        for batch in replayed {
-            unsettled.push(batch);
-        }
+        let unsettled = Unsettled { batches: replayed.into_iter().map(Arc::new).collect(), ..Unsettled::default() };
         Self { checkpoint, arrivals, unsettled, changes: None }
     }
 

@@ -110,12 +110,6 @@ pub(crate) struct Store<T> {
     files: Arc<tokio::sync::Mutex<T>>,
 }
 
-impl<T> Clone for Store<T> {
-    fn clone(&self) -> Self {
-        Self { volume: self.volume.clone(), files: self.files.clone() }
-    }
-}
-
 impl<T: Send + 'static> Store<T> {
     pub(crate) fn new(volume: Arc<dyn Volume>, files: T) -> Self {
         Self { volume, files: Arc::new(tokio::sync::Mutex::new(files)) }
