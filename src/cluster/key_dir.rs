@@ -58,8 +58,6 @@ pub struct KeyDir {
     pub verifier: Arc<NodeVerifier>,
     pub authorities: Authorities,
     pub gossip: KeyRing,
-    /// Path of the cluster secret.
-    pub secret: PathBuf,
 }
 
 /// The CAs of a node, by public key. Nodes that derive a CA from a shared secret each have their own certificate for it.
@@ -170,7 +168,6 @@ impl KeyDir {
             authorities: verifier.authorities(clock.now()),
             verifier: Arc::new(verifier),
             gossip,
-            secret,
         })
     }
 }

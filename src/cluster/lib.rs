@@ -16,7 +16,7 @@ pub use gossip_transport::SealedTransport;
 pub use key_dir::{KeyDir, KeyDirError};
 pub use membership::{
     Conflict, Difference, Disagreement, Member, Members, Membership, MembershipConfig, NodeDescriptor, NodeId,
-    PartitionSet, PartitionSetError, Region,
+    PartitionSet, Region,
 };
 pub use node_verifier::NodeVerifier;
 pub use placement::{NodeIndex, Placement, RoutingTable, StableMember, StableMembers, StableMembership, TableNode};

@@ -51,15 +51,17 @@ impl AnsweredBy {
 
     /// Validates untrusted names. Returns `None` unless both match `[A-Za-z0-9._-]{1,64}`.
     pub fn new(node: &str, region: &str) -> Option<Self> {
-        let is_name = |text: &str| {
-            let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-            (1..=64).contains(&text.len()) && text.bytes().all(allowed)
-        };
         (is_name(node) && is_name(region)).then(|| Self { node: node.to_owned(), region: region.to_owned() })
     }
 }
 
 /// The message of the error packet.
+/// Returns whether `text` is valid as the ID or the region of a node.
+pub fn is_name(text: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    (1..=64).contains(&text.len()) && text.bytes().all(allowed)
+}
+
 impl fmt::Display for AnsweredBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node={} region={}", self.node, self.region)

@@ -2,20 +2,14 @@
 
 use std::collections::HashMap;
 
+use crate::gossip_transport::seal::OpenError;
+
 /// Reordering tolerance in datagrams. Older datagrams are rejected.
 pub(crate) const WINDOW: u64 = 1024;
 /// Maximum sender sessions tracked.
 pub(crate) const MAX_SENDERS: usize = 4096;
 
 const WORDS: usize = (WINDOW / 64) as usize;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReplayError {
-    /// The datagram is a duplicate, or more than [`WINDOW`] behind the newest.
-    Replayed,
-    /// The sender is new and the table is full.
-    Full,
-}
 
 /// The replay windows of all sender sessions.
 ///
@@ -42,15 +36,15 @@ impl ReplayFilter {
 
     /// Records datagram `counter` of `session`, sent at `wall`. The caller must reject datagrams sent before `too_old`.
     /// Times are in milliseconds since the Unix epoch.
-    pub(crate) fn accept(&mut self, session: u64, counter: u64, wall: u64, too_old: u64) -> Result<(), ReplayError> {
+    pub(crate) fn accept(&mut self, session: u64, counter: u64, wall: u64, too_old: u64) -> Result<(), OpenError> {
         if let Some(sender) = self.senders.get_mut(&session) {
             sender.newest = sender.newest.max(wall);
-            return if sender.window.accept(counter) { Ok(()) } else { Err(ReplayError::Replayed) };
+            return if sender.window.accept(counter) { Ok(()) } else { Err(OpenError::Replayed) };
         }
         if self.senders.len() >= self.capacity {
             self.senders.retain(|_, sender| sender.newest >= too_old);
             if self.senders.len() >= self.capacity {
-                return Err(ReplayError::Full);
+                return Err(OpenError::TooManySenders);
             }
         }
         let mut window = ReplayWindow::default();
@@ -140,10 +134,10 @@ mod tests {
         let mut senders = ReplayFilter::new(2);
         assert_eq!(senders.accept(1, 0, 1_000, 0), Ok(()));
         assert_eq!(senders.accept(2, 0, 2_000, 0), Ok(()));
-        assert_eq!(senders.accept(3, 0, 2_000, 1_000), Err(ReplayError::Full));
-        assert_eq!(senders.accept(1, 0, 1_000, 1_000), Err(ReplayError::Replayed));
+        assert_eq!(senders.accept(3, 0, 2_000, 1_000), Err(OpenError::TooManySenders));
+        assert_eq!(senders.accept(1, 0, 1_000, 1_000), Err(OpenError::Replayed));
         assert_eq!(senders.accept(3, 0, 2_000, 1_001), Ok(()));
-        assert_eq!(senders.accept(2, 0, 2_000, 1_001), Err(ReplayError::Replayed));
+        assert_eq!(senders.accept(2, 0, 2_000, 1_001), Err(OpenError::Replayed));
         assert_eq!(senders.accept(2, 1, 2_000, 1_001), Ok(()));
     }
 }

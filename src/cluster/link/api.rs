@@ -92,11 +92,7 @@ impl LinkError {
             Self::Overloaded => "queue_full",
             Self::Timeout => "timeout",
             Self::Broken => "broken",
-            Self::Rejected(RejectReason::Incarnation) => "incarnation",
-            Self::Rejected(RejectReason::NotHeld) => "not_held",
-            Self::Rejected(RejectReason::Overloaded) => "overloaded",
-            Self::Rejected(RejectReason::Malformed) => "malformed",
-            Self::Rejected(RejectReason::UnknownService) => "unknown_service",
+            Self::Rejected(reason) => reason.into_str(),
         }
     }
 }

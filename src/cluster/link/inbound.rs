@@ -209,10 +209,10 @@ impl Inbound {
     }
 
     async fn run_connection(self: &Arc<Self>, opened: Established, from: &NodeId, class: Class) -> CloseReason {
-        let Established { stream, input, version, certificate, .. } = opened;
+        let Established { stream, input, certificate, .. } = opened;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
-        let replies = Arc::new(ReplySender::new(limits.queue(class), version, frame, self.cut_off.clone()));
+        let replies = Arc::new(ReplySender::new(limits.queue(class), frame, self.cut_off.clone()));
         let _closing = CloseOnDrop(replies.clone());
         let revoked = Arc::new(AtomicBool::new(false));
         let role = ServerSide {

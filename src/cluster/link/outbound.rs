@@ -470,7 +470,6 @@ impl Link {
         LinkStatus {
             target: self.target.clone(),
             state,
-            version: self.version(),
             breaker_opened: self.request.permanent().breaker_opened.load(Relaxed),
             round_trip: self.request.permanent().round_trips.summary(),
             request: self.request.status(),

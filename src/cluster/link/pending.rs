@@ -11,6 +11,7 @@ use super::api::{ErasedCompletion, LinkError};
 
 /// Any thread may insert. Only the connection's task removes, except when a sender fails to queue its frame or the
 /// connection is closed.
+#[derive(Default)]
 pub(super) struct Pending {
     table: Mutex<Table>,
     accepting: AtomicBool,
@@ -53,14 +54,7 @@ enum SlotState {
 impl Pending {
     /// Creates a table that rejects requests until [`accept`](Self::accept) is called.
     pub(super) fn new(limit: usize) -> Self {
-        Self {
-            table: Mutex::default(),
-            accepting: AtomicBool::new(false),
-            len: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
-            overdue: AtomicUsize::new(0),
-            limit: limit.min(u32::MAX as usize),
-        }
+        Self { limit: limit.min(u32::MAX as usize), ..Self::default() }
     }
 
     pub(super) fn is_accepting(&self) -> bool {

@@ -102,7 +102,6 @@ impl Pool {
         let total =
             |counter: fn(&Channel) -> &AtomicU64| self.0.iter().map(|channel| counter(channel).load(Relaxed)).sum();
         ClassStatus {
-            connected: permanent.connected.load(Relaxed),
             in_flight: self.0.iter().map(|channel| channel.pending.len()).sum(),
             in_flight_limit: permanent.limits.max_in_flight,
             queued_bytes: self.0.iter().map(|channel| channel.outgoing.len()).max().unwrap_or_default(),

@@ -39,13 +39,7 @@ pub(super) struct ServerSide {
 impl ServerSide {
     fn pong(&mut self, id: u64) {
         self.ponged_at = Instant::now();
-        let pushed = self.connection.outgoing.push(|out| {
-            rpc::write_pong(out, id);
-            Ok(())
-        });
-        if pushed == Err(PushError::Full) {
-            self.connection.cut_off();
-        }
+        self.connection.push_control(|out| rpc::write_pong(out, id));
     }
 
     fn request(&self, id: u64, incarnation: u64, service: ServiceId, body: &[u8], traces: &[u8]) {
@@ -127,7 +121,6 @@ impl Role for ServerSide {
 /// The send queue and request accounting of one inbound connection.
 pub(super) struct ReplySender {
     pub(super) outgoing: Outgoing,
-    pub(super) version: u16,
     /// Maximum frame size in bytes.
     pub(super) frame: usize,
     pub(super) cut_off: Arc<AtomicU64>,
@@ -141,12 +134,11 @@ pub(super) struct ReplySender {
 
 impl ReplySender {
     /// `queue` is the byte limit for unanswered requests and, separately, for queued replies.
-    pub(super) fn new(queue: usize, version: u16, frame: usize, cut_off: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(queue: usize, frame: usize, cut_off: Arc<AtomicU64>) -> Self {
         let outgoing = Outgoing::new(queue);
         outgoing.open();
         Self {
             outgoing,
-            version,
             frame,
             cut_off,
             unanswered: AtomicUsize::new(0),
@@ -173,8 +165,13 @@ impl ReplySender {
     }
 
     fn reject(&self, id: u64, reason: RejectReason) {
+        self.push_control(|out| rpc::write_reject(out, id, reason));
+    }
+
+    /// Queues a frame that cannot exceed the frame limit.
+    fn push_control(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let pushed = self.outgoing.push(|out| {
-            rpc::write_reject(out, id, reason);
+            write(out);
             Ok(())
         });
         if pushed == Err(PushError::Full) {
@@ -243,11 +240,6 @@ impl<T: Serialize> ReplyTo<T> {
     /// Returns the request's trace contexts, each paired with the index of its announce.
     pub fn traces(&self) -> &[(u16, TraceContext)] {
         &self.0.traces
-    }
-
-    /// Returns the negotiated protocol version.
-    pub fn version(&self) -> u16 {
-        self.0.connection.version
     }
 }
 

@@ -36,8 +36,6 @@ pub enum ConnectFailure {
 pub struct LinkStatus {
     pub target: RemoteNode,
     pub state: LinkState,
-    /// Negotiated protocol version; 0 before the first connection.
-    pub version: u16,
     /// Number of times the circuit breaker has opened.
     pub breaker_opened: u64,
     /// Measured on the request connection.
@@ -52,7 +50,6 @@ pub struct LinkStatus {
 /// Snapshot of the connections of one class. Counters are cumulative over the link's lifetime.
 #[derive(Clone, Copy, Debug)]
 pub struct ClassStatus {
-    pub connected: bool,
     /// Requests awaiting their final reply.
     pub in_flight: usize,
     pub in_flight_limit: usize,

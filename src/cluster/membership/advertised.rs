@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use tidings_common::identity::{Label, Mode};
 use tidings_config::Replicate;
+use tidings_protocol::answered_by::is_name;
 use tidings_swarm::Partition;
 
 use crate::membership::member::{Member, NodeId, PartitionSet, Region};
@@ -61,8 +62,6 @@ const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
 /// Present only once the node is stopping.
 const STOPPING: &str = "stopping";
-/// Maximum length of a node id or region name, as enforced by the configuration.
-const MAX_NAME: usize = 64;
 
 impl Advertised {
     /// Returns the state of a node that has just started.
@@ -157,18 +156,13 @@ fn replicate(text: &str) -> Option<Replicate> {
 
 fn parse_label(text: &str) -> Option<Label> {
     let (mode, id) = text.split_once('-')?;
-    let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.into_str() == mode)?;
+    let mode = [Mode::Public, Mode::Private].into_iter().find(|known| known.to_string() == mode)?;
     Some(Label { id: id.parse().ok()?, mode })
 }
 
 fn versions(text: &str) -> Option<[u16; 2]> {
     let (lowest, highest) = text.split_once('-')?;
     Some([lowest.parse().ok()?, highest.parse().ok()?])
-}
-
-fn is_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(allowed)
 }
 
 fn leaving_text(leaving: bool) -> &'static str {
@@ -192,7 +186,7 @@ fn held_text(held: &PartitionSet, partitions: u16) -> String {
 }
 
 fn read_held(text: &str, partitions: u16) -> Option<PartitionSet> {
-    let Some(digits) = text.strip_prefix('x') else { return PartitionSet::parse(text, partitions).ok() };
+    let Some(digits) = text.strip_prefix('x') else { return PartitionSet::parse(text, partitions) };
     let bitmap = hex::decode(digits).ok()?;
     if bitmap.len() != usize::from(partitions).div_ceil(8) {
         return None;

@@ -17,9 +17,10 @@ use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::member::NodeId;
 
 /// A conflict between this node and others. Displays as one sentence that includes the remedy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// Another live node has this node's id.
+    #[error("another node at {other} also has the id {id}: give each node a unique node.id")]
     DuplicateId {
         id: NodeId,
         /// The other node's gossip address.
@@ -28,8 +29,10 @@ pub enum Conflict {
         newcomer: bool,
     },
     /// Settings or clocks are incompatible. Neither side admits the other.
+    #[error("{0}")]
     Disagreement(Disagreement),
     /// Gossip keeps failing.
+    #[error("gossip failed {restarts} times within a minute: check the log and cluster.gossip_listen")]
     Gossip {
         /// Restarts within the last minute.
         restarts: usize,
@@ -115,20 +118,6 @@ impl Conflict {
             Self::DuplicateId { .. } => true,
             Self::Disagreement(disagreement) => disagreement.outvoted,
             Self::Gossip { .. } => false,
-        }
-    }
-}
-
-impl fmt::Display for Conflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DuplicateId { id, other, .. } => {
-                write!(f, "another node at {other} also has the id {id}: give each node a unique node.id")
-            }
-            Self::Disagreement(disagreement) => write!(f, "{disagreement}"),
-            Self::Gossip { restarts } => {
-                write!(f, "gossip failed {restarts} times within a minute: check the log and cluster.gossip_listen")
-            }
         }
     }
 }

@@ -113,11 +113,6 @@ pub struct PartitionSet {
     words: Vec<u64>,
 }
 
-/// Failure to parse a [`PartitionSet`].
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("not a set of partitions: expected ranges such as 0-3,7")]
-pub struct PartitionSetError;
-
 impl PartitionSet {
     /// Returns the full set.
     pub fn all(partitions: PartitionCount) -> Self {
@@ -163,17 +158,15 @@ impl PartitionSet {
 
     /// Parses ranges such as `0-3,7`. Ranges must be ascending and disjoint, which bounds the work by `count`.
     ///
-    /// # Errors
-    /// Fails if a range is malformed, out of order or not below `count`.
-    pub fn parse(text: &str, count: u16) -> Result<Self, PartitionSetError> {
+    /// Returns `None` if a range is malformed, out of order or not below `count`.
+    pub fn parse(text: &str, count: u16) -> Option<Self> {
         let mut set = Self::default();
         let mut next = 0;
         for range in text.split(',').filter(|range| !range.is_empty()) {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let [first, last]: [u16; 2] =
-                [first.parse().map_err(|_| PartitionSetError)?, last.parse().map_err(|_| PartitionSetError)?];
+            let [first, last]: [u16; 2] = [first.parse().ok()?, last.parse().ok()?];
             if first < next || first > last || last >= count {
-                return Err(PartitionSetError);
+                return None;
             }
             // Cannot overflow: `last < count`.
             next = last + 1;
@@ -181,7 +174,7 @@ impl PartitionSet {
                 set.insert(Partition(partition));
             }
         }
-        Ok(set)
+        Some(set)
     }
 }
 
@@ -233,7 +226,7 @@ mod tests {
         #[test]
         fn partition_set_round_trips(partitions in prop::collection::btree_set(0u16..300, 0..200), gone in 0u16..300) {
             let mut set: PartitionSet = partitions.iter().copied().map(Partition).collect();
-            prop_assert_eq!(PartitionSet::parse(&set.to_string(), 300), Ok(set.clone()));
+            prop_assert_eq!(PartitionSet::parse(&set.to_string(), 300), Some(set.clone()));
             prop_assert!(set.iter().eq(partitions.iter().copied().map(Partition)));
             set.remove(Partition(gone));
             let left: PartitionSet = partitions.iter().copied().filter(|at| *at != gone).map(Partition).collect();
@@ -250,9 +243,9 @@ mod tests {
     #[test]
     fn rejects_invalid_ranges() {
         for text in ["x", "1-", "-1", "3-1", "256", "0-256", "1--2", "1 2", "3,3", "0-5,0-5", "7,1"] {
-            assert_eq!(PartitionSet::parse(text, 256), Err(PartitionSetError), "{text}");
+            assert_eq!(PartitionSet::parse(text, 256), None, "{text}");
         }
-        assert_eq!(PartitionSet::parse("", 256), Ok(PartitionSet::default()));
+        assert_eq!(PartitionSet::parse("", 256), Some(PartitionSet::default()));
         assert_eq!(PartitionSet::all(PartitionCount::new(256)).to_string(), "0-255");
     }
 }

@@ -59,7 +59,9 @@ pub trait Request: Serialize + DeserializeOwned {
 }
 
 /// The error with which a node rejects a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Deserialize, Serialize, strum::IntoStaticStr)]
+// These names are values of the span attribute `error.type`.
+#[strum(const_into_str, serialize_all = "snake_case")]
 pub enum RejectReason {
     #[error("request addressed to another incarnation of the node")]
     Incarnation,

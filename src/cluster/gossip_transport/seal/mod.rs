@@ -27,7 +27,7 @@ use tidings_swarm::MAX_SKEW;
 
 use crate::gossip_transport::clocks::{Clocks, SealHeader};
 use crate::gossip_transport::keyring::{Key, KeyRing};
-use crate::gossip_transport::replay::{MAX_SENDERS, ReplayError, ReplayFilter};
+use crate::gossip_transport::replay::{MAX_SENDERS, ReplayFilter};
 use crate::membership::member::NodeId;
 
 /// The version of the gossip protocol, and the first byte of each datagram. `tests/formats/gossip` has its samples.
@@ -53,7 +53,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const NOTICE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reason for rejecting a datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::EnumCount, strum::EnumDiscriminants)]
 pub enum OpenError {
     #[error("malformed datagram")]
     Malformed,
@@ -113,33 +113,17 @@ pub struct Seal {
     counter: AtomicU64,
     senders: Mutex<ReplayFilter>,
     opened: AtomicU64,
-    reasons: [RejectionCounter; REASONS],
+    /// In the order of the variants of [`OpenError`].
+    reasons: [RejectionCounter; <OpenError as strum::EnumCount>::COUNT],
     /// The uptime in milliseconds from which the next clock notice may be sent.
     no_notice_until: AtomicU64,
 }
-
-const REASONS: usize = 8;
 
 #[derive(Default)]
 struct RejectionCounter {
     count: AtomicU64,
     /// The uptime in milliseconds from which the next line may be logged.
     quiet_until: AtomicU64,
-}
-
-impl OpenError {
-    fn index(self) -> usize {
-        match self {
-            Self::Malformed => 0,
-            Self::BadKeyOrCluster => 1,
-            Self::TooOld { .. } => 2,
-            Self::Replayed => 3,
-            Self::Own => 4,
-            Self::TooManySenders => 5,
-            Self::Late => 6,
-            Self::Version(_) => 7,
-        }
-    }
 }
 
 impl Seal {
@@ -226,7 +210,7 @@ impl Seal {
 
     /// Counts a rejected datagram and, unless it is this node's own, logs it, subject to [`LOG_INTERVAL`].
     pub(super) fn record_rejection(&self, error: OpenError, from: SocketAddr) {
-        let reason = &self.reasons[error.index()];
+        let reason = &self.reasons[OpenErrorDiscriminants::from(error) as usize];
         let count = reason.count.fetch_add(1, Ordering::Relaxed) + 1;
         let now = self.clock.uptime().as_millis();
         let until = reason.quiet_until.load(Ordering::Relaxed);
@@ -274,11 +258,7 @@ impl Seal {
             return Err(OpenError::TooOld { difference_secs: difference / 1000, empty: payload.is_empty() });
         }
         let SealHeader { session, counter, wall, .. } = sealed;
-        match self.senders.lock().accept(session, counter, wall, now.wall_millis.saturating_sub(allowed)) {
-            Ok(()) => {}
-            Err(ReplayError::Replayed) => return Err(OpenError::Replayed),
-            Err(ReplayError::Full) => return Err(OpenError::TooManySenders),
-        }
+        self.senders.lock().accept(session, counter, wall, now.wall_millis.saturating_sub(allowed))?;
         if is_timely {
             self.clocks.measure(&sealed, now);
         }
@@ -307,7 +287,7 @@ impl Seal {
 
     /// Datagrams received since the start, by outcome.
     pub fn counts(&self) -> SealCounts {
-        let [malformed, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late, other_version] =
+        let [malformed, other_version, bad_key_or_cluster, too_old, replayed, own, too_many_senders, late] =
             self.reasons.each_ref().map(|reason| reason.count.load(Ordering::Relaxed));
         let malformed = malformed + other_version;
         let opened = self.opened.load(Ordering::Relaxed);
