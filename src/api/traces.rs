@@ -60,7 +60,7 @@ impl ListedTrace {
     pub fn trigger(&self) -> &'static str {
         match self.trace.reason {
             TraceReason::Failed if self.trace.status == "ok" => "recovered",
-            reason => reason.as_str(),
+            reason => reason.into_str(),
         }
     }
 }
@@ -127,7 +127,7 @@ impl NodeSpan {
             sentences
                 .push(format!("{owner} owns this partition in place of {node}, which is {}", reason.replace('_', " ")));
         }
-        if let Some(bypass) = Bypass::ALL.into_iter().find(|it| attribute(key::BYPASS) == Some(it.label())) {
+        if let Some(bypass) = Bypass::ALL.into_iter().find(|it| attribute(key::BYPASS) == Some(it.into_str())) {
             sentences.push(format!("The owner, {owner}, was bypassed: {}", bypass.explanation()));
         }
         sentences

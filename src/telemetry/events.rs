@@ -59,7 +59,7 @@ const NAMES: [(&str, Level); 32] = [
 ];
 
 /// An operational event on a node, such as a membership change.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, ToSchema)]
 pub struct Event {
     /// Milliseconds since the Unix epoch, by the clock of the node.
     pub time_unix_millis: u64,
@@ -100,11 +100,14 @@ struct EventLayer {
 
 impl<S: Subscriber> Layer<S> for EventLayer {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        let mut line = Line::default();
+        let mut line = Event { count: 1, ..Event::default() };
         event.record(&mut line);
         let level = *event.metadata().level();
         if NAMES.iter().any(|(name, least)| *name == line.name && level <= *least) && !line.is_idle() {
-            keep(&mut LAST.lock(), line.event(level, self.clock.now().wall_millis));
+            line.level = level.as_str().to_ascii_lowercase();
+            let mut last = LAST.lock();
+            line.time_unix_millis = self.clock.now().wall_millis;
+            keep(&mut last, line);
         }
     }
 }
@@ -121,27 +124,14 @@ fn keep(events: &mut VecDeque<Event>, mut event: Event) {
     events.push_back(event);
 }
 
-/// The fields of a log line.
-#[derive(Default)]
-struct Line {
-    name: String,
-    message: String,
-    fields: BTreeMap<String, String>,
-}
-
-impl Line {
+impl Event {
     /// A comparison that found nothing to repair.
     fn is_idle(&self) -> bool {
         self.name == "comparison_finished" && self.fields.get("merged.changed").is_none_or(|changed| changed == "0")
     }
-
-    fn event(self, level: Level, time_unix_millis: u64) -> Event {
-        let Self { name, message, fields } = self;
-        Event { time_unix_millis, level: level.as_str().to_ascii_lowercase(), name, message, fields, count: 1 }
-    }
 }
 
-impl Visit for Line {
+impl Visit for Event {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.record_debug(field, &format_args!("{value}"));
     }
@@ -206,8 +196,7 @@ mod tests {
     fn evicts_oldest_event() {
         let mut events = VecDeque::new();
         for millis in 0..2 * MAX_EVENTS as u64 {
-            let line = Line { name: "member_joined".into(), ..Line::default() };
-            keep(&mut events, line.event(Level::INFO, millis));
+            keep(&mut events, Event { name: "member_joined".into(), time_unix_millis: millis, ..Event::default() });
         }
         assert_eq!((events.len(), events[0].time_unix_millis), (MAX_EVENTS, MAX_EVENTS as u64));
     }

@@ -129,7 +129,7 @@ impl Exposition {
             return;
         }
         let name = self.format.family(metric);
-        let kind = metric.kind.label();
+        let kind = metric.kind.into_str();
         let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help);
         for sample in samples {
             write(&mut self.text, sample);

@@ -24,13 +24,6 @@ pub enum Kind {
     Histogram,
 }
 
-impl Kind {
-    /// Returns the name used in `# TYPE` lines.
-    pub const fn label(self) -> &'static str {
-        self.into_str()
-    }
-}
-
 /// Defines metric constants and an `ALL` slice that lists them.
 macro_rules! catalogue {
     ($(pub const $name:ident: Metric = $metric:expr;)*) => {

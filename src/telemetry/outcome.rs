@@ -2,6 +2,7 @@
 
 /// The type of a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+// These names are the values of the metric label `action`, and the names of request spans.
 #[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Action {
     /// A request for a connection ID (BEP 15), or for a WebSocket.
@@ -22,15 +23,11 @@ impl Action {
     /// All variants, in declaration order.
     pub const ALL: [Self; 7] =
         [Self::Connect, Self::Announce, Self::Scrape, Self::Handshake, Self::Offer, Self::Answer, Self::Other];
-
-    /// Returns the value of the metric label `action`, which is also the name of the request's span.
-    pub const fn label(self) -> &'static str {
-        self.into_str()
-    }
 }
 
 /// The class of a [`Reason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+// These names are the values of the metric label `outcome`.
 #[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Outcome {
     /// The client got what it asked for.
@@ -41,13 +38,6 @@ pub enum Outcome {
     Invalid,
     /// The tracker could not serve a valid request. Only this counts against availability.
     Failed,
-}
-
-impl Outcome {
-    /// Returns the value of the metric label `outcome`.
-    pub const fn label(self) -> &'static str {
-        self.into_str()
-    }
 }
 
 /// What a [`Reason`] says about the service that clients get. Health conditions judge each reason by it.

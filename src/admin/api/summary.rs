@@ -76,7 +76,7 @@ fn changes(context: &Context) -> Vec<RecentChange> {
 }
 
 fn unserved((reason, count): (Reason, u64)) -> UnservedRequests {
-    UnservedRequests { outcome: reason.outcome().label().into(), reason: reason.label().into(), count }
+    UnservedRequests { outcome: reason.outcome().into_str().into(), reason: reason.label().into(), count }
 }
 
 fn listeners(context: &Context) -> Listeners {

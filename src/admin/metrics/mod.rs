@@ -98,9 +98,9 @@ fn requests(out: &mut Exposition, context: &Context) {
                 for reason in Reason::ALL {
                     let count = context.outcomes.requests(transport, family, action, reason);
                     if count > 0 || (is_served && is_always_exposed(transport, action, reason)) {
-                        let outcome = reason.outcome().label();
+                        let outcome = reason.outcome().into_str();
                         series.push((
-                            [transport.into_str(), family.label(), action.label(), outcome, reason.label()],
+                            [transport.into_str(), family.label(), action.into_str(), outcome, reason.label()],
                             count as f64,
                         ));
                     }

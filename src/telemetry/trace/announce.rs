@@ -93,12 +93,6 @@ pub enum ReplySource {
     Cache,
 }
 
-impl ReplySource {
-    const fn label(self) -> &'static str {
-        self.into_str()
-    }
-}
-
 /// Why an announce was answered by another node than its primary, recorded as `tidings.bypass`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(const_into_str, serialize_all = "snake_case")]
@@ -115,11 +109,6 @@ impl Bypass {
     /// All variants, in declaration order.
     pub const ALL: [Self; 6] =
         [Self::Unreachable, Self::Suspected, Self::Behind, Self::Overdue, Self::Declined, Self::Failed];
-
-    /// Returns the value of the attribute.
-    pub const fn label(self) -> &'static str {
-        self.into_str()
-    }
 
     /// Returns the reason as a clause about the primary.
     pub const fn explanation(self) -> &'static str {
@@ -175,7 +164,7 @@ impl RequestTrace {
             let span = if parent.span == NO_PARENT { SpanId::INVALID } else { parent.span };
             (TraceContext { span, ..parent }, true)
         });
-        let mut root = OpenSpan::begin(inner, action.label(), SpanKind::Server, parent, received);
+        let mut root = OpenSpan::begin(inner, action.into_str(), SpanKind::Server, parent, received);
         root.reserve(ATTRIBUTES);
         root.verdict = Some(TraceReason::Sampled);
         let Some(&Caller { transport, ip, is_tls, user }) = caller else { return Self::of(root) };
@@ -268,7 +257,7 @@ impl RequestTrace {
 
     /// Records the outcome of the request on the root span.
     pub fn conclude(&mut self, reason: Reason) {
-        self.root.set(key::OUTCOME, reason.outcome().label());
+        self.root.set(key::OUTCOME, reason.outcome().into_str());
         if reason.outcome() != Outcome::Ok {
             self.root.fail(ErrorType::Request(reason));
         }
@@ -277,7 +266,7 @@ impl RequestTrace {
     /// Records the peer count and source of the reply.
     pub fn answered(&mut self, peers: usize, from: ReplySource) {
         self.root.set(key::PEERS, peers as i64);
-        self.root.set(key::SOURCE, from.label());
+        self.root.set(key::SOURCE, from.into_str());
         if from == ReplySource::Cache {
             self.root.set(key::STALE, true);
             self.root.raise_verdict(TraceReason::Failed);
@@ -287,7 +276,7 @@ impl RequestTrace {
     /// Records that the reply has come from another holder than the primary.
     pub fn answered_by_other_holder(&mut self) {
         if let Some(bypass) = self.bypass {
-            self.root.set(key::BYPASS, bypass.label());
+            self.root.set(key::BYPASS, bypass.into_str());
         }
     }
 

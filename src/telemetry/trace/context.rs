@@ -1,6 +1,8 @@
 //! W3C Trace Context propagation, as text from clients and in binary between nodes.
 
-use opentelemetry::propagation::{Extractor, TextMapPropagator};
+use std::collections::HashMap;
+
+use opentelemetry::propagation::TextMapPropagator;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
@@ -54,8 +56,8 @@ impl TraceContext {
 impl Parent {
     /// Parses a `traceparent` value. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
-        let context =
-            TraceContextPropagator::new().extract_with_context(&opentelemetry::Context::new(), &Carrier(text));
+        let headers = HashMap::from([(TRACEPARENT.to_owned(), text.to_owned())]);
+        let context = TraceContextPropagator::new().extract_with_context(&opentelemetry::Context::new(), &headers);
         let span = context.span();
         let span = span.span_context();
         let it = TraceContext { trace: span.trace_id(), span: span.span_id() };
@@ -70,19 +72,6 @@ impl Parent {
             .split(|byte| *byte == b'&')
             .find_map(|pair| pair.strip_prefix(TRACEPARENT.as_bytes()).and_then(|rest| rest.strip_prefix(b"=")))?;
         Self::parse(std::str::from_utf8(value).ok()?)
-    }
-}
-
-/// Presents a single `traceparent` value to the SDK's propagator.
-struct Carrier<'a>(&'a str);
-
-impl Extractor for Carrier<'_> {
-    fn get(&self, key: &str) -> Option<&str> {
-        (key == TRACEPARENT).then_some(self.0)
-    }
-
-    fn keys(&self) -> Vec<&str> {
-        vec![TRACEPARENT]
     }
 }
 

@@ -50,13 +50,6 @@ pub enum TraceReason {
     Failed,
 }
 
-impl TraceReason {
-    /// Returns the serialized name.
-    pub fn as_str(self) -> &'static str {
-        self.into_str()
-    }
-}
-
 /// Selects traces to list: those of any chosen kind or, if none is chosen, those of all client requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceFilter {

@@ -16,11 +16,6 @@ pub struct Countdown {
 }
 
 impl Countdown {
-    /// Returns a sampler that never samples.
-    pub fn never() -> Self {
-        Self { left: u64::MAX, ratio: 0.0, random: || 0 }
-    }
-
     /// Samples each request with probability `ratio`. `random` must be uniform over `u64`.
     pub fn new(ratio: f64, random: fn() -> u64) -> Self {
         let mut it = Self { left: 0, ratio, random };
@@ -123,9 +118,8 @@ mod tests {
     fn all_and_none_are_exact() {
         let mut all = Countdown::new(1.0, || unreachable!("no random number is needed"));
         assert!((0..1000).all(|_| all.hit()));
-        for mut none in [Countdown::never(), Countdown::new(0.0, || unreachable!())] {
-            assert!(!(0..1000).any(|_| none.hit()));
-        }
+        let mut none = Countdown::new(0.0, || unreachable!());
+        assert!(!(0..1000).any(|_| none.hit()));
     }
 
     #[test]

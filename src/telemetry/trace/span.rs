@@ -140,7 +140,7 @@ impl OpenSpan {
             self.set(key::ERROR, error.label());
         }
         if let Some(verdict) = self.verdict {
-            self.set(key::SAMPLING_REASON, verdict.max(self.own_verdict(end)).as_str());
+            self.set(key::SAMPLING_REASON, verdict.max(self.own_verdict(end)).into_str());
         }
         self.inner.queue.push(Record::Span(Box::new(EndedSpan {
             context: self.context,

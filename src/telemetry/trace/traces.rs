@@ -101,7 +101,7 @@ impl Traces {
     /// Returns a head sampler for the configured ratio, which costs one subtraction per announce.
     pub fn countdown(&self) -> Countdown {
         match &self.0 {
-            None => Countdown::never(),
+            None => Countdown::new(0.0, || 0),
             Some(inner) => Countdown::new(inner.ratio, inner.random),
         }
     }

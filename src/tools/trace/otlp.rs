@@ -51,7 +51,7 @@ fn span(NodeSpan { record, .. }: &NodeSpan) -> Result<Span, FromHexError> {
         Ok(Link { trace_id, span_id: hex::decode(&link.span)?, flags: SAMPLED, ..Default::default() })
     });
     let outcome = record.attributes.get(key::OUTCOME).and_then(Value::as_str);
-    let is_clients_doing = [Outcome::Refused, Outcome::Invalid].iter().any(|it| outcome == Some(it.label()));
+    let is_clients_doing = [Outcome::Refused, Outcome::Invalid].iter().any(|it| outcome == Some(it.into_str()));
     let status = match &record.error {
         Some(message) if !is_clients_doing => Status { code: StatusCode::Error.into(), message: message.clone() },
         _ => Status::default(),

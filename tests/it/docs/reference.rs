@@ -66,7 +66,7 @@ fn metrics_page_is_up_to_date() {
         page += &format!("\n## {title}\n\n| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
         for metric in catalogue {
             let labels = metric.labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
-            page += &format!("| `{}` | {} | {labels} | {} |\n", metric.name, metric.kind.label(), metric.help);
+            page += &format!("| `{}` | {} | {labels} | {} |\n", metric.name, metric.kind.into_str(), metric.help);
         }
     }
     assert_page("metrics", &page);

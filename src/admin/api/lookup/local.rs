@@ -47,7 +47,7 @@ impl LocalLookup {
         };
         let describe = |RecentCount { reason, count, age }| RecentOutcome {
             node: node.clone(),
-            outcome: if reason.is_warning() { "warning" } else { reason.outcome().label() }.into(),
+            outcome: if reason.is_warning() { "warning" } else { reason.outcome().into_str() }.into(),
             reason: reason.label().into(),
             explanation: with_values(reason.explanation(), &context.settings),
             count,

@@ -40,7 +40,7 @@ impl fmt::Display for Class {
         };
         match self.action {
             Action::Other => write!(f, "{transport} requests"),
-            action => write!(f, "{transport} {}s", action.label()),
+            action => write!(f, "{transport} {}s", action.into_str()),
         }
     }
 }
@@ -145,7 +145,7 @@ impl From<&Counts> for CountsReport {
     fn from(counts: &Counts) -> Self {
         let label = |(Series { class, family, reason }, count)| LabelledCount {
             transport: class.transport.into_str().into(),
-            action: class.action.label().into(),
+            action: class.action.into_str().into(),
             is_ipv6: family == Family::V6,
             reason: reason.label().into(),
             count,
@@ -158,7 +158,7 @@ impl From<&CountsReport> for Counts {
     fn from(report: &CountsReport) -> Self {
         let mut counts = Self::default();
         for LabelledCount { transport, action, is_ipv6, reason, count } in &report.series {
-            let class = Class::all().find(|it| it.transport.into_str() == transport && it.action.label() == action);
+            let class = Class::all().find(|it| it.transport.into_str() == transport && it.action.into_str() == action);
             if let (Some(class), Some(reason)) = (class, Reason::from_label(reason)) {
                 counts.add(Series { class, family: if *is_ipv6 { Family::V6 } else { Family::V4 }, reason }, *count);
             }

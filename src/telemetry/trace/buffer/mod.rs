@@ -200,7 +200,7 @@ impl BufferedTrace {
 
 /// Whether a span is the root of a client request.
 fn is_request(span: &SpanData) -> bool {
-    Action::ALL.iter().any(|action| span.name == action.label())
+    Action::ALL.iter().any(|action| span.name == action.into_str())
 }
 
 /// Returns what one span says about its trace. The greatest reason of all spans applies.
