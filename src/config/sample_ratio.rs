@@ -1,27 +1,20 @@
 //! The value of `telemetry.sample_ratio`.
 
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The default of a setting that otherwise takes a number.
 pub(super) const AUTO: &str = "auto";
 
 /// Which announces are traced on arrival.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum SampleRatio {
     /// One in 10,000, and at least a few a minute.
     Auto,
     /// Exactly this fraction, from 0 to 1.
+    #[serde(untagged)]
     Fixed(f64),
-}
-
-impl Serialize for SampleRatio {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Auto => serializer.serialize_str(AUTO),
-            Self::Fixed(ratio) => serializer.serialize_f64(*ratio),
-        }
-    }
 }
 
 impl<'de> Deserialize<'de> for SampleRatio {
