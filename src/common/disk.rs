@@ -1,7 +1,8 @@
 //! Observation of a thread's disk writes, so that others can tell a stalled or failing disk without touching it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::clock::Uptime;
 
@@ -25,12 +26,12 @@ struct State {
 impl DiskMonitor {
     /// Marks the start of a write.
     pub fn begin(&self, now: Uptime) {
-        self.state().began = Some(now);
+        self.0.lock().began = Some(now);
     }
 
     /// Marks the end of the write in progress, if there is one.
     pub fn end(&self, now: Uptime) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let Some(began) = state.began.take() else { return };
         let took = now.duration_since(began);
         if took >= state.longest || now > state.longest_ended + MEMORY {
@@ -41,28 +42,24 @@ impl DiskMonitor {
 
     /// Sets why writes fail, or `None` once they work again.
     pub fn set_error(&self, error: Option<String>) {
-        self.state().error = error;
+        self.0.lock().error = error;
     }
 
     /// Returns why writes fail.
     pub fn error(&self) -> Option<String> {
-        self.state().error.clone()
+        self.0.lock().error.clone()
     }
 
     /// Returns how long the write in progress has lasted; zero if there is none.
     pub fn current(&self, now: Uptime) -> Duration {
-        self.state().began.map_or(Duration::ZERO, |began| now.duration_since(began))
+        self.0.lock().began.map_or(Duration::ZERO, |began| now.duration_since(began))
     }
 
     /// Returns the duration of the longest write that is in progress or has ended within ten seconds.
     pub fn longest(&self, now: Uptime) -> Duration {
         let current = self.current(now);
-        let state = self.state();
+        let state = self.0.lock();
         if now > state.longest_ended + MEMORY { current } else { current.max(state.longest) }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -27,8 +27,8 @@ use crate::faults;
 pub struct ClusterId(pub u64);
 
 /// Whom a cluster serves. The greater mode is the stricter one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, strum::IntoStaticStr)]
-#[strum(const_into_str, serialize_all = "snake_case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum Mode {
     /// Anyone.
     #[default]
@@ -71,12 +71,6 @@ impl FromStr for ClusterId {
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         u64::from_str_radix(text, 16).map(Self)
-    }
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.into_str())
     }
 }
 
