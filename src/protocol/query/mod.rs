@@ -14,7 +14,6 @@
 //! ```
 
 use std::borrow::Cow;
-use std::fmt;
 use std::hint::select_unpredictable;
 
 use memchr::{memchr, memchr2};
@@ -50,7 +49,8 @@ pub struct ScrapeQuery {
 }
 
 /// An announce or scrape query is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum QueryError {
     /// An announce has no `info_hash`.
     NoInfoHash,
@@ -67,14 +67,6 @@ impl QueryError {
         }
     }
 }
-
-impl fmt::Display for QueryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message().text())
-    }
-}
-
-impl std::error::Error for QueryError {}
 
 impl AnnounceQuery {
     /// Parses a query string without the leading `?`. If a key is repeated, the last value wins.
