@@ -204,13 +204,16 @@ impl<'a> CheckedBatch<'a> {
     }
 }
 
-/// Zero-copy iterator over the entries of a batch. Ends after the first error.
-#[derive(Clone, Debug)]
-pub struct SwarmRecordsIter<'a>(&'a [u8]);
-
-/// Iterates over the entries of an unvalidated batch.
-pub fn swarms(bytes: &[u8]) -> SwarmRecordsIter<'_> {
-    SwarmRecordsIter(bytes)
+/// Iterates over the entries of an unvalidated batch, without copying. Ends after the first error.
+pub fn swarms(mut bytes: &[u8]) -> impl Iterator<Item = Result<SwarmRecords<'_>, Malformed>> {
+    std::iter::from_fn(move || {
+        if bytes.is_empty() {
+            return None;
+        }
+        let (entry, rest) = split_entry(bytes).unzip();
+        bytes = rest.unwrap_or_default();
+        Some(entry.ok_or(Malformed))
+    })
 }
 
 /// Validates an encoded batch and returns its record count.
@@ -221,33 +224,16 @@ pub fn check(bytes: &[u8]) -> Result<usize, Malformed> {
     swarms(bytes).try_fold(0, |records, swarm| Ok(records + swarm?.len()))
 }
 
-impl<'a> SwarmRecordsIter<'a> {
-    fn entry(&mut self) -> Option<SwarmRecords<'a>> {
-        let (&tag, rest) = self.0.split_first()?;
-        let layout = Layout::ALL.into_iter().find(|layout| layout_tag(*layout) == tag)?;
-        let (info_hash, rest) = rest.split_first_chunk()?;
-        let (completed, rest) = read_varint(rest)?;
-        let (count, rest) = read_varint(rest)?;
-        let length = usize::try_from(count).ok()?.checked_mul(stride(layout))?;
-        let (records, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some(SwarmRecords { layout, info_hash: InfoHash(*info_hash), completed, records })
-    }
-}
-
-impl<'a> Iterator for SwarmRecordsIter<'a> {
-    type Item = Result<SwarmRecords<'a>, Malformed>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let entry = self.entry();
-        if entry.is_none() {
-            self.0 = &[];
-        }
-        Some(entry.ok_or(Malformed))
-    }
+/// Returns the first entry of a batch, and the bytes after it.
+fn split_entry(bytes: &[u8]) -> Option<(SwarmRecords<'_>, &[u8])> {
+    let (&tag, rest) = bytes.split_first()?;
+    let layout = Layout::ALL.into_iter().find(|layout| layout_tag(*layout) == tag)?;
+    let (info_hash, rest) = rest.split_first_chunk()?;
+    let (completed, rest) = read_varint(rest)?;
+    let (count, rest) = read_varint(rest)?;
+    let length = usize::try_from(count).ok()?.checked_mul(stride(layout))?;
+    let (records, rest) = rest.split_at_checked(length)?;
+    Some((SwarmRecords { layout, info_hash: InfoHash(*info_hash), completed, records }, rest))
 }
 
 fn write_varint(out: &mut Vec<u8>, mut value: u32) {

@@ -17,24 +17,18 @@ pub(crate) fn has_region_local(batch: &[u8]) -> bool {
     record_codec::swarms(batch).map_while(Result::ok).any(|swarm| swarm.has_region_local())
 }
 
-/// Incoming deltas, validated and split by owner in one pass. Nothing is merged if any entry is malformed.
-struct ParsedDeltas {
-    /// One batch per owner, possibly empty.
-    by_owner: Vec<RecordBatch>,
-}
-
-impl ParsedDeltas {
-    fn parse(bytes: &[u8], owners: &Owners, count: usize) -> Result<Self, Malformed> {
-        let mut by_owner = vec![RecordBatch::default(); count];
-        for swarm in record_codec::swarms(bytes) {
-            let swarm = swarm?;
-            let owner = owners.owner_of(owners.partition(owners.hash(&swarm.info_hash)), count);
-            if let Some(batch) = by_owner.get_mut(owner.0) {
-                batch.push_swarm(&swarm);
-            }
+/// Validates incoming deltas and splits them into one batch per owner, possibly empty. Nothing is merged if any entry is
+/// malformed.
+fn split_by_owner(bytes: &[u8], owners: &Owners, count: usize) -> Result<Vec<RecordBatch>, Malformed> {
+    let mut by_owner = vec![RecordBatch::default(); count];
+    for swarm in record_codec::swarms(bytes) {
+        let swarm = swarm?;
+        let owner = owners.owner_of(owners.partition(owners.hash(&swarm.info_hash)), count);
+        if let Some(batch) = by_owner.get_mut(owner.0) {
+            batch.push_swarm(&swarm);
         }
-        Ok(Self { by_owner })
     }
+    Ok(by_owner)
 }
 
 /// Merges deltas from another node, and calls `done` once every owner has merged or shed its share.
@@ -50,7 +44,7 @@ pub(crate) fn merge_deltas(
     done: impl FnOnce(Result<(), RejectReason>) + Send + 'static,
 ) {
     let handles = owners.load();
-    let Ok(ParsedDeltas { by_owner }) = ParsedDeltas::parse(bytes, owners, handles.len()) else {
+    let Ok(by_owner) = split_by_owner(bytes, owners, handles.len()) else {
         return done(Err(RejectReason::Malformed));
     };
     let ack = DeltaAck::new(done);

@@ -37,26 +37,6 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Swarms and their counts, or an error that ends the stream if an owner timed out.
 pub type FullScrapeBatch = Result<Vec<(InfoHash, Counts)>, Unavailable>;
 
-/// Error returned by [`FullScrapes::start`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FullScrapeError {
-    /// The concurrency limit is reached, or older scrapes still use both lists.
-    #[error("too many concurrent full scrapes, try again later")]
-    Busy,
-    /// An owner is overloaded or timed out.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
-}
-
-impl From<FullScrapeError> for Refusal {
-    fn from(error: FullScrapeError) -> Self {
-        match error {
-            FullScrapeError::Busy => Self::FullScrapeBusy,
-            FullScrapeError::Unavailable(_) => Self::Unavailable,
-        }
-    }
-}
-
 /// Runs full scrapes with bounded memory.
 ///
 /// Each scrape iterates over a list of all info hashes (20 bytes per swarm). Scrapes that start within 30 seconds share
@@ -91,8 +71,8 @@ impl FullScrapes {
     ///
     /// # Errors
     /// Fails if too many full scrapes are running or an owner or holder is unavailable.
-    pub async fn start(&self) -> Result<mpsc::Receiver<FullScrapeBatch>, FullScrapeError> {
-        let permit = self.readers.clone().try_acquire_owned().map_err(|_| FullScrapeError::Busy)?;
+    pub async fn start(&self) -> Result<mpsc::Receiver<FullScrapeBatch>, Refusal> {
+        let permit = self.readers.clone().try_acquire_owned().map_err(|_| Refusal::FullScrapeBusy)?;
         let list = self.list().await?;
         let (batches, receiver) = mpsc::channel(MAX_BUFFERED_BATCHES);
         tokio::spawn(walk(self.router.clone(), list, permit, batches));
@@ -106,14 +86,14 @@ impl FullScrapes {
     }
 
     /// Returns the sorted info hashes, cached for up to [`LIST_TTL`].
-    async fn list(&self) -> Result<Arc<List>, FullScrapeError> {
+    async fn list(&self) -> Result<Arc<List>, Refusal> {
         let mut lists = self.lists.lock().await;
         if let Some(newest) = lists.newest.upgrade() {
             if newest.created.elapsed() < LIST_TTL {
                 return Ok(newest);
             }
             if lists.older.strong_count() > 0 {
-                return Err(FullScrapeError::Busy);
+                return Err(Refusal::FullScrapeBusy);
             }
         }
         let info_hashes = timeout(SCRAPE_TIMEOUT, self.router.info_hashes()).await.unwrap_or(Err(Unavailable))?;
@@ -265,7 +245,7 @@ mod tests {
         tokio::time::advance(LIST_TTL).await;
         owners.set(OwnerIndex(0), &idle_owner(0).await);
         for _ in 0..2 {
-            assert_eq!(scrapes.list().await.err(), Some(FullScrapeError::Unavailable(Unavailable)));
+            assert_eq!(scrapes.list().await.err(), Some(Refusal::Unavailable));
         }
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
 pub(crate) use full_scrape::MAX_FULL_SCRAPES;
-pub use full_scrape::{FullScrapeBatch, FullScrapeError, FullScrapes};
+pub use full_scrape::{FullScrapeBatch, FullScrapes};
 pub use hedge::HedgeBudget;
 pub use replication_service::ReplicationService;
 pub use service::TrackerService;

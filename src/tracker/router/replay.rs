@@ -103,7 +103,7 @@ impl Router {
                 }
             }
         }
-        let MergeCounts { kept, changed, expired, rejected, .. } = merged;
+        let MergeCounts { kept, changed, expired, rejected } = merged;
         Ok(ReplayCounts { changed, unchanged: kept.saturating_sub(changed), expired, rejected, ..counts })
     }
 
@@ -130,7 +130,7 @@ impl Router {
         let request = ReplicationRequest::Replay { dry_run, records: records.into() };
         match link.call(Class::Bulk, &request, link.timeout(RPC_TIMEOUT)).await {
             Ok(ReplicationReply::Replayed { kept, changed, expired, rejected }) => {
-                Some(MergeCounts { kept, changed, expired, rejected, ahead: 0 })
+                Some(MergeCounts { kept, changed, expired, rejected })
             }
             _ => None,
         }

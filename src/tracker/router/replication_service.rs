@@ -92,7 +92,7 @@ impl Service for ReplicationService {
                 let router = self.router.clone();
                 tokio::spawn(async move {
                     match router.replay_here(&records, dry_run).await {
-                        Ok(MergeCounts { kept, changed, expired, rejected, .. }) => {
+                        Ok(MergeCounts { kept, changed, expired, rejected }) => {
                             reply.send(&ReplicationReply::Replayed { kept, changed, expired, rejected }, true);
                         }
                         Err(reason) => reply.reject(reason),

@@ -35,7 +35,7 @@ impl Service for TrackerService {
 
     fn handle(&self, from: &NodeId, request: TrackerRequest, reply: ReplyTo<TrackerReply>) {
         let Some(cluster) = self.router.cluster.as_ref() else { return };
-        let is_restricted = crosses_residency_boundary(cluster, from);
+        let is_restricted = self.router.crosses_residency_boundary(from);
         match request {
             // Peers and swarm lists never cross a residency boundary, and counts only if this region shares them.
             TrackerRequest::Announces(_) | TrackerRequest::InfoHashes { .. } if is_restricted => {
@@ -212,16 +212,12 @@ impl Router {
 
     /// Whether data residency forbids exchanging peers with a node.
     pub fn crosses_residency_boundary(&self, node: &NodeId) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| crosses_residency_boundary(cluster, node))
-    }
-}
-
-fn crosses_residency_boundary(cluster: &ClusterRouting, node: &NodeId) -> bool {
-    let table = &cluster.routes.load().table;
-    match table.index_of(node) {
-        Some(node) => table.crosses_residency_boundary(node),
-        // An undiscovered node may be in any region.
-        None => table.replicate() != Replicate::Full,
+        let Some(routes) = self.routes() else { return false };
+        match routes.table.index_of(node) {
+            Some(node) => routes.table.crosses_residency_boundary(node),
+            // An undiscovered node may be in any region.
+            None => routes.table.replicate() != Replicate::Full,
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use tidings_protocol::client::read_scrape;
 use tidings_protocol::{Counts, InfoHash, bencode};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::http::{Connection, Reply};
+use tidings_tracker::access::Refusal;
 use tidings_tracker::access::{FileLists, TorrentList};
-use tidings_tracker::router::FullScrapeError;
 use torrust_bencode::BRefAccess;
 
 use super::harness::{HASH, Tracker, context, options};
@@ -266,7 +266,7 @@ fn retry_delays_are_spread() {
     for (random, expected) in randoms {
         let mut context = context(options());
         context.random = random;
-        context.full_scrape = Some(Box::new(|| Box::pin(async { Err(FullScrapeError::Busy) })));
+        context.full_scrape = Some(Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) })));
         let reply = Tracker::with(context).get("/scrape");
         assert_eq!((reply.int("interval"), reply.int("retry in")), expected);
     }

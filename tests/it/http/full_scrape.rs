@@ -13,8 +13,9 @@ use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::http::{self, Connection};
 use tidings_testkit::route::Route;
 use tidings_testkit::wait::wait_until;
+use tidings_tracker::access::Refusal;
 use tidings_tracker::frontend::http::{HttpContext, HttpOptions};
-use tidings_tracker::router::{FullScrapeError, FullScrapes, Router};
+use tidings_tracker::router::{FullScrapes, Router};
 
 use super::harness::{Tracker, context, options, start_owner};
 
@@ -60,7 +61,7 @@ async fn unread_scrapes_share_bounded_lists() {
     for _ in 0..150 {
         match scrapes.start().await {
             Ok(scrape) => unread.push(scrape),
-            Err(error) => assert_eq!(error, FullScrapeError::Busy),
+            Err(error) => assert_eq!(error, Refusal::FullScrapeBusy),
         }
     }
     assert_eq!((unread.len(), scrapes.lists().await), (16, 1));
@@ -122,7 +123,7 @@ fn limits_concurrent_stalled_readers() {
 #[test]
 fn excess_full_scrape_counts_as_limited() {
     let mut context = context(options());
-    context.full_scrape = Some(Box::new(|| Box::pin(async { Err(FullScrapeError::Busy) })));
+    context.full_scrape = Some(Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) })));
     assert_limited(&Tracker::with(context));
 }
 

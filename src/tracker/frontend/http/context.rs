@@ -17,16 +17,16 @@ use super::metrics::HttpMetrics;
 use super::scrape::FullScrapeSlots;
 use super::tls::Tls;
 use super::upgrade::UpgradeHandler;
-use crate::access::Access;
+use crate::access::{Access, Refusal};
 use crate::gate::{Authorizer, Gate};
 use crate::outcomes::Outcomes;
-use crate::router::{self, FullScrapeError, Router};
+use crate::router::{self, Router};
 
 /// A running full scrape: batches of swarms, in the order of their info hashes.
 type Batches = mpsc::Receiver<router::FullScrapeBatch>;
 
 /// Starts a full scrape, subject to a concurrency limit.
-pub type FullScrape = dyn Fn() -> BoxFuture<'static, Result<Batches, FullScrapeError>> + Send + Sync;
+pub type FullScrape = dyn Fn() -> BoxFuture<'static, Result<Batches, Refusal>> + Send + Sync;
 
 /// Timeout from accept to the end of the first request, including the TLS handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -22,8 +22,6 @@ pub struct MergeCounts {
     pub rejected: u64,
     /// Records that were inserted or replaced an older record.
     pub changed: u64,
-    /// Records stamped beyond the maximum clock skew, and restamped with local time.
-    pub ahead: u64,
 }
 
 impl MergeCounts {
@@ -40,7 +38,6 @@ impl std::ops::AddAssign for MergeCounts {
         self.expired += other.expired;
         self.rejected += other.rejected;
         self.changed += other.changed;
-        self.ahead += other.ahead;
     }
 }
 
@@ -238,7 +235,6 @@ impl<'a> Merger<'a> {
             return None;
         }
         let clamped = self.clamp_stamp(stamp, age);
-        self.counts.ahead += u64::from(clamped != stamp);
         Some(Record { stamp: clamped, seen: self.second().minus(age), key })
     }
 

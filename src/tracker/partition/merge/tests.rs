@@ -198,12 +198,12 @@ fn record_expires_by_stamp_after_vm_pause() {
 }
 
 #[test]
-fn future_stamp_is_replaced_and_counted() {
+fn future_stamp_is_replaced() {
     let mut ahead = Node::new(PartitionCount::new(1), 5, WALL + 3_600_000);
     let mut node = Node::new(PartitionCount::new(1), 900, WALL);
     let delta = ahead.announce(false, 0, 1, Event::Started, false).unwrap();
     let taken = node.merge_chunk(&delta, 7);
-    assert_eq!(taken, MergeCounts { kept: 1, changed: 1, ahead: 1, ..MergeCounts::default() });
+    assert_eq!(taken, MergeCounts { kept: 1, changed: 1, ..MergeCounts::default() });
     assert_eq!(node.partitions.v4.records(&info_hash(0))[0].stamp.time(), HlcTime::from_millis(WALL - 7_000));
 }
 

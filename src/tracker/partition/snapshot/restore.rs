@@ -138,7 +138,7 @@ impl<'a> Loader<'a> {
     fn send(&mut self, owner: usize) {
         let batch = std::mem::take(&mut self.batches[owner]);
         if batch.weight() > 0 {
-            let lost = MergeCounts { rejected: batch.records() as u64, ..MergeCounts::default() };
+            let lost = MergeCounts { rejected: batch.records as u64, ..MergeCounts::default() };
             let merged = visit_blocking(&self.handles[owner], move |partitions, now| batch.merge(partitions, now));
             self.owner_failed |= merged.is_none();
             let counts = merged.unwrap_or(lost);
@@ -210,10 +210,6 @@ impl ReplayBatch {
         }
         self.entries += 1;
         self.records += swarm.len();
-    }
-
-    pub(super) fn records(&self) -> usize {
-        self.records
     }
 
     /// Returns the number of entries and records.
