@@ -3,14 +3,14 @@
 //! Once the gossip keys have been rotated, nothing reaches a revoked node, and it would take itself for the last
 //! survivor of its cluster. An issuer that is lost or restored cannot repeat the revocations of the others.
 
+use std::fs;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files;
 use tidings_common::text;
 use tidings_config::Settings;
-use tidings_pki::{self as pki, PkiError};
+use tidings_pki as pki;
 
 /// The name of the file of [`SavedLists`].
 pub(crate) const LISTS_FILE: &str = "revocation-lists";
@@ -21,14 +21,6 @@ pub(crate) struct SavedLists {
     file: PathBuf,
     /// Set on the issuer.
     authority_dir: Option<PathBuf>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SaveError {
-    #[error("cannot write {}: {error}", path.display())]
-    Write { path: PathBuf, error: io::Error },
-    #[error(transparent)]
-    Ledger(#[from] PkiError),
 }
 
 impl SavedLists {
@@ -46,11 +38,11 @@ impl SavedLists {
     }
 
     /// Saves authenticated lists. The issuer also takes their entries into its next ones. Blocks on disk I/O.
-    pub(crate) fn save(&self, lists: &[Vec<u8>]) -> Result<(), SaveError> {
+    pub(crate) fn save(&self, lists: &[Vec<u8>]) -> anyhow::Result<()> {
         if self.load() != lists {
             let text: String = lists.iter().map(|list| hex::encode(list) + "\n").collect();
             let result = files::replace(&self.file, text.as_bytes());
-            result.map_err(|error| SaveError::Write { path: self.file.clone(), error })?;
+            result.map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
         }
         if let Some(dir) = &self.authority_dir {
             let entries = pki::with_dir(dir, || pki::adopt_revocations(dir, lists))?;

@@ -4,7 +4,8 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use ractor::{ActorRef, SpawnErr};
-use tidings_cluster::{Member, Members, NodeDescriptor, PartitionSet, Placement, RoutingTable, StableMembers};
+use tidings_cluster::membership::advertised::Advertised;
+use tidings_cluster::{Members, NodeDescriptor, Placement, RoutingTable, StableMembers};
 use tidings_common::clock::Clock;
 use tidings_config::{MAX_PEERS_PER_SWARM, Settings};
 use tidings_protocol::{ExternalAddrs, LocalNetworks};
@@ -146,18 +147,7 @@ fn cluster_routing(
 
 /// Initial routes, before any other member is discovered.
 fn initial_routes(me: &NodeDescriptor) -> SharedRoutes {
-    let member = Member {
-        id: me.id.clone(),
-        region: me.region.clone(),
-        incarnation: me.incarnation,
-        link: me.link,
-        weight: me.weight,
-        replicate: me.replicate,
-        leaving: false,
-        stopping: false,
-        held: PartitionSet::default(),
-        alive: true,
-    };
+    let member = Advertised::new(me.clone()).member(true);
     let partitions = PartitionCount::new(me.partitions);
     let placement = Placement::compute(&StableMembers::default(), partitions, me.replicas);
     let table = RoutingTable::build(&me.id, &Members(vec![member]), &placement, partitions);

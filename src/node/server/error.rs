@@ -121,12 +121,6 @@ impl StartError {
     }
 }
 
-impl From<KeyDirError> for StartError {
-    fn from(error: KeyDirError) -> Self {
-        Self::Cluster(error.into())
-    }
-}
-
 /// A failed reload, which has changed nothing. Each message includes the path of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {

@@ -15,7 +15,7 @@ use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
 
 use super::claim::ClaimedIdentity;
-use super::cluster::{Cluster, Keys};
+use super::cluster::{Cluster, ClusterError, Keys};
 use super::error::{ReloadError, StartError};
 use super::frontends::Frontends;
 use super::inspection::list_facts;
@@ -45,7 +45,7 @@ impl Files {
         let data_dir = settings.node.data_dir.path().map(DataDir::open).transpose()?;
         // Before a secret is created, so that a refusal changes nothing.
         let data = check_data(settings)?;
-        let keys = Keys::load(settings, clock)?;
+        let keys = Keys::load(settings, clock).map_err(ClusterError::Keys)?;
         let secret = Secret::load(settings)?;
         let mut tls = match (&settings.tls.cert_file, &settings.tls.key_file) {
             (Some(cert), Some(key)) => Some(Tls::load(cert, key)?.with_http2(settings.tls.http2)),

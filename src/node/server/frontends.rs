@@ -52,34 +52,24 @@ impl Frontends {
         upgrades: Option<Arc<dyn UpgradeHandler>>,
     ) -> Self {
         let FrontendParts { connection_ids, options, access, tls } = parts;
-        let udp = udp_context(settings, core, connection_ids, access.clone(), authorizer.clone());
-        let http = http_context(options, core, access, authorizer, tls, settings.announce.full_scrape);
+        let announce = &settings.announce;
+        let udp = UdpContext {
+            router: core.router.clone(),
+            connection_ids,
+            access: access.clone(),
+            external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
+            default_peers: announce.default_numwant(),
+            max_peers: announce.max_numwant,
+            reply_bytes: settings.limits.max_udp_reply_size,
+            batch_delay: announce.batch_delay,
+            answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
+            clock: core.common.clock.clone(),
+            traces: core.common.outcomes.traces().clone(),
+            outcomes: core.common.outcomes.clone(),
+            authorizer: authorizer.clone(),
+        };
+        let http = http_context(options, core, access, authorizer, tls, announce.full_scrape);
         Self { udp: Arc::new(udp), http: Arc::new(HttpContext { upgrades, ..http }) }
-    }
-}
-
-fn udp_context(
-    settings: &Settings,
-    core: &Core,
-    connection_ids: Arc<ArcSwap<ConnectionIds>>,
-    access: Arc<Access>,
-    authorizer: Option<Arc<dyn Authorizer>>,
-) -> UdpContext {
-    let announce = &settings.announce;
-    UdpContext {
-        router: core.router.clone(),
-        connection_ids,
-        access,
-        external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
-        default_peers: announce.default_numwant(),
-        max_peers: announce.max_numwant,
-        reply_bytes: settings.limits.max_udp_reply_size,
-        batch_delay: announce.batch_delay,
-        answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
-        clock: core.common.clock.clone(),
-        traces: core.common.outcomes.traces().clone(),
-        outcomes: core.common.outcomes.clone(),
-        authorizer,
     }
 }
 

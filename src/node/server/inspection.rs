@@ -99,7 +99,7 @@ pub(super) async fn run(context: Arc<Context>, keys: Option<Keys>) {
             let keys = keys.clone();
             run_blocking(move || inspect(&context, keys.as_ref()))
         };
-        let Inspection { facts, mut findings } = inspection.await;
+        let (facts, mut findings) = inspection.await;
         if let Some(view) = &context.cluster {
             comparison.update(&context, view, facts).await;
         }
@@ -126,14 +126,8 @@ async fn observe_members(context: &Context, members: &mut watch::Receiver<Arc<Me
     }
 }
 
-/// What a node finds without asking others.
-struct Inspection {
-    facts: Facts,
-    findings: Findings,
-}
-
 /// Blocks on file I/O.
-fn inspect(context: &Context, keys: Option<&Keys>) -> Inspection {
+fn inspect(context: &Context, keys: Option<&Keys>) -> (Facts, Findings) {
     let setup = &context.setup;
     let now = context.clock.now().wall_time();
     let tls = context.http.tls.as_deref();
@@ -160,7 +154,7 @@ fn inspect(context: &Context, keys: Option<&Keys>) -> Inspection {
     if let Err(error) = setup.past.observe(&facts, context.clock.now().wall_millis) {
         tracing::debug!(event = "facts_not_saved", %error, "cannot save the facts for the next start");
     }
-    Inspection { facts, findings }
+    (facts, findings)
 }
 
 /// Takes whatever can be reloaded from the component that uses it.

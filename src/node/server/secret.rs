@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use arc_swap::ArcSwap;
+use hex::FromHex;
 use siphasher::sip::SipHasher24;
 use tidings_cluster::key_dir::SECRET;
 use tidings_common::clock::Clock;
@@ -54,14 +55,10 @@ pub enum SecretError {
 /// # Errors
 /// If the file is unreadable or does not contain 64 hexadecimal digits.
 pub(crate) fn snapshot_key(path: &Path) -> Result<SnapshotKey, SecretError> {
-    let path = path.to_owned();
-    let text = match tidings_common::text::read(&path) {
-        Ok(text) => text,
-        Err(error) => return Err(SecretError::NoSnapshotKey { path, error }),
-    };
-    let mut key = [0; 32];
-    let read = hex::decode_to_slice(text.trim_ascii(), &mut key);
-    read.map(|()| SnapshotKey(key)).map_err(|_| SecretError::SnapshotKey { path })
+    let text =
+        tidings_common::text::read(path).map_err(|error| SecretError::NoSnapshotKey { path: path.into(), error })?;
+    let key = FromHex::from_hex(text.trim_ascii());
+    key.map(SnapshotKey).map_err(|_| SecretError::SnapshotKey { path: path.into() })
 }
 
 impl Secret {
@@ -106,13 +103,9 @@ impl Secret {
         let without_comment = |line: &'_ [u8]| line.iter().position(|byte| *byte == b'#').unwrap_or(line.len());
         let lines = text.split(|byte| *byte == b'\n').map(|line| line[..without_comment(line)].trim_ascii());
         let mut lines = lines.filter(|line| !line.is_empty());
-        let mut bytes = [0; 32];
-        hex::decode_to_slice(lines.next()?, &mut bytes).ok()?;
-        let mut secret = Self::from_bytes(bytes);
+        let mut secret = Self::from_bytes(FromHex::from_hex(lines.next()?).ok()?);
         for line in lines {
-            let mut key = [0; 16];
-            hex::decode_to_slice(line, &mut key).ok()?;
-            secret.connection_ids.push(key);
+            secret.connection_ids.push(FromHex::from_hex(line).ok()?);
         }
         (secret.connection_ids.len() <= MAX_CONNECTION_ID_KEYS).then_some(secret)
     }
