@@ -120,11 +120,8 @@ impl KeyFile {
     }
 
     fn parse(kind: SharedKey, text: &str) -> Option<Self> {
-        let last = text.lines().find_map(|line| line.strip_prefix(STEP_MARKER)).and_then(|step| match step.trim() {
-            "add" => Some(Step::Add),
-            "use" => Some(Step::Use),
-            _ => None,
-        });
+        let mark = text.lines().find_map(|line| line.strip_prefix(STEP_MARKER)).map(str::trim);
+        let last = [Step::Add, Step::Use].into_iter().find(|step| mark == Some(step.into_str()));
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
         let mut keys: Vec<String> = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
         let first = keys.first_mut()?;
