@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::pki_types::{ServerName, UnixTime};
@@ -92,7 +92,7 @@ type Check = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>,
     + Send
     + Sync;
 
-/// Returns a verifier for TLS 1.3 that accepts the certificates which pass `check`, if the server has their key.
+/// Returns a verifier that accepts the certificates which pass `check`, if the server has their key.
 pub fn server_verifier(
     check: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), rustls::Error>
     + Send
@@ -100,6 +100,13 @@ pub fn server_verifier(
     + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
     Arc::new(Verifier { check: Box::new(check), algorithms: server_provider().signature_verification_algorithms })
+}
+
+/// Returns a verifier that accepts every certificate, like `curl --insecure`. For diagnostics and tests only.
+///
+/// The handshake signature is still verified, so the server must hold the certificate's key.
+pub fn any_certificate() -> Arc<dyn ServerCertVerifier> {
+    server_verifier(|_, _, _, _| Ok(()))
 }
 
 struct Verifier {
@@ -127,11 +134,11 @@ impl ServerCertVerifier for Verifier {
 
     fn verify_tls12_signature(
         &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(

@@ -16,7 +16,6 @@ use tidings_cluster::gossip_transport::seal::Seal;
 use tidings_common::clock::SystemClock;
 use tidings_config::{AccessMode, Settings};
 use tidings_protocol::InfoHash;
-use tidings_protocol::client::AnyCertificate;
 use tidings_testkit::binary::binary;
 use tidings_testkit::node::{Node, local_settings};
 use tidings_testkit::process::Run;
@@ -160,11 +159,11 @@ fn certificates(node: &Node, settings: &Settings) -> [CertificateDer<'static>; 2
 
 fn served_certificate(addr: SocketAddr) -> CertificateDer<'static> {
     let provider = tidings_common::tls::client_provider();
-    let config = ClientConfig::builder_with_provider(provider.clone())
+    let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
+        .with_custom_certificate_verifier(tidings_common::tls::any_certificate())
         .with_no_client_auth();
     let mut connection = ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap();
     let mut stream = TcpStream::connect(addr).unwrap();

@@ -37,6 +37,6 @@ pub use head::{Head, HeadError, parse_head};
 pub use http::{HttpClient, HttpError, HttpReply};
 pub use reply::{AnnounceResponse, ReplyError, read_announce, read_scrape};
 pub use request::{AnnounceParams, announce_target, announce_target_with_counters, scrape_target, url_data};
-pub use tls::{AnyCertificate, Tls};
+pub use tls::Tls;
 pub use udp::{RetryPolicy, UdpClient, UdpError, socket_to};
 pub use url::{Scheme, TrackerUrl, UrlError};

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::{ClientConfig, RootCertStore};
+use tidings_common::tls::any_certificate;
 use tidings_protocol::Family;
-use tidings_protocol::client::{AnyCertificate, TrackerUrl};
+use tidings_protocol::client::TrackerUrl;
 
 /// Time limits of a probe.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,9 +78,9 @@ pub enum TrustError {
 /// Fails if no root certificate can be loaded.
 pub fn client_config(ca: Option<&Path>, insecure: bool) -> Result<Arc<ClientConfig>, TrustError> {
     let provider = tidings_common::tls::client_provider();
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut config = if insecure {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(provider))).with_no_client_auth()
+        builder.dangerous().with_custom_certificate_verifier(any_certificate()).with_no_client_auth()
     } else {
         builder.with_root_certificates(roots(ca)?).with_no_client_auth()
     };
