@@ -100,12 +100,17 @@ impl ChangeSet {
         self.changes.is_empty()
     }
 
+    /// Returns what a server must hold for the changes to apply. `None` means that a record must be absent.
+    pub(super) fn expected(&self) -> impl DoubleEndedIterator<Item = (&RecordKey, Option<&RecordSet>)> {
+        let changed = self.changes.iter().map(|change| (&change.record, change.from.as_ref()));
+        changed.chain(self.unchanged.iter().map(|(record, set)| (record, Some(set))))
+    }
+
     pub(super) fn check(&self, limits: SafetyLimits<'_>) -> Result<(), UnsafeChange> {
         let (marker, own) = limits.marker;
         let before = self.changes.iter().find(|change| change.record == *marker).map(|change| change.from.as_ref());
         let found = before.flatten().and_then(|set| set.values.first());
-        let changed = self.changes.iter().filter_map(|change| Some((&change.record, change.from.as_ref()?)));
-        let mut existing = changed.chain(&self.unchanged);
+        let mut existing = self.expected().filter_map(|(record, set)| Some((record, set?)));
         let managed = existing.rfind(|(record, set)| set.values.iter().any(|value| is_managed(record, value, marker)));
         if let Some((record, _)) = managed
             && before.is_some()

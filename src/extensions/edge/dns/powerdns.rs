@@ -160,13 +160,11 @@ impl DnsServer for PowerDns {
 
     /// The API has no preconditions, so this compares and then writes, which is not atomic.
     async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
-        let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
-        let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
         let zone = self.zone().await?;
         let mut rrsets = Vec::new();
-        for name in expected().map(|(record, _)| &record.name).collect::<BTreeSet<_>>() {
+        for name in change_set.expected().map(|(record, _)| &record.name).collect::<BTreeSet<_>>() {
             let before = read_name(name, &zone.rrsets)?;
-            if expected().any(|(record, set)| record.name == *name && before.get(record) != set) {
+            if change_set.expected().any(|(record, set)| record.name == *name && before.get(record) != set) {
                 return Err(DnsError::Conflict);
             }
             let mut after = before.clone();

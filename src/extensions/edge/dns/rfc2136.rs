@@ -246,8 +246,7 @@ impl DnsServer for Rfc2136Server {
 
         // Prerequisites make the update a compare-and-swap (RFC 2136, section 2.4).
         let mut message = self.start_update()?;
-        let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
-        for (record, set) in changed.chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set)))) {
+        for (record, set) in change_set.expected() {
             let Some(set) = set else {
                 message.push((name(&record.name)?, Class::NONE, 0, empty_rdata(rtype(record.kind))?))?;
                 continue;

@@ -159,12 +159,10 @@ impl DnsServer for Route53 {
     }
 
     async fn update(&self, change_set: &ChangeSet, _serial: u32) -> Result<(), DnsError> {
-        let changed = change_set.changes.iter().map(|RecordChange { record, from, .. }| (record, from.as_ref()));
-        let expected = || changed.clone().chain(change_set.unchanged.iter().map(|(record, set)| (record, Some(set))));
-        let names: BTreeSet<String> = expected().map(|(record, _)| record.name.clone()).collect();
+        let names: BTreeSet<String> = change_set.expected().map(|(record, _)| record.name.clone()).collect();
         let sets = self.all_sets(&names.into_iter().collect::<Vec<_>>()).await?;
         let current = records(&sets);
-        if expected().any(|(record, set)| current.get(record) != set) {
+        if change_set.expected().any(|(record, set)| current.get(record) != set) {
             return Err(DnsError::Conflict);
         }
         let mut changes = Vec::new();
