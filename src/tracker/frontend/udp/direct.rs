@@ -216,7 +216,7 @@ impl UdpFrontend {
 
     /// Handles the `count` datagrams just received, and dispatches their announces to the owners.
     fn handle_batch(&mut self, count: usize, now: Now) {
-        let is_drained = count < self.receiver.capacity();
+        let is_drained = count < MAX_BATCH;
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
         let buffer = self.overload.buffer();

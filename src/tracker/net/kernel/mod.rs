@@ -4,7 +4,7 @@
 #![allow(unsafe_code, reason = "system calls that take pointers")]
 
 use std::mem::{MaybeUninit, zeroed};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
@@ -57,32 +57,11 @@ impl Endpoint {
     }
 }
 
-impl From<SocketAddr> for Endpoint {
-    fn from(addr: SocketAddr) -> Self {
-        let mut name = [0; NAME_LEN];
-        name[2..4].copy_from_slice(&addr.port().to_be_bytes());
-        let (family, name_len) = match addr {
-            SocketAddr::V4(addr) => {
-                name[4..8].copy_from_slice(&addr.ip().octets());
-                (libc::AF_INET, size_of::<libc::sockaddr_in>())
-            }
-            SocketAddr::V6(addr) => {
-                name[4..8].copy_from_slice(&addr.flowinfo().to_ne_bytes());
-                name[8..24].copy_from_slice(&addr.ip().octets());
-                name[24..].copy_from_slice(&SocketAddrV6::scope_id(&addr).to_ne_bytes());
-                (libc::AF_INET6, NAME_LEN)
-            }
-        };
-        name[..2].copy_from_slice(&(family as u16).to_ne_bytes());
-        Self { name, name_len: name_len as u8, local: None }
-    }
-}
-
 /// Makes the kernel report the destination address of each datagram.
 pub(crate) fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
     let (level, option) =
         if ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO) } else { (libc::IPPROTO_IP, libc::IP_PKTINFO) };
-    set_int(socket, level, option, 1)
+    set_option(socket, level, option, 1)
 }
 
 /// Makes the kernel report when each datagram has arrived (`SO_TIMESTAMP`, socket(7)).
@@ -90,20 +69,20 @@ pub(crate) fn enable_packet_info(socket: BorrowedFd<'_>, ipv6: bool) -> io::Resu
 /// # Errors
 /// Returns the OS error.
 pub fn enable_timestamps(socket: BorrowedFd<'_>) -> io::Result<()> {
-    set_int(socket, libc::SOL_SOCKET, libc::SO_TIMESTAMP, 1)
+    set_option(socket, libc::SOL_SOCKET, libc::SO_TIMESTAMP, 1)
 }
 
 /// Sets the receive buffer size. It is capped at `net.core.rmem_max` unless the process has `CAP_NET_ADMIN`.
 pub(crate) fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Result<()> {
-    set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, bytes)
-        .or_else(|_| set_int(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes))
+    set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, bytes)
+        .or_else(|_| set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes))
 }
 
 /// Delivers datagrams larger than the path MTU without relying on ICMP, which can be spoofed. Routers may fragment
 /// IPv4, and IPv6 is fragmented at the minimum MTU of 1280 bytes (RFC 8200).
 pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
-    let v4 = || set_int(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT);
-    if ipv6 { set_int(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
+    let v4 = || set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT);
+    if ipv6 { set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, 1280) } else { v4() }
 }
 
 /// Attaches a classic BPF program that picks, for each datagram, one of the sockets that share the address of `socket`.
@@ -111,13 +90,7 @@ pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<
 pub(crate) fn attach_reuseport_program(socket: BorrowedFd<'_>, program: &[libc::sock_filter]) -> io::Result<()> {
     let len = program.len().try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
     let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };
-    let pointer = ptr::from_ref(&program).cast();
-    let size = size_of_val(&program) as libc::socklen_t;
-    // SAFETY: the pointer and size describe `program`, which describes the borrowed slice. The call only copies both.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_REUSEPORT_CBPF, pointer, size)
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    set_option(socket, libc::SOL_SOCKET, libc::SO_ATTACH_REUSEPORT_CBPF, program)
 }
 
 /// A listener that, unlike tokio's, does not register the connections it accepts with the I/O driver.
@@ -167,7 +140,7 @@ impl Acceptor {
 
 /// Makes a listener accept a connection only once it has data, or after a second without any (tcp(7)).
 pub(crate) fn defer_accept(listener: BorrowedFd<'_>) -> io::Result<()> {
-    set_int(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
+    set_option(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
 }
 
 /// What a TCP connection has had to send again.
@@ -230,10 +203,11 @@ pub fn is_clock_synchronised() -> Option<bool> {
     (result >= 0).then_some(result != libc::TIME_ERROR)
 }
 
-fn set_int(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
+/// Sets an option whose value has the C type `T`.
+fn set_option<T>(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: T) -> io::Result<()> {
     let pointer = ptr::from_ref(&value).cast();
-    let len = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the pointer and length describe `value`, which the call only reads.
+    let len = size_of::<T>() as libc::socklen_t;
+    // SAFETY: the pointer and length describe `value`. The call only copies it, and what it points to.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, pointer, len) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -269,11 +243,6 @@ impl BatchReceiver {
             datagram_len,
             read_at: Duration::ZERO,
         }
-    }
-
-    /// Maximum number of datagrams per call.
-    pub fn capacity(&self) -> usize {
-        self.headers.len()
     }
 
     /// Receives queued datagrams without blocking and returns their number.
@@ -314,7 +283,7 @@ impl BatchReceiver {
     /// Returns a datagram from the last [`BatchReceiver::receive`], truncated to the size of its buffer.
     ///
     /// # Panics
-    /// Panics if `at` is not less than [`BatchReceiver::capacity`].
+    /// Panics if `at` is not less than the `count` of [`BatchReceiver::new`].
     pub fn datagram(&self, at: usize) -> (&[u8], Endpoint) {
         let header = &self.headers[at];
         let start = at * self.datagram_len;

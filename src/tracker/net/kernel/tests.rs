@@ -6,6 +6,15 @@ use std::time::Duration;
 
 use super::*;
 
+impl From<SocketAddr> for Endpoint {
+    fn from(addr: SocketAddr) -> Self {
+        let addr = SockAddr::from(addr);
+        // SAFETY: the pointer is to a `sockaddr_storage`, which socket2 has zeroed and which is longer than a name.
+        let name = unsafe { addr.as_ptr().cast::<[u8; NAME_LEN]>().read() };
+        Self { name, name_len: addr.len() as u8, local: None }
+    }
+}
+
 /// Echoes datagrams of different sizes through a socket bound to `listen`, and checks that the replies come from
 /// `destination`.
 fn echo(listen: &str, destination: &str) {
