@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// A stream whose incoming HTTP/1 request lines are repaired.
 pub(crate) struct RepairedStream<S> {
     inner: S,
-    repair: Repair,
+    position: Position,
     /// Repaired bytes not yet read: what was put back, and at most three times the size of the last read.
     pending: Bytes,
 }
@@ -27,7 +27,7 @@ pub(crate) struct RepairedStream<S> {
 impl<S> RepairedStream<S> {
     /// Wraps `inner` before the first byte of the first request.
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, repair: Repair::default(), pending: Bytes::new() }
+        Self { inner, position: Position::default(), pending: Bytes::new() }
     }
 
     /// Puts back the bytes that were read last.
@@ -44,13 +44,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
             let start = buf.filled().len();
             ready!(Pin::new(&mut this.inner).poll_read(cx, buf))?;
             let chunk = &buf.filled()[start..];
-            let clean = this.repair.clean_prefix(chunk);
+            let clean = this.position.clean_prefix(chunk);
             if clean == chunk.len() {
                 return Poll::Ready(Ok(()));
             }
             let mut repaired = Vec::with_capacity(chunk.len() + 64);
             for &byte in &chunk[clean..] {
-                this.repair.push(byte, &mut repaired);
+                this.position.push(byte, &mut repaired);
             }
             this.pending = Bytes::from(repaired);
             buf.set_filled(start + clean);
@@ -118,52 +118,47 @@ enum Position {
     Off,
 }
 
-#[derive(Default)]
-struct Repair {
-    position: Position,
-}
-
-impl Repair {
+impl Position {
     /// Consumes the prefix of `chunk` that needs no repair and returns its length. Pass the rest to [`Self::push`].
     fn clean_prefix(&mut self, chunk: &[u8]) -> usize {
         let mut index = 0;
         while let Some(&byte) = chunk.get(index) {
-            match self.position {
-                Position::Off => return chunk.len(),
-                Position::Target => {
+            match *self {
+                Self::Off => return chunk.len(),
+                Self::Target => {
                     index += uri_prefix(&chunk[index..]);
                     match chunk[index..] {
                         [] => {}
                         [b' ', b'H', ..] => {
                             index += 2;
-                            self.position = Position::Version;
+                            *self = Self::Version;
                         }
-                        [b'\r' | b'\n', ..] => self.position = Position::Version,
+                        [b'\r' | b'\n', ..] => *self = Self::Version,
                         _ => return index,
                     }
                     continue;
                 }
-                Position::Version | Position::EmptyLine | Position::Header => {
+                Self::Version | Self::EmptyLine | Self::Header => {
                     // Only an empty line changes the state, so skip whole lines.
                     let rest = &chunk[index..];
                     let Some(end) = memchr(b'\n', rest) else {
-                        if self.position == Position::EmptyLine && !is_blank(rest) {
-                            self.position = Position::Header;
+                        if *self == Self::EmptyLine && !is_blank(rest) {
+                            *self = Self::Header;
                         }
                         return chunk.len();
                     };
-                    let ends_head = self.position == Position::EmptyLine && is_blank(&rest[..end]);
-                    self.position = if ends_head { Position::Start } else { Position::EmptyLine };
+                    let ends_head = *self == Self::EmptyLine && is_blank(&rest[..end]);
+                    *self = if ends_head { Self::Start } else { Self::EmptyLine };
                     index += end + 1;
                     continue;
                 }
-                Position::Path if matches!(byte, b'?' | b' ') => return index,
-                Position::Path => {
-                    self.position = Position::Target;
+                Self::Path if matches!(byte, b'?' | b' ') => return index,
+                Self::Path => {
+                    *self = Self::Target;
                     continue;
                 }
-                Position::Space => return index,
-                Position::Start | Position::Method => self.step(byte),
+                Self::Space => return index,
+                Self::Start | Self::Method => self.step(byte),
             }
             index += 1;
         }
@@ -172,25 +167,25 @@ impl Repair {
 
     /// Appends the repaired form of `byte` to `out`.
     fn push(&mut self, byte: u8, out: &mut Vec<u8>) {
-        if self.position == Position::Space {
+        if *self == Self::Space {
             match byte {
                 b'?' => {}
                 b'H' | b'\r' | b'\n' => out.push(b' '),
                 _ => out.extend_from_slice(b"%20"),
             }
-            self.position = if byte == b'H' { Position::Version } else { Position::Target };
+            *self = if byte == b'H' { Self::Version } else { Self::Target };
         }
-        if self.position == Position::Path && byte != b' ' {
+        if *self == Self::Path && byte != b' ' {
             if byte == b'?' {
                 out.push(b'/');
             }
-            self.position = Position::Target;
+            *self = Self::Target;
         }
-        match (self.position, byte) {
+        match (*self, byte) {
             // Extra space between method and target.
-            (Position::Path, b' ') => {}
-            (Position::Target, b' ') => self.position = Position::Space,
-            (Position::Target, byte) if !matches!(byte, b'\r' | b'\n') && !URI_BYTES[usize::from(byte)] => {
+            (Self::Path, b' ') => {}
+            (Self::Target, b' ') => *self = Self::Space,
+            (Self::Target, byte) if !matches!(byte, b'\r' | b'\n') && !URI_BYTES[usize::from(byte)] => {
                 const HEX: [u8; 16] = *b"0123456789ABCDEF";
                 out.extend_from_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
             }
@@ -203,18 +198,18 @@ impl Repair {
 
     /// Advances the state by one byte that is passed on unchanged.
     fn step(&mut self, byte: u8) {
-        self.position = match (self.position, byte) {
-            (Position::Start, b'\r' | b'\n') => Position::Start,
-            (Position::Start, b'G' | b'H' | b'O' | b'P') => Position::Method,
-            (Position::Start, _) => Position::Off,
-            (Position::Method, b' ') => Position::Path,
-            (Position::Method, b'A'..=b'Z') => Position::Method,
-            (Position::Method, _) => Position::Off,
-            (Position::Target, b'\r') => Position::Version,
-            (Position::Target | Position::Version | Position::Header, b'\n') => Position::EmptyLine,
-            (Position::EmptyLine, b'\n') => Position::Start,
-            (Position::EmptyLine, b'\r') => Position::EmptyLine,
-            (Position::EmptyLine, _) => Position::Header,
+        *self = match (*self, byte) {
+            (Self::Start, b'\r' | b'\n') => Self::Start,
+            (Self::Start, b'G' | b'H' | b'O' | b'P') => Self::Method,
+            (Self::Start, _) => Self::Off,
+            (Self::Method, b' ') => Self::Path,
+            (Self::Method, b'A'..=b'Z') => Self::Method,
+            (Self::Method, _) => Self::Off,
+            (Self::Target, b'\r') => Self::Version,
+            (Self::Target | Self::Version | Self::Header, b'\n') => Self::EmptyLine,
+            (Self::EmptyLine, b'\n') => Self::Start,
+            (Self::EmptyLine, b'\r') => Self::EmptyLine,
+            (Self::EmptyLine, _) => Self::Header,
             (at, _) => at,
         };
     }

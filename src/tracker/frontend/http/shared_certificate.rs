@@ -9,7 +9,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::tls::{Tls, TlsError, parse_pair};
 use crate::metadata::{Audit, Index, MetadataError, Mutation, Table};
@@ -83,17 +83,14 @@ impl SharedCertificate {
         let certificate = self.open(self.table.snapshot().index().get(&())?)?;
         let leaf = certificate.cert.first()?;
         let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
-        let names = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
-            _ => None,
-        });
+        let names = parsed.subject_alternative_name().ok().flatten();
         let text = |name: &GeneralName<'_>| match name {
             GeneralName::DNSName(name) => Some((*name).to_owned()),
             _ => None,
         };
         let [not_before, not_after] =
             [parsed.validity().not_before, parsed.validity().not_after].map(|time| time.timestamp());
-        let names = names.into_iter().flatten().filter_map(text).collect();
+        let names = names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect();
         Some(CertificateInfo { names, not_before, not_after, certificate: to_pem(leaf) })
     }
 
