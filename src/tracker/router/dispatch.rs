@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use tidings_cluster::NodeIndex;
-use tidings_common::clock::Uptime;
 use tidings_protocol::private::UserAnnounce;
-use tidings_protocol::{Announce, AnnounceReply, Source};
+use tidings_protocol::{Announce, Source};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, Caller};
@@ -119,30 +118,8 @@ impl Router {
         RoutingSnapshot { router: self, owners: self.owners.load(), routes: self.routes() }
     }
 
-    /// Applies an announce on the local or remote owner, and returns the reply. Records no outcome.
-    ///
-    /// # Errors
-    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
-    pub async fn announce(&self, announce: Announce) -> Result<AnnounceReply, Unavailable> {
-        self.announce_received_at(announce, self.clock.uptime()).await
-    }
-
-    /// Like [`Router::announce`], for an announce that has reached this node at the uptime `received`.
-    ///
-    /// # Errors
-    /// The same.
-    pub async fn announce_received_at(
-        &self,
-        announce: Announce,
-        received: Uptime,
-    ) -> Result<AnnounceReply, Unavailable> {
-        let caller = Caller::udp(announce.peer.ip());
-        let times = BatchTimes::at(received);
-        let routed = self.announce_traced(announce, caller, None, TraceSlot::Missed, times).await;
-        routed.reply.map_err(|_| Unavailable)
-    }
-
-    /// Like [`Router::announce`], but carries a trace. The caller records the outcome after writing the response.
+    /// Applies an announce on the local or remote owner, and returns the reply with the trace. The caller records the
+    /// outcome after writing the response.
     pub(crate) async fn announce_traced(
         &self,
         announce: Announce,
@@ -222,16 +199,37 @@ impl Router {
     }
 
     fn send_batch(&self, owner: Option<&OwnerHandle>, batch: AnnounceBatch) {
-        let count = batch.requests.len();
-        let is_shed = match owner {
-            Some(owner) => owner.send(OwnerMessage::Announces(batch)).is_err(),
-            None => {
-                batch.shed(Reason::Overloaded);
-                true
-            }
+        let Some(owner) = owner else {
+            self.owners.shed.fetch_add(batch.requests.len() as u64, Relaxed);
+            return batch.shed(Reason::Overloaded);
         };
-        if is_shed {
-            self.owners.shed.fetch_add(count as u64, Relaxed);
-        }
+        // An owner that refuses the batch sheds it.
+        let _ = self.send(owner, OwnerMessage::Announces(batch));
+    }
+}
+
+#[cfg(any(test, feature = "test-util"))]
+impl Router {
+    /// Applies an announce on the local or remote owner, and returns the reply. Records no outcome.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the local owner is overloaded or times out, and no other node replies.
+    pub async fn announce(&self, announce: Announce) -> Result<tidings_protocol::AnnounceReply, Unavailable> {
+        self.announce_received_at(announce, self.clock.uptime()).await
+    }
+
+    /// Like [`Router::announce`], for an announce that has reached this node at the uptime `received`.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn announce_received_at(
+        &self,
+        announce: Announce,
+        received: tidings_common::clock::Uptime,
+    ) -> Result<tidings_protocol::AnnounceReply, Unavailable> {
+        let caller = Caller::udp(announce.peer.ip());
+        let times = BatchTimes::at(received);
+        let routed = self.announce_traced(announce, caller, None, TraceSlot::Missed, times).await;
+        routed.reply.map_err(|_| Unavailable)
     }
 }

@@ -1,5 +1,6 @@
 //! The RPC service that serves the announces and scrapes of other nodes from the local owners.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tidings_protocol::{Family, InfoHash, Source};
 use tidings_swarm::{HlcTime, MAX_SKEW};
 use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
-use tidings_telemetry::trace::{BatchTimes, ErrorType, RequestTrace, TraceContext};
+use tidings_telemetry::trace::{BatchTimes, ErrorType, TraceContext};
 
 use super::{ClusterRouting, Router, Unavailable};
 use crate::outcomes::TraceSlot;
@@ -132,14 +133,18 @@ impl Router {
         let Some(cluster) = &self.cluster else { return 0 };
         let now = cluster.clock.now();
         let oldest = HlcTime::from_millis(now.wall_millis).minus(MAX_FORWARDED_AGE.as_millis() as u64);
-        let mut traces = OpenTraces::start(cluster, spans);
+        // Server spans of the sampled announces, by position.
+        let mut traces = BTreeMap::new();
+        for &(position, caller) in spans {
+            traces.extend(cluster.traces.start_server(span::CALL_ANNOUNCES, caller).map(|trace| (position, trace)));
+        }
         let routes = cluster.routes.load();
         let mut has_declined = false;
         let requests = announces.into_iter().enumerate().filter_map(|(index, forwarded)| {
             let Forwarded { announce, time, user } = forwarded;
             let index = index as u16;
             let hash = self.owners.hash(&announce.info_hash);
-            let mut trace = traces.take(index);
+            let mut trace = traces.remove(&index).map_or(TraceSlot::Unsampled, TraceSlot::Traced);
             let is_held = routes.table.is_held_here(self.owners.partition(hash));
             if !is_held || time < oldest {
                 has_declined |= !is_held;
@@ -218,26 +223,5 @@ impl Router {
             // An undiscovered node may be in any region.
             None => routes.table.replicate() != Replicate::Full,
         }
-    }
-}
-
-/// Server spans of the sampled announces in a request, by position.
-struct OpenTraces(Vec<(u16, Box<RequestTrace>)>);
-
-impl OpenTraces {
-    fn start(cluster: &ClusterRouting, spans: &[(u16, TraceContext)]) -> Self {
-        let mut traces = Vec::new();
-        for &(position, caller) in spans {
-            if let Some(trace) = cluster.traces.start_server(span::CALL_ANNOUNCES, caller) {
-                traces.push((position, trace));
-            }
-        }
-        Self(traces)
-    }
-
-    fn take(&mut self, index: u16) -> TraceSlot {
-        let Some(at) = self.0.iter().position(|(position, _)| *position == index) else { return TraceSlot::Unsampled };
-        let (_, trace) = self.0.swap_remove(at);
-        TraceSlot::Traced(trace)
     }
 }
