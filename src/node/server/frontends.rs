@@ -7,13 +7,13 @@ use hyper::header::InvalidHeaderName;
 use tidings_config::Settings;
 use tidings_protocol::ExternalAddrs;
 use tidings_protocol::answered_by::AnsweredBy;
-use tidings_tracker::access::Access;
+use tidings_tracker::access::{Access, Pool};
 use tidings_tracker::frontend::http::{
-    Connections, FullScrape, FullScrapeSlots, HttpContext, HttpMetrics, HttpOptions, Tls, UpgradeHandler,
+    Connections, FullScrape, HttpContext, HttpMetrics, HttpOptions, Tls, UpgradeHandler,
 };
 use tidings_tracker::frontend::udp::{ConnectionIds, UdpContext};
 use tidings_tracker::gate::Authorizer;
-use tidings_tracker::router::FullScrapes;
+use tidings_tracker::router::{FullScrapes, MAX_FULL_SCRAPES};
 
 use super::core::Core;
 
@@ -100,7 +100,7 @@ pub fn http_context(
         access,
         tls,
         full_scrape: scrapes.map(start),
-        full_scrapes: FullScrapeSlots::default(),
+        full_scrapes: Pool::new(MAX_FULL_SCRAPES),
         random: rand::random,
         traces: core.common.outcomes.traces().clone(),
         outcomes: core.common.outcomes.clone(),

@@ -28,7 +28,7 @@ const CONCURRENT_BATCHES: usize = 16;
 /// Maximum batches buffered for a slow reader.
 const MAX_BUFFERED_BATCHES: usize = 2;
 /// Maximum concurrent full scrapes per node.
-pub(crate) const MAX_FULL_SCRAPES: usize = 16;
+pub const MAX_FULL_SCRAPES: usize = 16;
 /// Time for which new full scrapes reuse an info hash list. Counts are never cached.
 const LIST_TTL: Duration = Duration::from_secs(30);
 /// Timeout for a whole full scrape, including time spent waiting for the client.
@@ -80,6 +80,7 @@ impl FullScrapes {
     }
 
     /// Returns the number of info hash lists in memory.
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn lists(&self) -> usize {
         let lists = self.lists.lock().await;
         [&lists.newest, &lists.older].iter().filter(|list| list.strong_count() > 0).count()

@@ -24,8 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) use dispatch::{RoutedBatch, RoutingSnapshot};
-pub(crate) use full_scrape::MAX_FULL_SCRAPES;
-pub use full_scrape::{FullScrapeBatch, FullScrapes};
+pub use full_scrape::{FullScrapeBatch, FullScrapes, MAX_FULL_SCRAPES};
 pub use hedge::HedgeBudget;
 pub use replication_service::ReplicationService;
 pub use service::TrackerService;

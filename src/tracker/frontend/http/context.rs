@@ -14,10 +14,9 @@ use tokio::sync::mpsc;
 use super::client_addr::ProxyRules;
 use super::connections::Connections;
 use super::metrics::HttpMetrics;
-use super::scrape::FullScrapeSlots;
 use super::tls::Tls;
 use super::upgrade::UpgradeHandler;
-use crate::access::{Access, Refusal};
+use crate::access::{Access, Pool, Refusal};
 use crate::gate::{Authorizer, Gate};
 use crate::outcomes::Outcomes;
 use crate::router::{self, Router};
@@ -112,7 +111,8 @@ pub struct HttpContext {
     pub tls: Option<Arc<Tls>>,
     /// If set, a scrape without an info hash lists every swarm.
     pub full_scrape: Option<Box<FullScrape>>,
-    pub full_scrapes: FullScrapeSlots,
+    /// Divides the concurrent full scrapes of a node among hosts.
+    pub full_scrapes: Pool,
     /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
     /// `None` in public mode.

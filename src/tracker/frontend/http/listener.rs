@@ -8,9 +8,7 @@ use std::pin::Pin;
 use socket2::{SockAddr, Socket};
 use tidings_common::clock::Uptime;
 use tidings_common::coalescing::Coalescing;
-use tokio::io::DuplexStream;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -114,15 +112,6 @@ impl Listener for UnixListener {
     async fn accept(&mut self) -> io::Result<(UnixStream, Option<IpAddr>)> {
         let (stream, _) = Self::accept(&*self).await?;
         Ok((stream, None))
-    }
-}
-
-impl Listener for mpsc::Receiver<(DuplexStream, IpAddr)> {
-    type Stream = DuplexStream;
-
-    async fn accept(&mut self) -> io::Result<(DuplexStream, Option<IpAddr>)> {
-        let Some((stream, remote)) = self.recv().await else { return std::future::pending().await };
-        Ok((stream, Some(remote)))
     }
 }
 

@@ -11,6 +11,8 @@ mod context;
 mod form;
 mod forwarded;
 mod handshake;
+#[cfg(any(test, feature = "test-util"))]
+mod in_memory;
 mod keep_alive;
 mod late_end;
 mod listener;
@@ -30,7 +32,7 @@ mod upgrade;
 mod usage;
 
 use std::io;
-use std::net::{IpAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
@@ -39,18 +41,17 @@ pub use client_addr::ProxyRules;
 use connection::Protocols;
 pub use connections::{Connection, Connections, Memory};
 pub use context::{FullScrape, HttpContext, HttpOptions, StatisticsPages};
+#[cfg(any(test, feature = "test-util"))]
+pub use in_memory::serve_in_memory;
 use listener::DeferredListener;
 pub use metered::{MAX_BUFFERED_INPUT_BYTES, PREPAID_WRITE_BYTES};
 pub use metrics::HttpMetrics;
 pub use pipeline::{Parsed, TrackerRequest};
-pub use scrape::FullScrapeSlots;
 pub use shared_certificate::{CertificateInfo, ShareError, SharedCertificate};
 pub use short_path::Head;
 use tidings_common::coalescing::{Coalescing, Queue};
 use tidings_common::task::BoxFuture;
 pub use tls::{LoadedCertificate, Tls, TlsError};
-use tokio::io::DuplexStream;
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 pub use upgrade::{Upgrade, UpgradeHandler, Upgraded};
 
@@ -86,13 +87,4 @@ pub fn serve(
         }
         Ok(())
     })
-}
-
-/// Like [`serve`], for simulations: each connection is a stream in memory, with the address of its client.
-pub async fn serve_in_memory(
-    connections: mpsc::Receiver<(DuplexStream, IpAddr)>,
-    context: Arc<HttpContext>,
-    shutdown: CancellationToken,
-) {
-    accept::run(connections, Protocols::new(context, false), shutdown).await;
 }

@@ -12,18 +12,8 @@ use tidings_telemetry::outcome::Action;
 use super::body::ReplyBody;
 use super::connections::Connection;
 use super::context::HttpContext;
-use crate::access::{Pool, Refusal};
+use crate::access::Refusal;
 use crate::gate::{Exchange, Operation, Sender};
-use crate::router::MAX_FULL_SCRAPES;
-
-/// Divides the concurrent full scrapes of a node among hosts.
-pub struct FullScrapeSlots(Pool);
-
-impl Default for FullScrapeSlots {
-    fn default() -> Self {
-        Self(Pool::new(MAX_FULL_SCRAPES))
-    }
-}
 
 /// Admits and serves a scrape, and records its outcome.
 pub(super) async fn serve(
@@ -80,7 +70,7 @@ async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr)
     if context.access.emergency().is_on(context.outcomes.now()) {
         return Err(Refusal::FullScrapeBusy);
     }
-    let slot = context.full_scrapes.0.charge(context.access.host(client), 1).map_err(|_| Refusal::FullScrapeBusy)?;
+    let slot = context.full_scrapes.charge(context.access.host(client), 1).map_err(|_| Refusal::FullScrapeBusy)?;
     let mut batches = start().await?;
     let lists = context.access.all_lists();
     let mut head = Vec::new();

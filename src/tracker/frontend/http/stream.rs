@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use socket2::{SockRef, Socket};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::net::{Retransmissions, retransmissions};
@@ -42,8 +42,6 @@ pub(super) trait Accepted: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 }
 
 impl Accepted for UnixStream {}
-
-impl Accepted for DuplexStream {}
 
 pub(super) struct LazyStream {
     /// The non-blocking socket, until it is registered.
