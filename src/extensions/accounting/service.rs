@@ -163,9 +163,9 @@ impl Accounting {
         self.send(Message::Expect(nodes));
     }
 
-    /// Changes what other nodes are told about this one from now on, and returns the previous profile.
-    pub async fn update_profile(&self, update: impl FnOnce(&mut Profile) + Send + 'static) -> Profile {
-        self.call(|reply| Message::UpdateProfile(Box::new(update), reply)).await.unwrap_or_default()
+    /// Changes what other nodes are told about this one from now on.
+    pub async fn update_profile(&self, update: impl FnOnce(&mut Profile) + Send + 'static) {
+        self.call(|reply| Message::UpdateProfile(Box::new(update), reply)).await;
     }
 
     /// Starts the ledger of a new cluster. `id` must be random.

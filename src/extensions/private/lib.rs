@@ -37,7 +37,7 @@ use tidings_cluster::NodeId;
 use tidings_common::clock::Clock;
 use tidings_config as config;
 use tidings_tracker::access::Refusal;
-use tidings_tracker::metadata::{Metadata, MetadataService, Schema};
+use tidings_tracker::metadata::{Metadata, Schema};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::{self, Roster};
 
@@ -60,14 +60,22 @@ pub struct Private {
     pub site: OnceLock<Site>,
     /// Unknown torrents that known users have announced, for the site.
     pub unregistered: Unregistered,
-    /// Set on a clustered node.
-    pub metadata: Option<MetadataService>,
     /// Set while the cluster has revoked this node, which then no longer learns of bans and must serve nobody.
     pub is_excluded: Arc<AtomicBool>,
+    /// `None` on a standalone node.
+    view: Option<ClusterView>,
     tables: Arc<Metadata>,
     roster: Roster,
     /// The nodes that have handed over their copies, and have not run since.
     handed_over: Mutex<BTreeSet<NodeId>>,
+    /// A node that has joined with a token is never the first.
+    has_joined: bool,
+    /// Whether the other nodes are still told that this one has never had data.
+    claims_to_be_new: AtomicBool,
+    /// Cleared once the node has caught up after its start.
+    is_starting: AtomicBool,
+    /// If the first round of a stop was confirmed, the number of announces that no other node had stored until it began.
+    unreplicated_when_confirmed: Mutex<Option<u64>>,
     me: String,
     settings: config::Private,
     has_events: bool,
@@ -118,7 +126,7 @@ impl Private {
     pub async fn start(settings: &config::Settings, parts: PrivateParts<'_>) -> Result<Arc<Self>, SpawnErr> {
         let PrivateParts { tables, directory, storage, options, clock, cluster_key, cluster, process } = parts;
         let is_excluded = cluster.as_ref().map(|cluster| cluster.is_revoked.clone()).unwrap_or_default();
-        let (links, metadata) = cluster.map(|cluster| (cluster.links, cluster.tables)).unzip();
+        let links = cluster.as_ref().map(|cluster| cluster.links.clone());
         let is_new = storage.is_new() && !tables.metadata.is_complete() && !tables.metadata.is_damaged();
         let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
         let ledger = LedgerParts {
@@ -134,11 +142,15 @@ impl Private {
             directory,
             accounting: Accounting::start(ledger).await?,
             site: OnceLock::new(),
-            metadata,
             is_excluded,
+            view: cluster,
             tables: tables.metadata.clone(),
             roster: tables.roster.clone(),
             handed_over: Mutex::default(),
+            has_joined: settings.cluster.issuer.is_some(),
+            claims_to_be_new: AtomicBool::new(!tables.metadata.is_complete()),
+            is_starting: AtomicBool::new(true),
+            unreplicated_when_confirmed: Mutex::default(),
             me: settings.node.id.clone(),
             settings: settings.private.clone(),
             has_events: settings.events.enabled,
@@ -154,8 +166,8 @@ impl Private {
 
     /// Whether this node lacks the users and torrents, or is still fetching them from another.
     pub fn is_loading(&self) -> bool {
-        let is_fetching = |metadata: &MetadataService| metadata.is_loading(|table| table != roster::TABLE);
-        !self.tables.is_complete() || self.awaits_site() || self.metadata.as_ref().is_some_and(is_fetching)
+        let is_fetching = |view: &ClusterView| view.tables.is_loading(|table| table != roster::TABLE);
+        !self.tables.is_complete() || self.awaits_site() || self.view.as_ref().is_some_and(is_fetching)
     }
 
     /// Whether the users are to come from a site's database, which no node has read yet.
@@ -165,7 +177,7 @@ impl Private {
 
     /// Whether this node is in contact with all others, and has their latest changes to the torrents.
     fn has_current_torrents(&self) -> bool {
-        self.metadata.as_ref().is_none_or(|metadata| metadata.is_current(Torrents::NAME, self.expected_nodes()))
+        self.view.as_ref().is_none_or(|view| view.tables.is_current(Torrents::NAME, self.expected_nodes()))
     }
 
     /// A node that is still loading must not blame the client.

@@ -2,18 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tidings_accounting::{LedgerTime, Replica};
 use tidings_admin::ClusterView;
 use tidings_cluster::NodeId;
 use tidings_common::task::BoxFuture;
 use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
-use tidings_tracker::metadata::{MetadataService, TableAgreement};
+use tidings_tracker::metadata::TableAgreement;
 use tokio::time::{Instant, sleep};
 
 use super::Private;
@@ -26,21 +23,6 @@ const MAX_STARTUP: Duration = Duration::from_mins(10);
 
 /// Completes a sentence that begins with the node's ID.
 pub(crate) const CATCHING_UP: &str = "is waiting for the changes to users and totals that it may have missed";
-
-/// The ledger as a store of the node's lifecycle.
-pub(crate) struct Ledger {
-    private: Arc<Private>,
-    /// `None` on a standalone node.
-    view: Option<ClusterView>,
-    /// A node that has joined with a token is never the first.
-    has_joined: bool,
-    /// Whether the other nodes are still told that this one has never had data.
-    claims_to_be_new: AtomicBool,
-    /// Cleared once the node has caught up after its start.
-    is_starting: AtomicBool,
-    /// If the first round of a stop was confirmed, the number of announces that no other node had stored until it began.
-    unreplicated_when_confirmed: Mutex<Option<u64>>,
-}
 
 /// A reason not to trust this node's copy, even though it may be complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,10 +61,6 @@ impl Private {
         self.roster.expected(&self.me).into_iter()
     }
 
-    fn table_agreements(&self) -> Vec<TableAgreement> {
-        self.metadata.as_ref().map(MetadataService::agreements).unwrap_or_default()
-    }
-
     /// Returns all reasons not to trust this node's copy, apart from its being incomplete and nodes that it cannot reach.
     pub fn shortfalls(&self) -> Vec<Shortfall> {
         if let Some(path) = self.tables.damage().or_else(|| self.accounting.damage()) {
@@ -93,7 +71,7 @@ impl Private {
         }
         let mut found = Vec::new();
         let replicas = self.accounting.replicas();
-        let tables = self.table_agreements();
+        let tables = self.view.as_ref().map(|view| view.tables.agreements()).unwrap_or_default();
         let is_source = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.is_complete);
         let lacks_tables = tables.iter().any(|copy| !copy.has_synced && is_source(&copy.node));
         let is_silent = |node: &NodeId| !tables.iter().any(|copy| copy.node == *node);
@@ -115,37 +93,24 @@ impl Private {
         }
         found
     }
-}
-
-impl Ledger {
-    pub(crate) fn new(private: Arc<Private>, view: Option<ClusterView>, has_joined: bool) -> Self {
-        Self {
-            claims_to_be_new: AtomicBool::new(!private.has_tables()),
-            is_starting: AtomicBool::new(true),
-            unreplicated_when_confirmed: Mutex::default(),
-            private,
-            view,
-            has_joined,
-        }
-    }
 
     /// Returns the other nodes that are alive, or that gossip has not forgotten yet.
-    fn alive(&self) -> BTreeSet<NodeId> {
-        self.view.as_ref().map(|view| view.other_nodes(&self.private.me.as_str().into())).unwrap_or_default()
+    pub(crate) fn alive_nodes(&self) -> BTreeSet<NodeId> {
+        self.view.as_ref().map(|view| view.other_nodes(&self.me.as_str().into())).unwrap_or_default()
     }
 
     /// Returns the other nodes that may have announces.
-    fn expected(&self) -> BTreeSet<NodeId> {
+    fn sources(&self) -> BTreeSet<NodeId> {
         // A node that was converted to a standalone one still has its old roster.
-        self.alive().into_iter().chain(self.private.expected_nodes().filter(|_| self.view.is_some())).collect()
+        self.alive_nodes().into_iter().chain(self.expected_nodes().filter(|_| self.view.is_some())).collect()
     }
 
     /// Whether every node that this one has heard of has never had data either.
     fn are_all_new(&self) -> bool {
-        let replicas = self.private.accounting.replicas();
+        let replicas = self.accounting.replicas();
         !self.has_joined
             && replicas.iter().all(|replica| replica.profile.is_new && !replica.is_complete)
-            && self.expected().iter().all(|node| replicas.iter().any(|replica| replica.node == *node))
+            && self.sources().iter().all(|node| replicas.iter().any(|replica| replica.node == *node))
     }
 
     /// Updates the nodes that have handed over all their announces, so that nobody need wait for them.
@@ -154,7 +119,7 @@ impl Ledger {
     /// were down, and then has announces that the roster knows nothing of. Only a node that has been running ever since
     /// can rule that out. The set is therefore never stored, and running nodes pass it on to each other.
     async fn update_handovers(&self, view: &ClusterView) {
-        let Private { accounting, handed_over, roster, .. } = &*self.private;
+        let Private { accounting, handed_over, roster, .. } = self;
         let members = view.members.borrow().clone();
         let stopped: BTreeSet<_> = members.0.iter().filter(|it| it.has_stopped()).map(|it| it.id.clone()).collect();
         let before = handed_over.lock().clone();
@@ -162,7 +127,7 @@ impl Ledger {
         for replica in accounting.replicas() {
             nodes.extend(replica.profile.handed_over);
         }
-        let may_have_run = &self.alive() - &stopped;
+        let may_have_run = &self.alive_nodes() - &stopped;
         nodes.retain(|node| !may_have_run.contains(node) && roster.records_handover(node.as_str()));
         if nodes != before {
             handed_over.lock().clone_from(&nodes);
@@ -171,7 +136,7 @@ impl Ledger {
     }
 
     fn successors(&self) -> Vec<Replica> {
-        self.private.accounting.replicas().into_iter().filter(|replica| !replica.profile.is_leaving).collect()
+        self.accounting.replicas().into_iter().filter(|replica| !replica.profile.is_leaving).collect()
     }
 
     /// Waits until a node that stays has the announces up to `through`, or until none can by the `deadline`.
@@ -190,7 +155,7 @@ impl Ledger {
 
     /// Waits for a confirmation of the announces that have arrived since the first round.
     async fn confirm_last(&self, handover: Handover) -> bool {
-        let accounting = &self.private.accounting;
+        let accounting = &self.accounting;
         accounting.flush().await;
         // Comparing again takes seconds, and is needless if a node that stays has stored each of them before its client
         // got the reply.
@@ -208,27 +173,27 @@ impl Ledger {
     }
 }
 
-impl Store for Ledger {
+/// The ledger as a store of the node's lifecycle.
+impl Store for Private {
     fn report(&self) -> Report {
-        let private = &self.private;
-        let (state, cause) = if private.tables.is_damaged() || private.accounting.damage().is_some() {
+        let (state, cause) = if self.tables.is_damaged() || self.accounting.damage().is_some() {
             (State::Damaged, "")
-        } else if private.is_new() {
+        } else if self.is_new() {
             let cause = "has no users and totals yet: it must copy them from another node or, in a new cluster, reach all \
                          of its seeds";
             (if self.are_all_new() { State::Empty } else { State::Missing(Source::Unknown) }, cause)
-        } else if !private.is_complete() && self.view.is_some() {
+        } else if !self.is_complete() && self.view.is_some() {
             (
                 State::Missing(Source::Unknown),
                 "has only part of the users and totals: it must copy the rest from another node",
             )
-        } else if !private.is_complete() {
+        } else if !self.is_complete() {
             (State::Missing(Source::Unknown), "has only part of the users and totals: see `tidings cluster restore`")
-        } else if private.awaits_site() {
+        } else if self.awaits_site() {
             (State::Filling, "is still loading the users and torrents from the UNIT3D database")
-        } else if private.is_loading() {
+        } else if self.is_loading() {
             (State::Filling, "is still loading the users and torrents")
-        } else if self.is_starting.load(Relaxed) && private.accounting.is_catching_up() {
+        } else if self.is_starting.load(Relaxed) && self.accounting.is_catching_up() {
             (State::Filling, CATCHING_UP)
         } else {
             (State::Complete, "")
@@ -238,7 +203,7 @@ impl Store for Ledger {
 
     fn follow<'a>(&'a self, status: &'a Status) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let Private { accounting, clock, .. } = &*self.private;
+            let Private { accounting, clock, .. } = self;
             if let Some(view) = &self.view {
                 self.update_handovers(view).await;
             }
@@ -252,11 +217,11 @@ impl Store for Ledger {
                     Err(error) => tracing::debug!(%error, "cannot create the ledger"),
                 }
             }
-            if self.private.has_tables() {
+            if self.has_tables() {
                 if self.claims_to_be_new.swap(false, Relaxed) {
                     accounting.update_profile(|profile| profile.is_new = false).await;
                 }
-                accounting.expect_nodes(self.expected());
+                accounting.expect_nodes(self.sources());
             }
             let uptime = clock.uptime().since_start();
             if uptime >= MAX_STARTUP || (uptime >= STARTUP && !accounting.is_catching_up()) {
@@ -267,7 +232,7 @@ impl Store for Ledger {
 
     fn hand_over(&self, handover: Handover) -> BoxFuture<'_, Result<(), Unconfirmed>> {
         Box::pin(async move {
-            let accounting = &self.private.accounting;
+            let accounting = &self.accounting;
             // Two nodes may go at once. A successor that agrees up to the present has also shown whether it is going, so
             // they cannot each take the other for the one that stays.
             accounting.update_profile(|profile| profile.is_leaving = true).await;
@@ -288,6 +253,6 @@ impl Store for Ledger {
     }
 
     fn stay(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { drop(self.private.accounting.update_profile(|profile| profile.is_leaving = false).await) })
+        Box::pin(self.accounting.update_profile(|profile| profile.is_leaving = false))
     }
 }

@@ -1,7 +1,6 @@
 //! Private mode in the lifecycle of a node.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,17 +8,14 @@ use tidings_accounting::{Accounting, AccountingService, Options, Storage, Storag
 use tidings_api::BackupPage;
 use tidings_cluster::NodeId;
 use tidings_common::record_log::LogError;
-use tidings_config::Settings;
 use tidings_node::backup::Kept;
 use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
 use tidings_node::server::{Cluster, Node, StartError};
 use tidings_tracker::access::Access;
-use tidings_tracker::lifecycle::Store;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::workers::Workers;
 
 use crate::directory::Directory;
-use crate::lifecycle::Ledger;
 use crate::{Private, PrivateParts};
 
 /// Number of announces in memory, at about 200 bytes each, at which announces fail. A quarter of it starts a
@@ -96,10 +92,6 @@ impl PrivateFiles for Files {
 
 #[async_trait]
 impl PrivateMode for Private {
-    fn ledger(self: Arc<Self>, settings: &Settings, cluster: Option<&Cluster>) -> Arc<dyn Store> {
-        Arc::new(Ledger::new(self, cluster.map(Cluster::view), settings.cluster.issuer.is_some()))
-    }
-
     fn spawn_timers(self: Arc<Self>, workers: &Workers) {
         workers.spawn("grace-timers", self, Self::run_grace_timers);
     }
@@ -108,10 +100,10 @@ impl PrivateMode for Private {
         self.accounting.exited().await;
     }
 
-    fn is_blank(&self, others: &BTreeSet<NodeId>) -> bool {
+    fn is_blank(&self) -> bool {
         let replicas = self.accounting.replicas();
         let is_new = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node && replica.profile.is_new);
-        !self.has_tables() && self.accounting.is_new() && others.iter().all(is_new)
+        !self.has_tables() && self.accounting.is_new() && self.alive_nodes().iter().all(is_new)
     }
 
     fn unsettled_len(&self) -> usize {

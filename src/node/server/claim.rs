@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_admin::{ClusterView, Context};
+use tidings_admin::Context;
 use tidings_cluster::{Conflict, Difference, Disagreement};
 use tidings_common::identity::{Claim, ClusterId, DataLabel, IdentityError, Label};
 use tidings_common::volume::Volume;
@@ -56,12 +56,8 @@ impl ClaimedIdentity {
     }
 
     /// Waits until the node meets the cluster identity that it should adopt instead.
-    pub(super) async fn find_other(
-        &self,
-        context: &Context,
-        view: &ClusterView,
-        private: Option<&dyn PrivateMode>,
-    ) -> ClusterId {
+    pub(super) async fn find_other(&self, context: &Context, private: Option<&dyn PrivateMode>) -> ClusterId {
+        let Some(view) = &context.cluster else { return std::future::pending().await };
         let mut conflicts = view.conflict.clone();
         loop {
             let conflict = conflicts.borrow_and_update().clone();
@@ -70,7 +66,7 @@ impl ClaimedIdentity {
                 .as_ref()
                 .and_then(other_identity)
             {
-                Some((id, disagreement)) if is_newcomer(context, view, private, disagreement) => return id,
+                Some((id, disagreement)) if is_newcomer(context, private, disagreement) => return id,
                 Some(_) => sleep(ADOPTION_CHECK_INTERVAL).await,
                 None if conflicts.changed().await.is_ok() => {}
                 None => std::future::pending().await,
@@ -89,17 +85,12 @@ const fn other_identity(conflict: &Conflict) -> Option<(ClusterId, &Disagreement
 }
 
 /// Whether nothing shows that the derived cluster identity exists. If it does, the other one is the stranger.
-fn is_newcomer(
-    context: &Context,
-    view: &ClusterView,
-    private: Option<&dyn PrivateMode>,
-    disagreement: &Disagreement,
-) -> bool {
+fn is_newcomer(context: &Context, private: Option<&dyn PrivateMode>, disagreement: &Disagreement) -> bool {
     let me = &context.settings.node.id;
     let Some(private) = private else {
         let has_company = matches!(context.lifecycle.borrow().status().company, Company::Since(_));
         return (!has_company && context.tables.roster.list().into_iter().all(|(id, _)| id == *me))
             || disagreement.outvoted;
     };
-    private.is_blank(&view.other_nodes(&me.as_str().into()))
+    private.is_blank()
 }

@@ -4,14 +4,12 @@
 //! starts each one that its settings enable.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use tidings_admin::features::{Feature, Users, WebRtcSwarms};
 use tidings_api::BackupPage;
-use tidings_cluster::NodeId;
 use tidings_cluster::link::Services;
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
@@ -140,20 +138,17 @@ pub struct NodeParts<'a> {
     pub seed: u64,
 }
 
-/// Private mode on a running node.
+/// Private mode on a running node. Its [`Store`] is the ledger.
 #[async_trait]
-pub trait PrivateMode: Authorizer + Users + Any {
-    /// Returns the ledger as a store of the node's lifecycle.
-    fn ledger(self: Arc<Self>, settings: &Settings, cluster: Option<&Cluster>) -> Arc<dyn Store>;
-
+pub trait PrivateMode: Authorizer + Users + Store + Any {
     /// Spawns the worker that ends grace periods, once the node listens.
     fn spawn_timers(self: Arc<Self>, workers: &Workers);
 
     /// Completes if the ledger has crashed, without which the node must stop.
     async fn failed(&self);
 
-    /// Returns true if neither this node nor any of the `others` has ever had users or totals.
-    fn is_blank(&self, others: &BTreeSet<NodeId>) -> bool;
+    /// Returns true if neither this node nor any other that it knows of has ever had users or totals.
+    fn is_blank(&self) -> bool;
 
     /// Returns the number of announces that are in memory until the next checkpoint.
     fn unsettled_len(&self) -> usize;

@@ -285,10 +285,7 @@ impl Node {
     /// Waits until a node without data finds that its cluster has another identity than its key implies. It must then
     /// stop, and [launch](Self::launch) with that one.
     pub async fn other_identity(&self) -> ClusterId {
-        match &self.context.cluster {
-            Some(view) => self.claim.find_other(&self.context, view, self.member.private.as_deref()).await,
-            None => std::future::pending().await,
-        }
+        self.claim.find_other(&self.context, self.member.private.as_deref()).await
     }
 
     /// Waits for a conflict that requires the node to stop.

@@ -72,7 +72,7 @@ pub(crate) enum Message {
         status: Box<Status>,
     },
     Expect(BTreeSet<NodeId>),
-    UpdateProfile(Box<dyn FnOnce(&mut Profile) + Send>, RpcReplyPort<Profile>),
+    UpdateProfile(Box<dyn FnOnce(&mut Profile) + Send>, RpcReplyPort<()>),
     /// The result is the number of settled entries.
     Checkpointed {
         mark: Mark,
@@ -171,9 +171,9 @@ impl Actor for LedgerActor {
             Message::Status { from, status } => ledger.receive_status(&from, *status),
             Message::Expect(nodes) => ledger.remotes.expect(nodes, ledger.uptime()),
             Message::UpdateProfile(update, reply) => {
-                // The caller may have given up.
-                let _ = reply.send(ledger.profile.clone());
                 update(&mut ledger.profile);
+                // The caller may have given up.
+                let _ = reply.send(());
             }
             Message::Checkpointed { mark, result } => ledger.finish_checkpoint(&mark, result),
             Message::Repaired(result) => ledger.finish_repair(result),
