@@ -11,7 +11,6 @@ use ractor::{Actor, ActorRef, RpcReplyPort, SpawnErr};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::Links;
 use tidings_common::clock::Clock;
-use tidings_common::disk::DiskMonitor;
 use tidings_common::task::BoxFuture;
 use tokio::sync::watch;
 
@@ -262,17 +261,7 @@ impl Accounting {
         self.view.borrow().backlog.unsettled
     }
 
-    /// Returns the state of the writes to the checkpoint.
-    pub fn checkpoint_disk(&self) -> &DiskMonitor {
-        &self.shared.metrics.checkpoint_disk
-    }
-
-    /// Returns the state of the writes to the journal.
-    pub fn journal_disk(&self) -> &DiskMonitor {
-        &self.shared.metrics.journal_disk
-    }
-
-    /// Returns the counters.
+    /// Returns the counters, and the state of the writes to disk.
     pub fn metrics(&self) -> &Metrics {
         &self.shared.metrics
     }

@@ -10,7 +10,7 @@ use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version};
 use tidings_common::clock::Uptime;
 
-use super::{MembershipConfig, MembershipError};
+use super::MembershipConfig;
 use crate::membership::advertised::Advertised;
 use crate::membership::member::NodeId;
 use crate::membership::view::{GossipId, ObservedNode};
@@ -48,7 +48,7 @@ pub(super) async fn start(
     known: &[SocketAddr],
     own: Vec<(String, String)>,
     transport: &dyn Transport,
-) -> Result<Gossiper, MembershipError> {
+) -> anyhow::Result<Gossiper> {
     let chitchat = ChitchatConfig {
         chitchat_id: ChitchatId::new(config.me.id.as_str(), generation, config.advertise),
         cluster_id: config.cluster.clone(),
@@ -72,7 +72,7 @@ pub(super) async fn start(
     };
     // Each new key raises the version by one.
     let written = own.len() as Version;
-    let handle = chitchat::spawn_chitchat(chitchat, own, transport).await.map_err(MembershipError::Gossip)?;
+    let handle = chitchat::spawn_chitchat(chitchat, own, transport).await?;
     Ok(Gossiper { handle, written })
 }
 

@@ -50,7 +50,7 @@ impl Membership {
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
         clock: Arc<dyn Clock>,
-    ) -> BoxFuture<'static, Result<Self, MembershipError>> {
+    ) -> BoxFuture<'static, anyhow::Result<Self>> {
         Box::pin(async move {
             let advertised = Advertised::new(config.me.clone());
             let members = watch::Sender::new(Arc::new(Members(vec![advertised.member(true)])));
@@ -220,14 +220,6 @@ pub struct MembershipConfig {
     pub gossip_interval: Duration,
     /// Clock offsets measured by the transport. Stays empty if the transport does not measure them.
     pub clocks: Arc<Clocks>,
-}
-
-/// Failure to start the membership service.
-#[derive(Debug, thiserror::Error)]
-pub enum MembershipError {
-    /// The gossip socket could not be opened.
-    #[error("{0:#}")]
-    Gossip(anyhow::Error),
 }
 
 /// Membership statistics. Counters are cumulative since startup.

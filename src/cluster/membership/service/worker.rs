@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, observations, start, without_lists};
-use super::{MembershipConfig, MembershipError, Seed, SharedMembership, seeds};
+use super::{MembershipConfig, Seed, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;
 use crate::membership::member::Members;
@@ -270,12 +270,12 @@ impl Worker {
             sleep(pause).await;
             match self.start().await {
                 Ok(gossip) => return gossip,
-                Err(error) => tracing::error!("cannot restart gossip: {error}"),
+                Err(error) => tracing::error!("cannot restart gossip: {error:#}"),
             }
         }
     }
 
-    async fn start(&mut self) -> Result<Gossiper, MembershipError> {
+    async fn start(&mut self) -> anyhow::Result<Gossiper> {
         // Other nodes ignore a generation that is not newer. The incarnation stays the same.
         self.generation = (self.generation + 1).max(self.clock.now().wall_millis);
         let own = self.shared.own.lock().to_keys();

@@ -11,14 +11,15 @@ use crate::{CreditFault, HeldReread, Private, Shortfall};
 /// Announces wait for the journal, but not for checkpoints.
 const JOURNAL_STALL: Duration = Duration::from_secs(1);
 
-pub(super) fn check(private: &Private, is_clustered: bool, is_starved: bool, raised: &mut Raised<'_>) {
+pub(super) fn check(private: &Private, is_starved: bool, raised: &mut Raised<'_>) {
     let me = raised.me;
     let now = private.clock.uptime();
-    check_disk(private.accounting.journal_disk(), "accounting journal", JOURNAL_STALL, now, is_starved, raised);
-    check_disk(private.accounting.checkpoint_disk(), "accounts", BACKGROUND_STALL, now, is_starved, raised);
+    let metrics = private.accounting.metrics();
+    check_disk(&metrics.journal_disk, "accounting journal", JOURNAL_STALL, now, is_starved, raised);
+    check_disk(&metrics.checkpoint_disk, "accounts", BACKGROUND_STALL, now, is_starved, raised);
     for shortfall in private.shortfalls() {
         match shortfall {
-            Shortfall::Damaged { path } => raise_damaged(&path, is_clustered, raised),
+            Shortfall::Damaged { path } => raise_damaged(&path, private.view.is_some(), raised),
             Shortfall::CatchingUp => {
                 _ = raised.transient(Kind::Loading, me, format!("{me} {CATCHING_UP}"), RESTART_GRACE)
             }

@@ -51,8 +51,8 @@ impl Feature for Private {
         metrics::gather(out, self);
     }
 
-    fn check(&self, context: &Context, is_starved: bool, raised: &mut Raised<'_>) {
-        health::check(self, context.cluster.is_some(), is_starved, raised);
+    fn check(&self, _: &Context, is_starved: bool, raised: &mut Raised<'_>) {
+        health::check(self, is_starved, raised);
     }
 
     fn routes(self: Arc<Self>) -> Router<Arc<AdminState>> {

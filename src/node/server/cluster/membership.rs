@@ -60,7 +60,7 @@ impl MembershipHandle {
         };
         let membership = Membership::start(config, transport, clock.clone()).await;
         let membership =
-            Arc::new(membership.map_err(|error| ClusterError::Gossip { addr, reason: error.to_string() })?);
+            Arc::new(membership.map_err(|error| ClusterError::Gossip { addr, reason: format!("{error:#}") })?);
 
         let members = membership.members();
         let conflict = membership.conflict();

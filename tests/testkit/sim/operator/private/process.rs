@@ -40,8 +40,8 @@ impl Process {
         self.running.member.lifecycle.borrow().status().phase == Phase::Serving
             && private.shortfalls().is_empty()
             && !private.is_loading()
-            && private.accounting.journal_disk().error().is_none()
-            && private.accounting.checkpoint_disk().error().is_none()
+            && private.accounting.metrics().journal_disk.error().is_none()
+            && private.accounting.metrics().checkpoint_disk.error().is_none()
             && private
                 .expected_nodes()
                 .chain(alive)
