@@ -13,7 +13,9 @@ pub trait Store: Send + Sync {
     fn report(&self) -> Report;
 
     /// Acts on the latest decisions of the lifecycle, such as that the cluster is new. It runs at least once a second.
-    fn follow<'a>(&'a self, status: &'a Status) -> BoxFuture<'a, ()>;
+    fn follow<'a>(&'a self, _status: &'a Status) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 
     /// Waits until a node that stays has confirmed the data, or until none can do so by the deadline.
     fn hand_over(&self, handover: Handover) -> BoxFuture<'_, Result<(), Unconfirmed>>;

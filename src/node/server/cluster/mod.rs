@@ -142,7 +142,25 @@ impl Cluster {
         }
 
         let status = Arc::<SharedStatus>::default();
-        let arguments = manager_arguments(settings, core, &identity, &routes, &links, gossip.clone(), &status);
+        let arguments = ManagerArguments {
+            me: identity.me.id.clone(),
+            partitions: PartitionCount::new(settings.cluster.partitions),
+            replicas: settings.cluster.replicas_per_region,
+            emergency: core.common.emergency.clone(),
+            hint_bytes: core.hint_bytes,
+            quota: core.common.quota.clone(),
+            hedge_delay: settings.cluster.hedge_delay,
+            request_timeout: settings.cluster.request_timeout,
+            rebalance_delay: settings.cluster.rebalance_delay,
+            routes: routes.clone(),
+            links: links.clone(),
+            owners: core.router.owners().clone(),
+            gossip: gossip.clone(),
+            lifecycle: lifecycle.clone(),
+            clock: clock.clone(),
+            traces: core.common.outcomes.traces().clone(),
+            status: status.clone(),
+        };
         let (manager, task) = PartitionManager::start(arguments).await?;
         router::ReplicationService::register(&services, core.router.clone(), manager.clone());
         let manager_exited = CancellationToken::new();
@@ -233,36 +251,6 @@ impl Cluster {
             membership.stop().await;
         }
         tracing::debug!(event = "cluster_stopped", "manager, links and membership stopped");
-    }
-}
-
-fn manager_arguments(
-    settings: &Settings,
-    core: &Core,
-    identity: &Identity,
-    routes: &SharedRoutes,
-    links: &Arc<Links>,
-    gossip: Arc<dyn Gossip>,
-    status: &Arc<SharedStatus>,
-) -> ManagerArguments {
-    let cluster = &settings.cluster;
-    ManagerArguments {
-        me: identity.me.id.clone(),
-        partitions: PartitionCount::new(cluster.partitions),
-        replicas: cluster.replicas_per_region,
-        emergency: core.common.emergency.clone(),
-        hint_bytes: core.hint_bytes,
-        quota: core.common.quota.clone(),
-        hedge_delay: cluster.hedge_delay,
-        request_timeout: cluster.request_timeout,
-        rebalance_delay: cluster.rebalance_delay,
-        routes: routes.clone(),
-        links: links.clone(),
-        owners: core.router.owners().clone(),
-        gossip,
-        clock: core.common.clock.clone(),
-        traces: core.common.outcomes.traces().clone(),
-        status: status.clone(),
     }
 }
 

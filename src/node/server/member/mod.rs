@@ -191,7 +191,7 @@ impl Restoring {
         }
 
         let copy = Arc::new(TableCopy::new(&member));
-        let peers = cluster.map(|cluster| Arc::new(Peers::new(cluster, settings)));
+        let peers = cluster.map(|cluster| Arc::new(Peers::new(&member, cluster)));
         // The ledger comes first, because complete tables beside an empty ledger would pass for a lost one.
         let ledger = member.private.clone().map(|it| it as Arc<dyn Store>);
         let all = [ledger, Some(copy.clone() as _), peers.clone().map(|it| it as _)].into_iter().flatten().collect();

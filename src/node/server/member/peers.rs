@@ -1,22 +1,22 @@
 //! The partitions, with their peers and download counts, as a store of the lifecycle.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use ractor::ActorRef;
 use tidings_admin::ClusterView;
 use tidings_api::{ManagerStatus, MemberState};
 use tidings_common::task::BoxFuture;
-use tidings_config::Settings;
 use tidings_telemetry::trace::names;
-use tidings_tracker::lifecycle::{Company, Data, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
+use tidings_tracker::lifecycle::{Data, Handover, Report, Round, SharedLifecycle, Source, State, Store, Unconfirmed};
 use tidings_tracker::partition::{MANAGER_TICK_INTERVAL, ManagerMessage, Remainder};
 use tidings_tracker::router::SharedRoutes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
+use super::Member;
 use crate::server::Cluster;
 
 /// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
@@ -33,21 +33,19 @@ pub(super) struct Peers {
     routes: SharedRoutes,
     /// Whether download counts outlive their swarms.
     keeps_counts: bool,
-    listens: AtomicBool,
-    has_searched: AtomicBool,
+    lifecycle: SharedLifecycle,
     /// The number of records that no node has confirmed, once the last round has ended.
     pub unconfirmed: AtomicU64,
 }
 
 impl Peers {
-    pub(super) fn new(cluster: &Cluster, settings: &Settings) -> Self {
+    pub(super) fn new(member: &Member, cluster: &Cluster) -> Self {
         Self {
             view: cluster.view(),
             manager: cluster.manager().clone(),
             routes: cluster.routes.clone(),
-            keeps_counts: settings.is_closed(),
-            listens: AtomicBool::new(false),
-            has_searched: AtomicBool::new(false),
+            keeps_counts: member.settings.is_closed(),
+            lifecycle: member.lifecycle.clone(),
             unconfirmed: AtomicU64::new(0),
         }
     }
@@ -110,8 +108,9 @@ impl Peers {
 impl Store for Peers {
     fn report(&self) -> Report {
         let status = self.view.status.now.load();
+        let listens = self.lifecycle.borrow().status().listens;
         // Once the node listens, it answers from what it has if it reaches no holder.
-        let state = if !self.listens.load(Relaxed) && !self.routes.load().all_partitions_reachable() {
+        let state = if !listens && !self.routes.load().all_partitions_reachable() {
             State::Missing(if is_isolated(&status) { Source::Unreachable } else { Source::Unknown })
         } else if self.view.status.has_loaded.load(Relaxed) {
             State::Complete
@@ -120,14 +119,6 @@ impl Store for Peers {
         };
         let cause = format!("has started, and holds {} of its {} partitions", status.held, status.assigned);
         Report { data: Data::Peers, state, cause }
-    }
-
-    fn follow<'a>(&'a self, status: &'a Status) -> BoxFuture<'a, ()> {
-        self.listens.store(status.listens, Relaxed);
-        if status.company != Company::Searching && !self.has_searched.swap(true, Relaxed) {
-            self.tell(ManagerMessage::Searched);
-        }
-        Box::pin(async {})
     }
 
     fn hand_over(&self, mut handover: Handover) -> BoxFuture<'_, Result<(), Unconfirmed>> {
@@ -170,10 +161,8 @@ mod tests {
 
     #[test]
     fn detects_isolation_from_all_holders() {
-        let json = r#"{"id": "", "region": "", "state": "up", "replicate": "full", "incarnation": 1,
-            "address": "", "demoted": false, "owned": 0, "held": 0, "lag_seconds": null,
-            "queued_bytes": 0, "dropped_records": 0, "delivered_records": 0, "delivered_bytes": 0}"#;
-        let member: tidings_api::MemberStatus = serde_json::from_str(json).unwrap();
+        let member = tidings_admin::members::forgotten(String::new(), String::new(), String::new());
+        let member = tidings_api::MemberStatus { state: Up, incarnation: 1, ..member };
         let status = |own: usize, others: &[(MemberState, usize)]| {
             let other = |(state, held): &_| tidings_api::MemberStatus { state: *state, held: *held, ..member.clone() };
             let mut members: Vec<_> = others.iter().map(other).collect();

@@ -49,7 +49,7 @@ use self::pull_job::PullJob;
 pub use self::status::SharedStatus;
 use self::topology::{OwnState, Topology};
 use crate::access::Emergency;
-use crate::lifecycle::Handover;
+use crate::lifecycle::{Company, Handover, SharedLifecycle};
 use crate::partition::anti_entropy::pull::{PullError, PullKind, PullReport};
 use crate::partition::owner::{OwnerIndex, Owners};
 use crate::partition::routes::SharedRoutes;
@@ -77,6 +77,8 @@ pub struct ManagerArguments {
     pub links: Arc<Links>,
     pub owners: Arc<Owners>,
     pub gossip: Arc<dyn Gossip>,
+    /// A partition without a holder may be new only once the node has found its cluster or given up the search.
+    pub lifecycle: SharedLifecycle,
     pub clock: Arc<dyn Clock>,
     /// Tracer for delta batches.
     pub traces: Traces,
@@ -98,8 +100,6 @@ pub enum ManagerMessage {
     Members(Arc<Members>),
     /// These are now the nodes that an operator has removed from the cluster.
     Removed(BTreeSet<NodeId>),
-    /// The node has found its cluster or given up the search, so a partition without a holder may be new.
-    Searched,
     /// It is time for the periodic work.
     Tick,
     /// A pull or a comparison has ended.
@@ -147,7 +147,6 @@ pub struct ManagerState {
     detector: Detector,
     /// For each restarted owner, a token that is cancelled once its snapshot is restored.
     restores: BTreeMap<OwnerIndex, CancellationToken>,
-    has_searched: bool,
     /// When the membership last changed.
     members_changed: Uptime,
     /// When a tick last found something to reconcile or to watch.
@@ -185,7 +184,6 @@ impl Actor for PartitionManager {
             comparisons: Comparisons::default(),
             detector: Detector::new(now),
             restores: BTreeMap::new(),
-            has_searched: false,
             members_changed: now,
             busy_at: now,
             tenure: Tenure::Staying,
@@ -209,7 +207,6 @@ impl Actor for PartitionManager {
                 state.refresh_routes();
             }
             ManagerMessage::Removed(nodes) => state.topology.set_removed(nodes),
-            ManagerMessage::Searched => state.has_searched = true,
             ManagerMessage::Tick => state.tick(&myself).await,
             ManagerMessage::PullFinished(partition, kind, pulled) => state.pull_ended(partition, kind, pulled),
             ManagerMessage::HandoverFinished(partition) => state.inventory.handover_ended(partition, state.now()),
@@ -406,7 +403,8 @@ impl ManagerState {
 
     /// Whether other nodes have had time to advertise what they hold.
     fn is_settled(&self, now: Uptime) -> bool {
-        self.has_searched && now >= self.members_changed + SETTLE_DELAY
+        let has_searched = self.arguments.lifecycle.borrow().status().company != Company::Searching;
+        has_searched && now >= self.members_changed + SETTLE_DELAY
     }
 
     fn spawn_pull(&self, myself: &ActorRef<ManagerMessage>, partition: Partition, kind: PullKind, link: Arc<Link>) {

@@ -132,6 +132,7 @@ impl View {
             routes: Arc::new(ArcSwap::from_pointee(alone)),
             owners: Arc::new(Owners::new(KeyedHash::new(&[1; 16]), PARTITIONS)),
             gossip: gossip.clone(),
+            lifecycle: Arc::default(),
             clock: Arc::new(SystemClock::start()),
             traces: Traces::off(),
             status: Arc::default(),
