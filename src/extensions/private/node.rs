@@ -10,7 +10,7 @@ use tidings_cluster::NodeId;
 use tidings_common::record_log::LogError;
 use tidings_node::backup::Kept;
 use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
-use tidings_node::server::{Cluster, Node, StartError};
+use tidings_node::server::{Node, StartError};
 use tidings_tracker::access::Access;
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::workers::Workers;
@@ -62,15 +62,15 @@ impl PrivateFiles for Files {
             options,
             clock: node.core.common.clock.clone(),
             cluster_key: *node.cluster_key,
-            cluster: node.cluster.map(Cluster::view),
+            cluster: node.cluster.map(|cluster| cluster.view.clone()),
             process: node.seed,
         };
         let private = Private::start(node.settings, parts).await?;
         supervise(node.workers, private.accounting.clone());
         if let Some(cluster) = node.cluster {
-            cluster.services().register(AccountingService(private.accounting.clone()));
+            cluster.services.register(AccountingService(private.accounting.clone()));
             // The node that writes to a site collects the unknown torrents of all nodes.
-            cluster.services().register(private.unregistered.clone());
+            cluster.services.register(private.unregistered.clone());
         }
         Ok(private)
     }

@@ -46,7 +46,7 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     workers.spawn("load-meter", Arc::downgrade(context), admin::measure);
     workers.spawn("health", context.clone(), admin::health::monitor);
     workers.spawn("outliers", context.clone(), admin::health::outliers::compare);
-    let keys = cluster.and_then(Cluster::keys).cloned();
+    let keys = cluster.and_then(|cluster| cluster.keys.clone());
     workers.spawn("inspection", (context.clone(), keys), |(context, keys)| inspection::run(context, keys));
     let losses = KernelLosses {
         outcomes: context.outcomes.clone(),

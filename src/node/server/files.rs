@@ -87,7 +87,7 @@ impl Reloaded {
         // Without a secret file the secret may be random, and regenerating it would invalidate all connection IDs.
         let has_secret_file = settings.cluster.secret_file.is_some() || settings.cluster.keys_dir.is_some();
         let secret = has_secret_file.then(|| Secret::load(settings)).transpose()?;
-        let keys = cluster.and_then(Cluster::keys);
+        let keys = cluster.and_then(|cluster| cluster.keys.as_ref());
         let lists = FileLists::load(settings)?;
         if lists.allows_nothing() && !frontends.http.access.lists().files.allows_nothing() {
             return Err(ReloadError::EmptyAllowList(settings.acl.torrents_file.clone().unwrap_or_default()));

@@ -42,7 +42,7 @@ use tidings_config::Settings;
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::trace::TraceExport;
 use tidings_tracker::frontend::http::SharedCertificate;
-use tidings_tracker::lifecycle::{Departure, Phase};
+use tidings_tracker::lifecycle::{Departure, Leave, Phase};
 use tidings_tracker::net::inherited::{self, InheritedSockets};
 use tidings_tracker::partition::snapshot::{self, DataDir, Snapshots};
 use tidings_tracker::router::Router;
@@ -202,7 +202,7 @@ impl Node {
             health: admin::health::Health::default(),
             setup,
             snapshots: snapshots.as_ref().map(Snapshots::status).cloned(),
-            cluster: cluster.as_ref().map(Cluster::view),
+            cluster: cluster.as_ref().map(|cluster| cluster.view.clone()),
             replication: core.common.replication.clone(),
             certificate: Arc::new(SharedCertificate::new(&files.secret.placement, tables.certificate.clone())),
             tables: tables.clone(),
@@ -258,15 +258,16 @@ impl Node {
 
     /// Waits until an operator has asked the node to leave its cluster, and it may. It must then [stop](Self::stop).
     pub async fn may_leave(&self) {
-        self.member.may_leave().await;
+        // The sender is a part of the member, so it cannot be gone.
+        let _ = self.member.lifecycle.subscribe().wait_for(|it| it.status().leave == Leave::Confirmed).await;
     }
 
     /// Waits until an actor crashes without which the node must stop, and returns its name for a message.
     pub async fn failed(&self) -> &'static str {
-        let manager = OptionFuture::from(self.member.cluster.as_ref().map(Cluster::manager_failed));
+        let manager = OptionFuture::from(self.member.cluster.as_ref().map(|cluster| cluster.manager.wait(None)));
         let ledger = OptionFuture::from(self.member.private.as_ref().map(|private| private.failed()));
         tokio::select! {
-            Some(()) = manager => "partition manager",
+            Some(_) = manager => "partition manager",
             Some(()) = ledger => "ledger",
             else => std::future::pending().await,
         }
@@ -291,7 +292,7 @@ impl Node {
     /// Waits for a conflict that requires the node to stop.
     pub async fn conflict(&self) -> Conflict {
         let Some(cluster) = &self.member.cluster else { return std::future::pending().await };
-        let mut conflict = cluster.conflict();
+        let mut conflict = cluster.view.conflict.clone();
         let found = conflict.wait_for(|conflict| conflict.as_ref().is_some_and(Conflict::must_stop)).await;
         let found = found.ok().and_then(|conflict| conflict.clone());
         match found {
@@ -428,7 +429,7 @@ fn attach_reports(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
         context.http.statistics.get_or_init(|| Box::new(tidings_admin::stats::statistics(context)));
     }
     if let Some(cluster) = cluster {
-        cluster.services().register(admin::ReportService::new(context));
+        cluster.services.register(admin::ReportService::new(context));
     }
 }
 

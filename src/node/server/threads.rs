@@ -121,7 +121,7 @@ impl Threads {
         let Frontends { udp, http } = frontends;
         tracing::debug!(event = "frontends_serving", tls = http.tls.is_some(), "frontends serving");
         let sockets = self.threads[0].udp.clone();
-        let links = cluster.map(|cluster| cluster.view().links);
+        let links = cluster.map(|cluster| cluster.view.links.clone());
         let runtimes = self.threads.iter().map(|thread| thread.runtime.clone()).collect();
         let scaler = Arc::new(Scaler::new(runtimes, links, sockets, supervisor.clone(), udp.clock.uptime()));
         self.scaler = Some(scaler.clone());

@@ -160,7 +160,7 @@ impl Running {
     }
 
     fn view(&self) -> ClusterView {
-        self.member.cluster.as_ref().expect("it has joined").view()
+        self.member.cluster.as_ref().expect("it has joined").view.clone()
     }
 
     fn owner_restarts(&self) -> u64 {

@@ -215,7 +215,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         runtime: Handle::current(),
         routes: routes(&member.core),
         owners: member.core.router.owners().clone(),
-        status: member.cluster.as_ref().expect("it has joined").view().status,
+        status: member.cluster.as_ref().expect("it has joined").view.status.clone(),
     };
     world.node(node, |state| state.running = Some(running.clone()));
     if world.plan.profile != Profile::Years

@@ -22,7 +22,7 @@ use tidings_admin::ClusterView;
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
 use tidings_cluster::membership::Gossip;
-use tidings_cluster::{Conflict, KeyDir, Members, Membership, SealedTransport};
+use tidings_cluster::{KeyDir, Members, Membership, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
 use tidings_swarm::PartitionCount;
@@ -34,7 +34,6 @@ use tidings_tracker::router;
 use tidings_tracker::router::SharedRoutes;
 use tidings_tracker::workers::Workers;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::core::Core;
 use super::member::Member;
@@ -84,16 +83,18 @@ impl ClusterParts {
 
 /// The running cluster components.
 pub struct Cluster {
-    view: ClusterView,
+    pub view: ClusterView,
     pub(super) gossip: Arc<dyn Gossip>,
     /// Shared with the [`Core`] and updated by the partition manager.
     pub(super) routes: SharedRoutes,
     membership: Option<Arc<Membership>>,
-    services: Arc<Services>,
+    /// The registry of RPC handlers.
+    pub services: Arc<Services>,
     workers: Workers,
-    manager: ActorRef<ManagerMessage>,
-    manager_exited: CancellationToken,
-    keys: Option<Keys>,
+    /// Routes no longer follow the membership once it has exited.
+    pub(super) manager: ActorRef<ManagerMessage>,
+    /// `None` for a cluster without keys.
+    pub(super) keys: Option<Keys>,
 }
 
 impl Cluster {
@@ -163,12 +164,7 @@ impl Cluster {
         };
         let (manager, task) = PartitionManager::start(arguments).await?;
         router::ReplicationService::register(&services, core.router.clone(), manager.clone());
-        let manager_exited = CancellationToken::new();
-        let exit_guard = manager_exited.clone().drop_guard();
-        workers.monitor("partition-manager", async move {
-            let _exit_guard = exit_guard;
-            task.await
-        });
+        workers.monitor("partition-manager", task);
         workers.spawn("member-updates", (members.clone(), manager.clone()), |(members, manager)| {
             forward_members(members, manager)
         });
@@ -195,16 +191,7 @@ impl Cluster {
         workers.spawn("connectivity", state, |(me, view, manager, lifecycle)| {
             connectivity::watch(me, view, manager, lifecycle)
         });
-        Ok(Self { view, gossip, routes, membership, services, workers, manager, manager_exited, keys })
-    }
-
-    pub(super) fn manager(&self) -> &ActorRef<ManagerMessage> {
-        &self.manager
-    }
-
-    /// Returns the registry of RPC handlers.
-    pub fn services(&self) -> &Services {
-        &self.services
+        Ok(Self { view, gossip, routes, membership, services, workers, manager, keys })
     }
 
     /// Starts keeping the addresses of the members in the data directory.
@@ -214,25 +201,6 @@ impl Cluster {
             self.workers
                 .spawn("seeds", state, |(file, settings, membership)| seeds::remember(file, settings, membership));
         }
-    }
-
-    /// Waits until the partition manager exits. Routes no longer follow the membership after that.
-    pub(crate) async fn manager_failed(&self) {
-        self.manager_exited.cancelled().await;
-    }
-
-    pub fn view(&self) -> ClusterView {
-        self.view.clone()
-    }
-
-    /// Subscribes to conflicts between this node and the cluster.
-    pub fn conflict(&self) -> watch::Receiver<Option<Conflict>> {
-        self.view.conflict.clone()
-    }
-
-    /// Returns the cluster keys, if configured.
-    pub fn keys(&self) -> Option<&Keys> {
-        self.keys.as_ref()
     }
 
     /// Uses these keys for new links and for all gossip from now on.

@@ -73,12 +73,6 @@ impl Member {
         self.tenure.spawn("leave", state, move |(stores, lifecycle)| stores.run_trials(lifecycle, limit));
     }
 
-    /// Completes once the node was asked to leave, and may. It must then [`depart`](Self::depart).
-    pub async fn may_leave(&self) {
-        // The sender is a part of this member, so it cannot be gone.
-        let _ = self.lifecycle.subscribe().wait_for(|it| it.status().leave == Leave::Confirmed).await;
-    }
-
     /// Turns unready, hands over while the node still serves, runs `stop_serving`, and hands over the last changes. The
     /// owners go on running, for the snapshot. `has_disk` tells whether that can be written.
     pub async fn depart(&self, reach: Reach, has_disk: bool, stop_serving: impl Future<Output = ()>) -> Exit {
@@ -94,8 +88,8 @@ impl Member {
             sleep(self.settings.node.shutdown_delay).await;
         }
 
-        let view = self.cluster.as_ref().map(|cluster| cluster.view());
-        let is_revoked = view.as_ref().is_some_and(|view| view.is_revoked.load(Relaxed));
+        let view = self.cluster.as_ref().map(|cluster| &cluster.view);
+        let is_revoked = view.is_some_and(|view| view.is_revoked.load(Relaxed));
         let timeout = self.settings.cluster.leave_timeout;
         let (first, last) = match departure {
             _ if is_revoked || reach == Reach::Isolated => (Duration::ZERO, Duration::ZERO),

@@ -179,7 +179,7 @@ impl Restoring {
             approach = if has_seeds { Approach::Asks } else { Approach::Waits };
             let port_offset = parts.identity.me.link.port().wrapping_sub(parts.identity.gossip_advertised.port());
             let cluster = Cluster::start(&member, parts).await?;
-            member.restarts.set_manager(cluster.manager().clone());
+            member.restarts.set_manager(cluster.manager.clone());
             scout = Some(Scout::start(&cluster, port_offset, tables.metadata.clone(), workers));
             member.cluster = Some(cluster);
         }
@@ -220,7 +220,7 @@ impl Member {
         let mut lifecycle = self.lifecycle.subscribe();
         let listens = lifecycle.wait_for(|it| it.status().listens);
         if let Some(cluster) = &self.cluster {
-            let mut conflicts = cluster.conflict();
+            let mut conflicts = cluster.view.conflict.clone();
             // If only one node conflicts, compatible ones may yet appear.
             let is_decided = |conflict: &Conflict| conflict.refuses_start() && !conflict.involves_single_node();
             tokio::select! {

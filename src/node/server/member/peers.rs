@@ -41,8 +41,8 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(member: &Member, cluster: &Cluster) -> Self {
         Self {
-            view: cluster.view(),
-            manager: cluster.manager().clone(),
+            view: cluster.view.clone(),
+            manager: cluster.manager.clone(),
             routes: cluster.routes.clone(),
             keeps_counts: member.settings.is_closed(),
             lifecycle: member.lifecycle.clone(),

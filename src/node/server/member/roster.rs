@@ -29,9 +29,9 @@ const SIGN_OFF_VERSION: u16 = 4;
 /// Starts keeping the roster current, and applying its removals.
 pub(super) fn start(member: &Member, cluster: &Cluster) {
     let Member { settings, tables, tenure, .. } = member;
-    let state = (tables.roster.clone(), cluster.manager().clone(), cluster.view().clock);
+    let state = (tables.roster.clone(), cluster.manager.clone(), cluster.view.clock.clone());
     tenure.spawn("removals", state, |(roster, manager, clock)| forward_removals(roster, manager, clock));
-    let state = (cluster.view(), Arc::new(settings.clone()), tables.clone());
+    let state = (cluster.view.clone(), Arc::new(settings.clone()), tables.clone());
     tenure.spawn("roster", state, |(view, settings, tables)| maintain(view, settings, tables));
 }
 

@@ -45,7 +45,8 @@ impl Scout {
     /// Also starts the inquiries, which end once `metadata` is complete.
     pub(super) fn start(cluster: &Cluster, port_offset: u16, metadata: Arc<Metadata>, workers: &Workers) -> Arc<Self> {
         let answer = Mutex::new(Answer::NotAsked);
-        let scout = Arc::new(Self { view: cluster.view(), gossip: cluster.gossip.clone(), port_offset, answer });
+        let view = cluster.view.clone();
+        let scout = Arc::new(Self { view, gossip: cluster.gossip.clone(), port_offset, answer });
         workers.spawn("seed-inquiry", (scout.clone(), metadata), |(scout, metadata)| async move {
             while !metadata.is_complete() {
                 sleep(INQUIRY_INTERVAL).await;

@@ -76,7 +76,7 @@ impl TableCopy {
             tables: member.tables.clone(),
             access: member.access.clone(),
             router: member.core.router.clone(),
-            cluster: member.cluster.as_ref().map(|cluster| (cluster.view(), cluster.gossip.clone())),
+            cluster: member.cluster.as_ref().map(|cluster| (cluster.view.clone(), cluster.gossip.clone())),
             is_confirmed: AtomicBool::new(false),
         }
     }
