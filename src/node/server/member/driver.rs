@@ -1,12 +1,13 @@
 //! Feeds the lifecycle, and passes its decisions on to the stores and to admission.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::Clock;
 use tidings_tracker::access::Access;
-use tidings_tracker::lifecycle::{Phase, SharedLifecycle, Start, Status, Store};
-use tokio::time::sleep;
+use tidings_tracker::lifecycle::{Phase, SharedLifecycle, Start, State, Status, Store};
+use tokio::time::{sleep, timeout};
 
 use super::search::Scout;
 
@@ -39,6 +40,24 @@ impl Driver {
     }
 
     async fn step(&self) -> Status {
+        let status = self.observe();
+        let mut follow = pin!(async {
+            for store in &self.stores {
+                store.follow(&status).await;
+                // A later store would pass for the rest of a cluster that has lost this one.
+                if status.is_founding && store.report().state == State::Empty {
+                    break;
+                }
+            }
+        });
+        // A stalled disk must not extend any wait of the clients.
+        while timeout(INTERVAL, &mut follow).await.is_err() {
+            self.observe();
+        }
+        status.clone()
+    }
+
+    fn observe(&self) -> Status {
         let search = self.scout.as_deref().map(Scout::search).unwrap_or_default();
         let reports: Vec<_> = self.stores.iter().map(|store| store.report()).collect();
         let now = self.clock.uptime();
@@ -47,10 +66,6 @@ impl Driver {
             // Before anybody can see that the node listens.
             self.access.set_missing(lifecycle.status().missing_lists.as_ref());
         });
-        let status = self.lifecycle.borrow().status().clone();
-        for store in &self.stores {
-            store.follow(&status).await;
-        }
-        status
+        self.lifecycle.borrow().status().clone()
     }
 }
