@@ -32,24 +32,20 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Validate a settings file, and report the first error with its line number
+    /// Validate a settings file together with the TIDINGS_* variables, and report the first error with its source
     Check {
         /// Settings file (TOML)
         file: PathBuf,
-        /// Also apply the TIDINGS_* variables, as a node would
-        #[arg(long)]
-        with_environment: bool,
     },
 }
 
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let Some(Action::Check { file, with_environment }) = self.action else {
+        let Some(Action::Check { file }) = self.action else {
             let template = if self.all { config::default_file() } else { config::common_file() };
             return print(&template);
         };
-        let environment = std::env::vars_os().filter(|_| with_environment);
-        let settings = config::load(Some(&file), environment, &[])?;
+        let settings = config::load_node(Some(&file), &[])?;
         crate::FEATURES.select(&settings).map_err(|error| Failure::Settings(error.into()))?;
         let mut advice: String = settings.advice().iter().map(|advice| format!("note: {advice}\n")).collect();
         match block_on(async { timeout(LOOKUP_TIMEOUT, AdvertisedAddrs::resolve(&settings)).await })? {
