@@ -16,17 +16,15 @@ Examples:
   tidings private factors                         show the factors")]
 pub(crate) struct Args {
     #[command(flatten)]
-    common: Common,
-    #[command(flatten)]
     factors: FactorArgs,
 }
 
 impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self, common: &Common) -> Result<(), Failure> {
         let FactorArgs { upload_factor, download_factor } = self.factors;
         let factors: SiteFactors = match (upload_factor, download_factor) {
-            (None, None) => self.common.get("factors")?,
-            _ => self.common.post("factors", &FactorsRequest { upload_factor, download_factor })?,
+            (None, None) => common.get("factors")?,
+            _ => common.post("factors", &FactorsRequest { upload_factor, download_factor })?,
         };
         if upload_factor.is_some_and(|wanted| wanted != factors.upload_factor) {
             warn("private.upload_factor is higher, and still applies");
@@ -34,6 +32,6 @@ impl Args {
         if download_factor.is_some_and(|wanted| wanted != factors.download_factor) {
             warn("private.download_factor is lower, and still applies");
         }
-        self.common.show(&factors, |it| format!("Upload:   {}%\nDownload: {}%\n", it.upload_factor, it.download_factor))
+        common.show(&factors, |it| format!("Upload:   {}%\nDownload: {}%\n", it.upload_factor, it.download_factor))
     }
 }

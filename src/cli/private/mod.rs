@@ -26,6 +26,8 @@ const BATCH_LEN: usize = 5000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    #[command(flatten)]
+    common: Common,
     #[command(subcommand)]
     command: Command,
 }
@@ -33,11 +35,14 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Manage users, and show their totals
-    User(user::Args),
+    #[command(subcommand)]
+    User(user::Action),
     /// Register torrents
-    Torrent(torrent::Args),
+    #[command(subcommand)]
+    Torrent(torrent::Action),
     /// Sign and revoke announce tokens
-    Token(token::Args),
+    #[command(subcommand)]
+    Token(token::Action),
     /// Start or end freeleech or double upload for the whole tracker
     Factors(factors::Args),
 }
@@ -45,10 +50,10 @@ enum Command {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.command {
-            Command::User(args) => args.run(),
-            Command::Torrent(args) => args.run(),
-            Command::Token(args) => args.run(),
-            Command::Factors(args) => args.run(),
+            Command::User(action) => action.run(self.common),
+            Command::Torrent(action) => action.run(self.common),
+            Command::Token(action) => action.run(self.common),
+            Command::Factors(args) => args.run(&self.common),
         }
     }
 }

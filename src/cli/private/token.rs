@@ -10,7 +10,7 @@ use tidings_tools::output::{protect_output, utc};
 
 use super::Common;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "\
 A token takes the place of a passkey in an announce URL. Requires private.enabled and the API token (admin.token_file).
 For the tokens with which nodes join a cluster, see `tidings cluster token`.
@@ -21,15 +21,7 @@ Examples:
   tidings private token revoke --user ann
   tidings private token key --json             the key with which the site signs its own tokens
   tidings private token rotate                 after a leak of that key")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    common: Common,
-    #[command(subcommand)]
-    action: Action,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Sign a token for a user
     Create {
         /// The user's name or ID
@@ -69,10 +61,9 @@ enum Action {
     },
 }
 
-impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let Self { common, action } = self;
-        if !matches!(action, Action::Revoke { .. }) {
+impl Action {
+    pub(super) fn run(self, common: Common) -> Result<(), Failure> {
+        if !matches!(self, Self::Revoke { .. }) {
             protect_output();
         }
         let issue = |user, ttl: Duration, torrent: Option<String>| {
@@ -86,20 +77,20 @@ impl Args {
                 )
             })
         };
-        match action {
-            Action::Create { user, ttl, torrent } => issue(Some(user), ttl, torrent),
-            Action::Invite { ttl, torrent } => issue(None, ttl, torrent),
-            Action::Revoke { id, user } => {
+        match self {
+            Self::Create { user, ttl, torrent } => issue(Some(user), ttl, torrent),
+            Self::Invite { ttl, torrent } => issue(None, ttl, torrent),
+            Self::Revoke { id, user } => {
                 let revocation = user.map_or_else(|| Revocation::TokenId(id.unwrap_or_default()), Revocation::User);
                 common.show(&common.post("revocations", &revocation)?, |revoked| match revoked {
                     Revocation::TokenId(id) => format!("Any token with the ID {id} is now refused.\n"),
                     Revocation::User(user) => format!("Revoked all tokens and client certificates of {user}.\n"),
                 })
             }
-            Action::Key => common.show(&common.get("token-key")?, |TokenKey { alg, kid, key, refresh_at }| {
+            Self::Key => common.show(&common.get("token-key")?, |TokenKey { alg, kid, key, refresh_at }| {
                 format!("Algorithm:  {alg}\nKey ID:     {kid}\nKey:        {key}\nRefresh at: {}\n", utc(*refresh_at))
             }),
-            Action::Rotate { grace } => {
+            Self::Rotate { grace } => {
                 let key: TokenKey = common.post("token-key", &RotationRequest { grace_seconds: grace.as_secs() })?;
                 let effect = match grace.as_secs() {
                     0 => "Earlier tokens are revoked".to_owned(),

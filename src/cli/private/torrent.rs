@@ -11,7 +11,7 @@ use tidings_tools::output::{columns, counted};
 
 use super::{Common, FactorArgs, factors, read_lines};
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
 
@@ -19,15 +19,7 @@ Examples:
   tidings private torrent add release.torrent
   tidings private torrent add release.torrent --download-factor 0    make it freeleech
   tidings private torrent remove release.torrent")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    common: Common,
-    #[command(subcommand)]
-    action: Action,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Register torrents, or change their factors
     Add {
         /// Private torrent files (BEP 27) or info hashes. Give a hybrid torrent as a file, so that both of its hashes are
@@ -71,16 +63,15 @@ fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
     Ok(TorrentSpec { info_hash: info_hash.to_string(), hybrid_info_hash, ..TorrentSpec::default() })
 }
 
-impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let Self { common, action } = self;
+impl Action {
+    pub(super) fn run(self, common: Common) -> Result<(), Failure> {
         let mut saved = Vec::<TorrentInfo>::new();
         let summary = |verb: &str, rows: usize| format!("{verb} {}.\n", counted(rows, "info hash", "info hashes"));
-        match action {
-            Action::Add { torrents, id: Some(_), .. } if torrents.len() > 1 => {
+        match self {
+            Self::Add { torrents, id: Some(_), .. } if torrents.len() > 1 => {
                 Err(Failure::Settings(anyhow!("--id applies to a single torrent")))
             }
-            Action::Add { torrents, id, factors: FactorArgs { upload_factor, download_factor } } => {
+            Self::Add { torrents, id, factors: FactorArgs { upload_factor, download_factor } } => {
                 let spec = |torrent: &String| {
                     Ok(TorrentSpec { id, upload_factor, download_factor, reinstate: true, ..resolve(torrent)? })
                 };
@@ -91,16 +82,16 @@ impl Args {
                 )?;
                 common.show(&saved, |saved| table(saved))
             }
-            Action::List => {
+            Self::List => {
                 let torrents =
                     common.get_all("torrents", MAX_PRIVATE_BATCH, |page: TorrentPage| (page.torrents, page.next))?;
                 common.show(&torrents, |torrents| table(torrents))
             }
-            Action::Remove { torrent } => {
+            Self::Remove { torrent } => {
                 saved = common.delete(&format!("torrents/{}", Torrent::resolve(&torrent)?.info_hash))?;
                 common.show(&saved, |removed| summary("Removed", removed.len()))
             }
-            Action::Import { file } => {
+            Self::Import { file } => {
                 let key = |it: &TorrentSpec| Some(format!("info hash {}", it.info_hash.to_ascii_lowercase()));
                 common.post_all("torrents", &read_lines(&file, tidings_api::MAX_TORRENTS, key)?, &mut saved)?;
                 common.show(&saved, |saved| summary("Imported", saved.len()))

@@ -16,7 +16,7 @@ use super::{Common, FactorArgs, factors, read_lines};
 /// Each page sums all accounts of its users.
 const USERS_PER_PAGE: usize = 200;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
 
@@ -27,15 +27,7 @@ Examples:
   tidings private user set ann --uploaded 20GiB      correct a total
   tidings private user rotate ann                    revoke a leaked passkey
   tidings private user rotate ann --grace 7d         the old passkey works for another week")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    common: Common,
-    #[command(subcommand)]
-    action: Action,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Create a user and print the passkey
     Add {
         /// Unique name: letters, digits, `.`, `_`, `@` and `-`
@@ -93,13 +85,13 @@ enum Action {
 }
 
 #[derive(Debug, clap::Args)]
-struct UserArg {
+pub(super) struct UserArg {
     /// The user's name or ID
     user: String,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Access {
+pub(super) enum Access {
     /// Download and seed
     Full,
     /// Seed, but not download
@@ -121,10 +113,9 @@ impl UserArg {
     }
 }
 
-impl Args {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let Self { common, action } = self;
-        if matches!(action, Action::Add { .. } | Action::Rotate { .. } | Action::Import { .. }) {
+impl Action {
+    pub(super) fn run(self, common: Common) -> Result<(), Failure> {
+        if matches!(self, Self::Add { .. } | Self::Rotate { .. } | Self::Import { .. }) {
             protect_output();
         }
         let find = |user: &UserArg| common.get::<UserInfo>(&user.resource());
@@ -138,21 +129,21 @@ impl Args {
             download_factor,
             ..UserSpec::default()
         };
-        match action {
-            Action::Add { name, id, factors } => {
+        match self {
+            Self::Add { name, id, factors } => {
                 save(UserSpec { id, name: Some(name), must_be_new: true, reinstate: true, ..with(factors) }, "Added")
             }
-            Action::List => {
+            Self::List => {
                 let split = |page: UserPage| (page.users, page.next.map(|id| id.to_string()));
                 common.show(&common.get_all("users", USERS_PER_PAGE, split)?, |users| user_table(users))
             }
-            Action::Show(arg) => {
+            Self::Show(arg) => {
                 let split = |page: AccountPage| (page.accounts, page.next.map(|id| id.to_string()));
                 let user = find(&arg)?;
                 let accounts = common.get_all(&format!("{}/accounts", arg.resource()), 1000, split)?;
                 common.show(&UserReport { user, accounts }, describe_user)
             }
-            Action::Set { user, name, access, factors, uploaded, downloaded } => {
+            Self::Set { user, name, access, factors, uploaded, downloaded } => {
                 let access = access.map(|access| match access {
                     Access::Full => UserAccess::Full,
                     Access::SeedOnly => UserAccess::SeedOnly,
@@ -171,7 +162,7 @@ impl Args {
                 };
                 save(spec, "Updated")
             }
-            Action::Rotate { user, grace } => {
+            Self::Rotate { user, grace } => {
                 let id = Some(find(&user)?.id);
                 let grace_seconds = grace.as_secs();
                 let verb = match grace_seconds {
@@ -180,8 +171,8 @@ impl Args {
                 };
                 save(UserSpec { id, rotate_passkey: true, grace_seconds, ..UserSpec::default() }, &verb)
             }
-            Action::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
-            Action::Import { file } => {
+            Self::Remove(user) => common.show(&common.delete(&user.resource())?, |it| describe_saved(it, "Removed")),
+            Self::Import { file } => {
                 let users = read_lines(&file, tidings_api::MAX_USERS, |it: &UserSpec| Some(format!("ID {}", it.id?)))?;
                 let mut saved = Vec::new();
                 let result = common.post_all("users", &users, &mut saved);
