@@ -12,7 +12,8 @@
 //! use tidings_protocol::client::{AnnounceParams, HttpClient, announce_target, read_announce};
 //! use tidings_common::clock::SystemClock;
 //! use tidings_config::Settings;
-//! use tidings_node::server::Node;
+//! use tidings_node::server::member::Reach;
+//! use tidings_node::server::{Launch, Node};
 //! use tidings_protocol::{Event, InfoHash};
 //! use tidings_protocol::udp::Peers;
 //!
@@ -24,7 +25,7 @@
 //! settings.announce.http_listen = vec!["127.0.0.1:0".parse()?];
 //! settings.announce.threads = 1;
 //! settings.admin.listen = None;
-//! let node = Node::start(settings, Arc::new(SystemClock::start()), None).await?;
+//! let node = Node::launch(Launch::default(), settings, Arc::new(SystemClock::start()), None).await?;
 //!
 //! let addr = node.addrs().http[0];
 //! let mut client = HttpClient::new(addr, &addr.to_string(), None);
@@ -53,7 +54,7 @@
 //! // 127.0.0.1:6881
 //! assert_eq!(reply.peers, Some(Peers::V4(&[[127, 0, 0, 1, 0x1a, 0xe1]])));
 //!
-//! node.stop().await;
+//! node.depart(Reach::Cluster).await;
 //! # Ok(())
 //! # })
 //! # }

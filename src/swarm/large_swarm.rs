@@ -156,6 +156,7 @@ impl<F: AddressFamily> LargeSwarm<F> {
     }
 
     /// Bytes on the heap, without this struct itself.
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn heap_bytes(&self) -> usize {
         let hosts = self.hosts.as_ref().map_or(0, |hosts| size_of::<SwarmHosts>() + hosts.heap_bytes());
         let addresses = self.few_addresses().map_or(0, size_of_val);

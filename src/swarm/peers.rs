@@ -224,6 +224,7 @@ impl<F: AddressFamily> Peers<F> {
         counts
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::Inline { .. } => 0,

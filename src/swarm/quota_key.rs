@@ -193,6 +193,7 @@ impl SwarmHosts {
         slots.iter().map(|at| self.counters[*at] as usize).min()
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn heap_bytes(&self) -> usize {
         size_of_val(&*self.counters)
     }

@@ -10,11 +10,10 @@ use serde_bytes::ByteBuf;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::net::{Listener, Net, Stream};
 use tidings_cluster::link::{
-    Class, Link, LinkConfig, LinkError, LinkLimits, Links, RemoteNode, ReplyTo, Security, Service, VERSIONS,
+    Class, Link, LinkConfig, LinkError, LinkLimits, Links, RemoteNode, ReplyTo, Security, Service,
 };
-use tidings_cluster::rpc::{Hello, TrackerReply, TrackerRequest};
+use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_common::clock::{Clock, Now};
-use tidings_common::identity::Label;
 use tokio::time::{Instant, sleep};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -73,21 +72,9 @@ impl Service for Echo {
 }
 
 async fn start(node: &str) -> Arc<Links> {
-    let hello = Hello {
-        cluster: "tracker".into(),
-        node: node.into(),
-        region: "eu".into(),
-        incarnation: 1,
-        versions: VERSIONS,
-        partitions: 256,
-        replicas: 2,
-        peer_ttl: 2400,
-        secret: 1,
-        label: Label::default(),
-    };
     // Despite turmoil's default latency of up to 100 ms, the nodes are neighbours.
     let limits = LinkLimits { distant_round_trip: Duration::MAX, ..LinkLimits::default() };
-    let config = LinkConfig { hello, security: Security::Plain, limits };
+    let config = LinkConfig { hello: tidings_cluster::link::testing::hello(node), security: Security::Plain, limits };
     let listen = SocketAddr::from(([0, 0, 0, 0], PORT));
     Links::start(listen, config, Arc::new(SimulatedNet), Arc::new(NoClock), Arc::new(Echo)).await.unwrap()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_config::{DataDir, Settings};
+use tidings_node::server::member::Reach;
 use tidings_node::server::{self, Launch, StartError};
 use tidings_protocol::Announce;
 use tidings_telemetry::trace::TraceExport;
@@ -91,7 +92,7 @@ impl Node {
 
     /// Stops the node in the background. Afterwards, only [`Self::runtime`] may be used.
     pub fn begin_stop(&mut self) -> JoinHandle<()> {
-        self.runtime.spawn(self.node.take().unwrap().stop())
+        self.runtime.spawn(self.node.take().unwrap().depart(Reach::Cluster))
     }
 
     /// Ends the node without a shutdown, so that it writes no final snapshot.
@@ -113,7 +114,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         // The node of a failed test may be unable to stop.
         if let Some(node) = self.node.take_if(|_| !std::thread::panicking()) {
-            self.runtime.block_on(node.stop());
+            self.runtime.block_on(node.depart(Reach::Cluster));
         }
     }
 }

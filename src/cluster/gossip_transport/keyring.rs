@@ -31,11 +31,6 @@ pub enum KeyRingError {
 }
 
 impl KeyRing {
-    /// Creates a ring with one key.
-    pub fn single(key: Key) -> Self {
-        Self { keys: vec![key] }
-    }
-
     /// Reads a file with one key of 64 hexadecimal digits per line. Blank lines and `#` comments are ignored.
     ///
     /// # Errors
@@ -80,7 +75,7 @@ impl KeyRing {
             std::hash::Hasher::write(&mut hasher, cluster.as_bytes());
             half.copy_from_slice(&hasher.finish128().as_bytes());
         }
-        Self::single(key)
+        Self { keys: vec![key] }
     }
 
     /// Returns the encryption key.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidings_config::Replicate;
-use tidings_swarm::{Partition, PartitionCount};
+use tidings_swarm::Partition;
 
 /// The name of a node, unique in its cluster (`node.id`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
@@ -115,7 +115,8 @@ pub struct PartitionSet {
 
 impl PartitionSet {
     /// Returns the full set.
-    pub fn all(partitions: PartitionCount) -> Self {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn all(partitions: tidings_swarm::PartitionCount) -> Self {
         partitions.iter().collect()
     }
 
@@ -246,6 +247,6 @@ mod tests {
             assert_eq!(PartitionSet::parse(text, 256), None, "{text}");
         }
         assert_eq!(PartitionSet::parse("", 256), Some(PartitionSet::default()));
-        assert_eq!(PartitionSet::all(PartitionCount::new(256)).to_string(), "0-255");
+        assert_eq!(PartitionSet::all(tidings_swarm::PartitionCount::new(256)).to_string(), "0-255");
     }
 }

@@ -122,6 +122,7 @@ impl Accounting {
     ///
     /// # Errors
     /// If no node has stored it in time, or the queues are full.
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn record(&self, account: AccountId, report: Report) -> Result<LedgerTime, Unrecorded> {
         self.record_timed(account, report).await.result
     }

@@ -47,6 +47,7 @@ pub use self::manage::{ManageError, Withdrawal};
 pub use self::node::open;
 pub use self::site::{CreditFault, HeldReread, Site, SiteMetrics, SiteRequest};
 use self::slots::Slots;
+#[cfg(any(test, feature = "test-util"))]
 pub use self::tokens::fuzz_token;
 pub use self::tracker_id::TrackerIds;
 pub use self::unregistered::{Announced, Unregistered};

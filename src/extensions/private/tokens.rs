@@ -167,8 +167,8 @@ fn is_retired(secret: &TokenSecret, secrets: &RowMap<u32, TokenSecret>, now: Now
         || secret.grace.is_some_and(|grace| grace.has_ended(now.wall_millis))
 }
 
-/// Parses an arbitrary token and arbitrary claims. Not part of the API.
-#[doc(hidden)]
+/// Parses an arbitrary token and arbitrary claims.
+#[cfg(any(test, feature = "test-util"))]
 pub fn fuzz_token(input: &[u8]) {
     assert!(decode(input, |_| Some([7; 32])).is_err(), "a token was forged");
     let _ = serde_json::from_slice::<Claims<f64>>(input);
@@ -216,8 +216,8 @@ impl Private {
         self.directory.revocation(&Revoked::User(user)).is_some_and(|first_valid| serial < first_valid)
     }
 
-    /// Whether a token is authentic and not revoked, whatever its times are. For the simulation; not part of the API.
-    #[doc(hidden)]
+    /// Whether a token is authentic and not revoked, whatever its times are.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn is_token_unrevoked(&self, token: &str) -> bool {
         self.verify_token(token.as_bytes(), self.clock.now())
             .is_ok_and(|identity| identity.restriction != Some(Refusal::Revoked))

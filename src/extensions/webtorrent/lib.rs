@@ -110,6 +110,7 @@ impl WebTorrent {
     }
 
     /// Makes the owner actor fail and lose its swarms, so that simulations can check the recovery.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn kill_owner(&self) {
         self.owner.kill();
     }

@@ -98,23 +98,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node without optional features, using the current runtime as its control runtime.
-    /// Tracing is off without an `export`.
+    /// Starts a node, using the current runtime as its control runtime. Tracing is off without an `export`.
     ///
     /// # Errors
     /// If a file, socket or thread is unavailable, or the cluster rejects the node. Parts already started are stopped.
-    pub async fn start(
-        settings: Settings,
-        clock: Arc<dyn Clock>,
-        export: Option<&TraceExport>,
-    ) -> Result<Self, StartError> {
-        Self::launch(Launch::default(), settings, clock, export).await
-    }
-
-    /// Like [`start`](Self::start), with what the process already knows.
-    ///
-    /// # Errors
-    /// The same.
     pub async fn launch(
         Launch { features, adopted, settings_file, mut warnings }: Launch,
         mut settings: Settings,
@@ -256,7 +243,7 @@ impl Node {
         Ok(installed)
     }
 
-    /// Waits until an operator has asked the node to leave its cluster, and it may. It must then [stop](Self::stop).
+    /// Waits until an operator has asked the node to leave its cluster, and it may. It must then [depart](Self::depart).
     pub async fn may_leave(&self) {
         // The sender is a part of the member, so it cannot be gone.
         let _ = self.member.lifecycle.subscribe().wait_for(|it| it.status().leave == Leave::Confirmed).await;
@@ -307,12 +294,8 @@ impl Node {
         async move { drop(lifecycle.wait_for(|it| it.status().phase == Phase::Serving).await) }
     }
 
-    /// Shuts down gracefully. The cluster expects the node back, unless it [may leave](Self::may_leave).
-    pub async fn stop(self) {
-        self.depart(Reach::Cluster).await;
-    }
-
-    /// Shuts down: hands over, drains the frontends meanwhile, and completes the snapshot.
+    /// Shuts down: hands over, drains the frontends meanwhile, and completes the snapshot. The cluster expects the node
+    /// back, unless it [may leave](Self::may_leave).
     pub async fn depart(self, reach: Reach) {
         self.enrollment.stop().await;
         let can_write = self.snapshots.as_ref().is_some_and(|it| it.status().writes.error().is_none());

@@ -114,6 +114,7 @@ impl Index {
         }
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::Narrow(table) => table.heap_bytes(),

@@ -76,6 +76,7 @@ impl<E: Entry> Table<E> {
         self.len as usize
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn heap_bytes(&self) -> usize {
         size_of_val(&*self.entries)
     }

@@ -343,6 +343,7 @@ impl<F: AddressFamily> Store<F> {
     }
 
     /// Estimates heap usage, excluding allocator overhead.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn heap_bytes(&self) -> usize {
         let swarms: usize = self.swarms.iter().map(|swarm| swarm.peers.heap_bytes()).sum();
         let indexes: usize = self.indexes.iter().chain(&self.kept.indexes).map(Index::heap_bytes).sum();

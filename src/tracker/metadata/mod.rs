@@ -39,7 +39,7 @@ pub mod testing;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -47,7 +47,7 @@ use std::time::Duration;
 
 use tidings_common::clock::Clock;
 use tidings_common::record_log::LogError;
-use tidings_common::volume::{Directory, Memory, Volume};
+use tidings_common::volume::Volume;
 use tokio::sync::Notify;
 
 pub use self::backup::{TableCursor, TablePart, TableRestore};
@@ -130,7 +130,9 @@ impl Metadata {
     ///
     /// `writer` must be random and new on every start. Otherwise a node restored from a backup would claim to have
     /// seen the changes that it wrote after the backup.
-    pub fn new(dir: Option<&Path>, clock: Arc<dyn Clock>, writer: u64) -> Self {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn new(dir: Option<&std::path::Path>, clock: Arc<dyn Clock>, writer: u64) -> Self {
+        use tidings_common::volume::{Directory, Memory};
         match dir {
             Some(dir) => Self::on_volume(Arc::new(Directory(dir.to_owned())), clock, writer),
             None => Self::on_volume(Arc::new(Memory::default()), clock, writer),

@@ -189,6 +189,7 @@ impl Seal {
     /// # Errors
     /// Fails if the datagram is malformed, unauthentic, of another version, replayed, outside the skew limit or sent by
     /// this node, or if the replay table is full.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn open(&self, datagram: &[u8], from: SocketAddr) -> Result<Vec<u8>, OpenError> {
         self.open_queued(datagram, from, Duration::ZERO)
     }

@@ -7,7 +7,7 @@ use super::*;
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn keys(key: u8) -> Arc<ArcSwap<KeyRing>> {
-    Arc::new(ArcSwap::from_pointee(KeyRing::single([key; 32])))
+    Arc::new(ArcSwap::from_pointee(KeyRing::parse(hex::encode([key; 32]).as_bytes(), "".as_ref()).unwrap()))
 }
 
 fn transport(cluster: &str, keys: Option<Arc<ArcSwap<KeyRing>>>) -> SealedTransport {

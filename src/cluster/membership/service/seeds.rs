@@ -96,6 +96,7 @@ impl Seed {
     }
 }
 
+#[cfg(any(test, feature = "test-util"))]
 impl From<SocketAddr> for Seed {
     fn from(addr: SocketAddr) -> Self {
         Self { name: addr.to_string(), addrs: vec![addr], hosts: vec![addr], error: None, is_resolved: true }

@@ -26,7 +26,7 @@ type Keys = Arc<ArcSwap<KeyRing>>;
 const TIMEOUT_SECS: u64 = 60;
 
 fn keys(key: u8) -> Keys {
-    Arc::new(ArcSwap::from_pointee(KeyRing::single([key; 32])))
+    Arc::new(ArcSwap::from_pointee(KeyRing::parse(hex::encode([key; 32]).as_bytes(), "".as_ref()).unwrap()))
 }
 
 fn sealed(keys: &Keys) -> SealedTransport {

@@ -75,6 +75,7 @@ impl Placement {
 
     /// Returns the distinct nodes of `region` that are assigned `partition`, primary first. Empty for an unknown region
     /// or partition.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn list(&self, region: &Region, partition: Partition) -> impl Iterator<Item = &NodeId> {
         let placement = self.region(region);
         placement

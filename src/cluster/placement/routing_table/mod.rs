@@ -206,6 +206,7 @@ impl RoutingTable {
     }
 
     /// Size of the lists in bytes, excluding the nodes.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn size(&self) -> usize {
         size_of_val(self.rows.as_slice()) + size_of_val(self.lists.as_slice())
     }

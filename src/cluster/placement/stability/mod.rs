@@ -28,10 +28,6 @@ impl StableMembers {
     pub fn as_slice(&self) -> &[StableMember] {
         &self.0
     }
-
-    pub fn contains(&self, id: &NodeId) -> bool {
-        self.0.iter().any(|member| member.id == *id)
-    }
 }
 
 impl FromIterator<StableMember> for StableMembers {

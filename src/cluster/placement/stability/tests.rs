@@ -100,8 +100,8 @@ fn tracks_regions_and_member_changes() {
     now.0[5].alive = false;
     stable.update(at(10), &now);
     let left = stable.update(at(70), &now);
-    assert!(!left.contains(&"e".into()), "one of five");
-    assert!(left.contains(&"f".into()), "the last of its region");
+    assert!(!left.as_slice().iter().any(|it| it.id.as_str() == "e"), "one of five");
+    assert!(left.as_slice().iter().any(|it| it.id.as_str() == "f"), "the last of its region");
 
     now.0[4].alive = true;
     now.0[4].region = "us".into();

@@ -72,6 +72,7 @@ impl LocalOwner {
         self.totals.lock().clone()
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn kill(&self) {
         if let Some(actor) = &*self.actor.read() {
             actor.kill();

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use proptest::prelude::*;
 use serde_bytes::ByteBuf;
 use tidings_cluster::link::{LinkError, Services, testing};
+use tidings_common::volume::Memory;
 use tidings_common::volume::{File, Lock};
 
 use super::change::{MAX_AUDIT_BYTES, Version, VersionVector, decode, encode};
