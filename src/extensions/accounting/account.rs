@@ -175,7 +175,9 @@ impl Account {
         }
 
         let previous = stream.latest();
+        let tiers = stream.tiers.clone();
         let new = stream.align(new);
+        let has_changed_tiers = stream.tiers != tiers;
         let Placement { run: old, is_milestone, depends_on } = stream.place(&new);
         let is_downloading = previous.left > 0 && !stream.is_completed;
         let run = old.raised(&new, if is_downloading { MAX_REFUND.saturating_sub(self.refunded) } else { 0 });
@@ -207,7 +209,7 @@ impl Account {
         let has_seeded = new.left == 0 && previous.is_seeding() && new.echo <= Some(previous.stamp);
         Some(Step {
             run: run.number,
-            is_milestone: is_milestone || is_completion || is_flagged,
+            is_milestone: is_milestone || has_changed_tiers || is_completion || is_flagged,
             depends_on,
             seeded: Period::between(previous.moment(), new.moment()).filter(|_| has_seeded),
             gain: Gain { previous: Some(previous.moment()), counters: new.counters, bytes, ..gain },

@@ -69,7 +69,9 @@ impl Tiers {
         let aligned = new.counters.above(tier.offset);
         // Below the peak, such an event would pass for a reset.
         let is_boundary = new.opens_run() || new.event == Event::Stopped;
-        if tier.offset.exceeds(new.counters) || (is_boundary && peak.exceeds(aligned)) {
+        // A tier with an offset would be ahead of the others.
+        let is_shared = new.counters == peak;
+        if is_shared || tier.offset.exceeds(new.counters) || (is_boundary && peak.exceeds(aligned)) {
             tier.offset = Counters::default();
             return new.counters;
         }

@@ -59,7 +59,7 @@ proptest! {
     #[test]
     fn bytes_count_once_whichever_tiers_miss_a_pause(
         counting in prop::sample::select(&[Counting::PerTier, Counting::Shared][..]),
-        intervals in prop::collection::vec((1..1000_u64, any::<bool>(), 0..8_u8), 1..12),
+        intervals in prop::collection::vec((1..MIB, any::<bool>(), 0..8_u8), 1..12),
     ) {
         let entries = announces(counting, &intervals);
         let uploaded: u64 = intervals.iter().map(|(bytes, ..)| bytes).sum();
@@ -72,5 +72,14 @@ proptest! {
             archived = AccountHistory::decode(&archived.encode()).unwrap();
         }
         prop_assert_eq!(archived.account().totals.uploaded, uploaded);
+    }
+}
+
+#[test]
+fn dropped_offset_stays_dropped() {
+    let thinned = [(1, true, 2), (1, true, 0), (2, false, 0), (1, true, 2), (1, true, 0)];
+    let overtaken = [(319, true, 4), (320, false, 0), (1, false, 2), (1, false, 2), (1, false, 0)];
+    for (counting, intervals, uploaded) in [(Counting::PerTier, thinned, 6), (Counting::Shared, overtaken, 642)] {
+        assert_eq!(added(&announces(counting, &intervals)).account().totals.uploaded, uploaded, "{counting:?}");
     }
 }
