@@ -57,7 +57,5 @@ pub use stream::{Baseline, Stream};
 #[cfg(test)]
 fn proptest_config() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, FileFailurePersistence};
-    Config::with_failure_persistence(FileFailurePersistence::SourceParallel(
-        "extensions/accounting/proptest-regressions",
-    ))
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("accounting/proptest-regressions"))
 }

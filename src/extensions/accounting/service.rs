@@ -153,6 +153,11 @@ impl Accounting {
         self.actor.call(message, Some(WRITE_TIMEOUT)).await.ok()?.success_or(()).ok()
     }
 
+    /// Keeps other nodes from relying on this one's disk for further announces.
+    pub fn prepare_to_be_discarded(&self) {
+        self.shared.is_discarded.store(true, Relaxed);
+    }
+
     /// Waits briefly until all received entries are on disk. Call it before shutdown.
     pub async fn flush(&self) {
         self.call(Message::Flush).await;

@@ -239,7 +239,10 @@ impl Store for Private {
             let is_confirmed = match (handover.round, handover.departure) {
                 (Round::Trial, _) => self.is_confirmed(accounting.now(), handover.deadline).await,
                 // The disk will be discarded, so the last round compares everything again.
-                (Round::First, Departure::Leave) => true,
+                (Round::First, Departure::Leave) => {
+                    accounting.prepare_to_be_discarded();
+                    true
+                }
                 (Round::First, Departure::Stop) => {
                     let unreplicated = accounting.metrics().local.load(Relaxed);
                     let is_confirmed = self.is_confirmed(accounting.latest(), handover.deadline).await;

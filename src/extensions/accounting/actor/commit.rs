@@ -224,8 +224,9 @@ impl Ledger {
         if self.shared.metrics.journal_disk.current(self.uptime()) >= HICCUP {
             return reply.reject(RejectReason::Overloaded);
         }
-        // Other nodes do not wait for a comparison with a new one, so it must never have the only copy.
-        if self.summary.completeness == Completeness::New {
+        // Other nodes do not wait for a comparison with a new one, so it must never have the only copy. Nor must one
+        // that may already have compared for the last time.
+        if self.summary.completeness == Completeness::New || self.shared.is_discarded.load(Relaxed) {
             return reply.reject(RejectReason::NotHeld);
         }
         let stored = self.writer.stored(position);

@@ -14,6 +14,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -95,6 +96,8 @@ pub(crate) struct Shared {
     pub accounts: Store<Accounts>,
     pub summary: watch::Receiver<Summary>,
     pub metrics: Metrics,
+    /// Whether the node is leaving for good.
+    pub is_discarded: AtomicBool,
 }
 
 /// The actor's state after its latest message, for readers on other threads.
@@ -210,6 +213,7 @@ impl Ledger {
             accounts: Store::new(volume.clone(), Accounts::new(checkpoint, batches, receiver)),
             volume,
             metrics: Metrics { damaged: summary.damages.into(), ..Metrics::default() },
+            is_discarded: AtomicBool::new(false),
         };
         let ledger = Self {
             shared: Arc::new(shared),
