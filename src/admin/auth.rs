@@ -37,8 +37,6 @@ pub(crate) struct Auth {
     hosts: Vec<String>,
     /// Networks that may read without a token.
     readers: Vec<IpNet>,
-    /// Whether this host may read only the [`NODE_PATHS`] without a token.
-    is_closed: bool,
     admin_token: Option<Token>,
     read_tokens: Vec<Token>,
 }
@@ -94,14 +92,18 @@ impl Auth {
         Self {
             hosts,
             readers: settings.admin.trusted_readers.clone(),
-            is_closed: settings.is_closed(),
             read_tokens: tokens.admin.iter().map(Token::to_read_token).chain(tokens.read).collect(),
             admin_token: tokens.admin,
         }
     }
 
-    /// Applies the checks that every request must pass before it is routed.
-    pub(crate) fn check<B>(&self, request: &Request<B>, addrs: ConnectionAddrs) -> Result<(), AuthError> {
+    /// Applies the checks that every request must pass before it is routed. `settings` are those in force.
+    pub(crate) fn check<B>(
+        &self,
+        request: &Request<B>,
+        addrs: ConnectionAddrs,
+        settings: &Settings,
+    ) -> Result<(), AuthError> {
         let headers = request.headers();
         let host = match request.uri().authority() {
             Some(authority) => Some(authority.clone()),
@@ -116,16 +118,16 @@ impl Auth {
         }
         match host {
             Some(host) if !self.is_allowed_host(host.host()) => Err(AuthError::Host),
-            _ if self.is_trusted(addrs, request.uri().path()) || self.has_read_token(headers) => Ok(()),
+            _ if self.is_trusted(addrs, request.uri().path(), settings) || self.has_read_token(headers) => Ok(()),
             _ => self.check_token(headers),
         }
     }
 
     /// Whether the client may read `path` without a token.
-    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str) -> bool {
+    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str, settings: &Settings) -> bool {
         let remote = addrs.remote.ip().to_canonical();
         let is_this_host = remote.is_loopback() || remote == addrs.local.ip().to_canonical();
-        let is_open_here = is_this_host && (!self.is_closed || NODE_PATHS.contains(&path));
+        let is_open_here = is_this_host && (!settings.is_closed() || NODE_PATHS.contains(&path));
         // A load balancer in a trusted network may be relaying for anyone.
         !addrs.is_proxied && (is_open_here || self.readers.iter().any(|net| net.contains(&remote)))
     }
@@ -193,7 +195,7 @@ mod tests {
         let builder = Request::builder().method(if path == "/api/v1/leave" { "POST" } else { "GET" }).uri(path);
         let request = headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, *value));
         let addrs = connection("127.0.0.1", "127.0.0.1");
-        Auth::new(&settings, Tokens::default()).check(&request.body(()).unwrap(), addrs)
+        Auth::new(&settings, Tokens::default()).check(&request.body(()).unwrap(), addrs, &settings)
     }
 
     #[test]
@@ -210,7 +212,7 @@ mod tests {
             let request =
                 authorization.into_iter().fold(builder, |builder, value| builder.header("authorization", value));
             let addrs = connection(client, "::ffff:10.2.0.1");
-            auth.check(&request.body(()).unwrap(), addrs)
+            auth.check(&request.body(()).unwrap(), addrs, &settings)
         };
         for trusted in ["127.0.0.1", "::1", "10.2.0.1", "10.1.2.3", "::ffff:10.1.2.3"] {
             assert_eq!(check(trusted, "/metrics", None), Ok(()), "{trusted}");

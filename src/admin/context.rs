@@ -26,6 +26,7 @@ use tidings_tracker::partition::snapshot::SnapshotStatus;
 use tidings_tracker::partition::{Replication, SharedStatus};
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::settings::Current;
 use tidings_tracker::workers::WorkerRegistry;
 use tokio::sync::watch;
 
@@ -36,6 +37,7 @@ use crate::setup::Setup;
 
 /// The components of a node that the admin API and the statistics page report on.
 pub struct Context {
+    /// The node's own. For one that the cluster can store, ask [`Self::current`].
     pub settings: Settings,
     /// The cluster whose data the node has, and its mode.
     pub label: Label,
@@ -87,6 +89,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// Returns the settings in force.
+    pub fn current(&self) -> Arc<Current> {
+        self.tables.settings.current()
+    }
+
     /// Whether the node has begun to stop. Health checks then fail, so that load balancers drain it.
     pub(crate) fn is_stopping(&self) -> bool {
         self.lifecycle.borrow().status().phase >= Phase::HandingOver

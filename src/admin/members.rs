@@ -1,7 +1,9 @@
 //! The members as operators see them: those that gossip knows, corrected by the roster.
 
-use tidings_api::{MemberState, MemberStatus};
+use tidings_api::{Copies, CopyState, MemberCopy, MemberState, MemberStatus};
+use tidings_cluster::link::VERSIONS;
 use tidings_config::Replicate;
+use tidings_tracker::metadata::Progress;
 use tidings_tracker::tables::roster::Expectation;
 
 use super::context::Context;
@@ -29,6 +31,27 @@ pub(crate) fn list(context: &Context) -> Vec<MemberStatus> {
         }
     }
     members
+}
+
+/// Compares the other members' copies of a table with this node's.
+pub(crate) fn copies(context: &Context, table: &str) -> Copies {
+    let mut copies = Vec::new();
+    let Some(view) = &context.cluster else { return Copies { copies } };
+    for member in list(context) {
+        let id = member.id.as_str().into();
+        let state = match (view.links.link(&id), view.tables.progress(&id, table)) {
+            _ if member.state == MemberState::Left => continue,
+            _ if member.state == MemberState::Down => CopyState::Down,
+            // This node itself, or a gateway as seen from another.
+            (None, _) => continue,
+            (_, Progress::Equal) => CopyState::Confirmed,
+            (_, Progress::Copying) => CopyState::Copying,
+            (Some(link), Progress::Behind) if (1..VERSIONS[1]).contains(&link.version()) => CopyState::Older,
+            (_, Progress::Behind) => CopyState::Behind,
+        };
+        copies.push(MemberCopy { node: member.id, state });
+    }
+    Copies { copies }
 }
 
 /// Whether a member counts as down only because its clock or its settings keep it out, while its gossip still arrives.

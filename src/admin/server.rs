@@ -86,7 +86,7 @@ async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
-    if let Err(error) = state.auth.check(&request, addrs) {
+    if let Err(error) = state.auth.check(&request, addrs, &state.context.current().settings) {
         return error.response(request.uri().path());
     }
     if *request.method() == Method::OPTIONS {

@@ -100,21 +100,21 @@ pub struct AclReport {
 
 /// The other members' copies of an access control list.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct AclCopies {
+pub struct Copies {
     /// Empty on a standalone node.
-    pub copies: Vec<AclCopy>,
+    pub copies: Vec<MemberCopy>,
 }
 
-/// One member's copy of an access control list.
+/// One member's copy of a list or of the settings.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct AclCopy {
+pub struct MemberCopy {
     /// ID of the member.
     pub node: String,
     /// How its copy compares with that of the node that answers.
     pub state: CopyState,
 }
 
-/// How a member's copy of a list compares with that of the node that answers.
+/// How a member's copy compares with that of the node that answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyState {

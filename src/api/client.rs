@@ -179,11 +179,6 @@ impl ApiClient {
         self.post(&format!("/api/v1/acl/{name}"), request).await
     }
 
-    /// Compares the other members' copies of an access control list with the node's.
-    pub async fn acl_copies(&self, name: AclName) -> Result<crate::AclCopies, ClientError> {
-        self.get(&format!("/api/v1/acl/{name}/copies")).await
-    }
-
     /// Fetches the state of emergency mode.
     pub async fn emergency(&self) -> Result<EmergencyReport, ClientError> {
         self.get("/api/v1/emergency").await

@@ -105,6 +105,8 @@ pub struct NodeSummary {
     pub unserved: Vec<UnservedRequests>,
     /// Changes of the last hour to what the node runs.
     pub changes: Vec<RecentChange>,
+    /// The values of the node's own settings that stored ones override, each with its source.
+    pub overridden: Vec<String>,
     /// Announces by client program since the node started.
     pub programs: Vec<ClientProgram>,
     /// Resident set size; null if unavailable.

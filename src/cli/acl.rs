@@ -302,7 +302,7 @@ impl ChangeOptions {
 
     fn confirm(&self, node: &AdminArgs, list: AclName) -> Result<(), Failure> {
         warn_if_ineffective(node, list);
-        if self.dry_run { Ok(()) } else { crate::acl_copies::confirm(node, list) }
+        if self.dry_run { Ok(()) } else { crate::copies::confirm(node, &format!("acl/{list}")).map(drop) }
     }
 
     fn effect(&self, name: AclName, action: AclAction, [added, removed]: [usize; 2], entries: usize) -> Effect {
@@ -315,7 +315,7 @@ fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
     if list == AclName::AllowedTorrents
         && let Ok(AclReport { ignores_allow_list: true, .. }) = node.call(async |client| client.acls().await)
     {
-        warn(format!("{list} has no effect until you set acl.mode = \"allow\" and restart the nodes"));
+        warn(format!("{list} has no effect until you run `tidings config set acl.mode=allow`"));
     }
 }
 

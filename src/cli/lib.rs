@@ -3,11 +3,11 @@
 #![warn(unreachable_pub)]
 
 mod acl;
-mod acl_copies;
 mod acl_input;
 mod admin;
 mod cluster;
 mod config;
+mod copies;
 mod demo;
 mod doctor;
 #[cfg(feature = "edge")]
@@ -56,7 +56,7 @@ struct Cli {
 enum Command {
     /// Run a tracker node
     Serve(serve::Args),
-    /// Print the default settings or check a settings file
+    /// Show, change and check settings, or print the defaults
     Config(config::Args),
     /// Set up, change and back up a cluster
     Cluster(cluster::Args),

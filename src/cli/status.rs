@@ -62,9 +62,12 @@ impl Args {
         if self.json {
             print_json(&status)?;
         } else {
-            print(
-                &(table(&status) + &health::unserved(&nodes.unserved()) + &health::recent_changes(&nodes.changes())),
-            )?;
+            let remarks = [
+                health::unserved(&nodes.unserved()),
+                health::recent_changes(&nodes.changes()),
+                health::overridden(&nodes),
+            ];
+            print(&(table(&status) + &remarks.concat()))?;
         }
         health::verdict(&status.conditions)
     }

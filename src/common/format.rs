@@ -8,8 +8,11 @@ use std::{fs, io};
 
 use crate::files;
 
-/// The format version of data directories, CA directories, backups and the edge's plan state.
+/// The format version of data directories, CA directories and the edge's plan state.
 pub const VERSION: u16 = 1;
+/// The version of data whose stored settings a reader must obey: backups, and a data directory that only they keep closed.
+/// All else is as in [`VERSION`].
+pub const NEWEST: u16 = 2;
 
 /// The name of a directory's marker, without the version.
 const MARKER: &str = "format-version.";
@@ -17,7 +20,7 @@ const MARKER: &str = "format-version.";
 /// Data from a later release.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is from a newer release of Tidings: it has format version {found}, and this release supports up to {VERSION}. \
+    "{} is from a newer release of Tidings: it has format version {found}, and this release supports up to {NEWEST}. \
      It was not changed; use the newer release, or restore a backup from before the upgrade into an empty directory",
     path.display()
 )]
@@ -47,9 +50,9 @@ pub enum FormatError {
 /// Checks the version `found` in the data at `path`.
 ///
 /// # Errors
-/// If it is greater than [`VERSION`].
+/// If it is greater than [`NEWEST`].
 pub fn check(path: &Path, found: u64) -> Result<(), NewerFormat> {
-    if found > VERSION.into() { Err(NewerFormat { path: path.to_owned(), found }) } else { Ok(()) }
+    if found > NEWEST.into() { Err(NewerFormat { path: path.to_owned(), found }) } else { Ok(()) }
 }
 
 /// Checks the version of a directory, which need not exist. Call it before anything else opens the directory.
@@ -71,12 +74,17 @@ pub fn check_dir(dir: &Path) -> Result<(), FormatError> {
     Ok(())
 }
 
+/// Returns the name of the empty file that marks a directory with `version`. The greatest one counts.
+pub fn marker(version: u16) -> String {
+    format!("{MARKER}{version}")
+}
+
 /// Records [`VERSION`] in a directory that has passed [`check_dir`].
 ///
 /// # Errors
 /// If the marker is missing and cannot be created.
 pub fn mark_dir(dir: &Path) -> io::Result<()> {
-    let marker = dir.join(format!("{MARKER}{VERSION}"));
+    let marker = dir.join(marker(VERSION));
     if marker.try_exists()? {
         return Ok(());
     }

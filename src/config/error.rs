@@ -105,6 +105,23 @@ pub enum Problem {
         reason: String,
         example: String,
     },
+    #[error("acl.torrents_file restricts nothing without a mode: set acl.mode to \"allow\" or \"deny\"")]
+    ListWithoutMode,
+    #[error(
+        "{0} belongs to a host or is read only at the start, so it cannot be stored for the cluster: change it in the \
+         settings file or the variables of each node, and restart the nodes as the upgrade guide describes"
+    )]
+    NotStorable(String),
+    #[error(
+        "telemetry.otlp_endpoint must be \"off\" or an http:// or https:// URL without credentials or a query, such as \
+         https://collector.example.org:4317; a key belongs in OTEL_EXPORTER_OTLP_HEADERS on each host"
+    )]
+    SecretUrl,
+    #[error(
+        "acl.mode=deny only gives a meaning to a host's own file: store \"allow\" or \"off\". The list denied-torrents \
+         applies in every mode"
+    )]
+    StoredDeny,
     #[error("the value is not valid UTF-8")]
     NotUtf8,
     /// A value out of range, or values that contradict each other.

@@ -119,7 +119,7 @@ pub(super) fn flags(flags: &[String]) -> Result<Vec<Assignment>, Error> {
         .collect()
 }
 
-fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
+pub(super) fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
     let (name, text) = flag.split_once('=').ok_or(Problem::NotAnAssignment)?;
     let (section, key) = name.trim().split_once('.').ok_or(Problem::NotAnAssignment)?;
     let section = find_section(section)?;
@@ -137,14 +137,14 @@ fn parse_value(section: &str, key: &str, text: &str) -> Value {
     }
 }
 
-fn find_section(name: &str) -> Result<&'static Section, Problem> {
+pub(super) fn find_section(name: &str) -> Result<&'static Section, Problem> {
     SECTIONS
         .iter()
         .find(|section| section.name == name)
         .ok_or_else(|| Problem::UnknownSection { name: name.into(), hint: suggest::section(name) })
 }
 
-fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
+pub(super) fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
     let (_, key) = known_keys().find(|key| *key == (section.name, name)).ok_or_else(|| Problem::UnknownKey {
         name: format!("{}.{name}", section.name),
         hint: suggest::key(section.name, name),

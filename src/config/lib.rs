@@ -1,4 +1,5 @@
-//! Layered node configuration. Flags override the environment, which overrides the file and the defaults.
+//! Layered node configuration. What the cluster has stored overrides the flags, which override the environment, which
+//! overrides the file and the defaults.
 
 #![warn(unreachable_pub)]
 
@@ -17,6 +18,7 @@ mod reference;
 mod sample_ratio;
 mod settings;
 mod size;
+mod stored;
 mod suggest;
 mod validate;
 
@@ -35,6 +37,7 @@ pub use settings::{
     AccessMode, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,
     Replicate, Settings, Slo, Telemetry, Tls,
 };
+pub use stored::{ACL_MODE, Origins, STORABLE, Stored, otel_variables};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

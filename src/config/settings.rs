@@ -17,6 +17,7 @@ use super::data_dir::DataDir;
 use super::events::Events;
 use super::private::{Private, Unit3d};
 use super::sample_ratio::SampleRatio;
+use super::stored::Origins;
 use super::{off, size};
 
 /// Peers per reply if the client does not send `numwant`.
@@ -40,6 +41,8 @@ pub struct Settings {
     pub cluster: Cluster,
     pub telemetry: Telemetry,
     pub slo: Slo,
+    #[serde(skip)]
+    pub origins: Origins,
 }
 
 impl Settings {
@@ -474,9 +477,11 @@ pub(super) fn private_networks() -> Vec<IpNet> {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Acl {
-    /// Torrent filter: `"off"` serves all torrents, `"allow"` only listed ones, `"deny"` all except listed ones.
+    /// Torrent filter: `"off"` serves all torrents, `"allow"` only listed ones, `"deny"` all except listed ones. Once all
+    /// members have `"allow"`, the cluster stores it, and only `tidings config set acl.mode=off` opens it again.
     pub mode: AccessMode,
-    /// Torrent list for `mode`: one info hash or magnet link per line.
+    /// Torrent list: one info hash or magnet link per line. It needs this host's own `mode`, which says whether it allows
+    /// or denies, whatever the cluster has stored.
     ///
     /// Example: `"/etc/tidings/info-hashes.txt"`
     #[serde(with = "off")]
@@ -683,7 +688,7 @@ impl Replicate {
 }
 
 /// Tracing. The standard OpenTelemetry variables (`OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_TRACES_SAMPLER` and others)
-/// take precedence over this section, even over `--set`.
+/// take precedence over this section, even over `--set`, but not over `tidings config set`.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize, Documented, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Telemetry {

@@ -1,6 +1,7 @@
 //! Text for health conditions and recent changes, shared by `status`, `lookup` and `doctor`.
 
 use anyhow::anyhow;
+use tidings_api::NodesReport;
 use tidings_api::{Condition, MergedChange, RecentChange, Severity, UnservedRequests};
 
 use crate::failure::Failure;
@@ -101,6 +102,17 @@ pub fn recent_changes(changes: &[MergedChange]) -> String {
         out += &format!("  and {} more, listed by /api/v1/nodes\n", changes.len() - MAX_CHANGES);
     }
     out
+}
+
+/// Lists the values of the nodes' own settings that stored ones override, if there are any.
+pub fn overridden(report: &NodesReport) -> String {
+    let mut lines = String::new();
+    for node in &report.nodes {
+        for value in node.report.iter().flat_map(|report| &report.overridden) {
+            lines += &format!("  {}: {value}\n", node.id);
+        }
+    }
+    if lines.is_empty() { lines } else { format!("\nOverridden by the cluster's settings:\n{lines}") }
 }
 
 fn nodes(merged: &MergedChange) -> String {

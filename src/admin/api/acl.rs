@@ -6,14 +6,9 @@ use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
 use serde::Deserialize;
-use tidings_api::{
-    AclAction, AclCopies, AclCopy, AclName, AclPage, AclReport, AclRequest, AclResponse, CopyState, MAX_ACL_PAGE,
-    MemberState, check_note,
-};
-use tidings_cluster::link::VERSIONS;
+use tidings_api::{AclAction, AclName, AclPage, AclReport, AclRequest, AclResponse, Copies, MAX_ACL_PAGE, check_note};
 use tidings_tracker::access::Access;
 use tidings_tracker::access::grammar::{NetworkGrammar, Parser};
-use tidings_tracker::metadata::Progress;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
@@ -137,28 +132,12 @@ pub(super) async fn update_acl(
         ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
         Bearer,
     ),
-    responses((status = OK, body = AclCopies), AuthResponses, (status = NOT_FOUND, description = "Unknown list"))
+    responses((status = OK, body = Copies), AuthResponses, (status = NOT_FOUND, description = "Unknown list"))
 )]
 pub(super) async fn get_copies(_: Authorized, state: SharedState, Segment(name): Segment) -> Response {
     blocking(move || {
         let name: AclName = name.parse()?;
-        let mut copies = Vec::new();
-        let Some(view) = &state.context.cluster else { return Ok(AclCopies { copies }) };
-        for member in members::list(&state.context) {
-            let id = member.id.as_str().into();
-            let state = match (view.links.link(&id), view.tables.progress(&id, name.as_str())) {
-                _ if member.state == MemberState::Left => continue,
-                _ if member.state == MemberState::Down => CopyState::Down,
-                // This node itself, or a gateway as seen from another.
-                (None, _) => continue,
-                (_, Progress::Equal) => CopyState::Confirmed,
-                (_, Progress::Copying) => CopyState::Copying,
-                (Some(link), Progress::Behind) if (1..VERSIONS[1]).contains(&link.version()) => CopyState::Older,
-                (_, Progress::Behind) => CopyState::Behind,
-            };
-            copies.push(AclCopy { node: member.id, state });
-        }
-        Ok(AclCopies { copies })
+        Ok(members::copies(&state.context, name.as_str()))
     })
     .await
 }

@@ -9,6 +9,7 @@ use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::router::Unavailable;
 use tidings_tracker::tables::PlanError;
 use tidings_tracker::tables::acl::AclError;
+use tidings_tracker::tables::settings::SettingsError;
 
 use super::traces::MAX_TRACES;
 use crate::response::problem;
@@ -49,6 +50,12 @@ pub enum ApiError {
     NoDataDir,
     #[error("invalid query: expected cursor=NEXT from the previous part")]
     Cursor,
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(
+        "{0} runs the previous release, which would ignore the change; upgrade it, or remove it if it will not return"
+    )]
+    OlderMember(String),
     #[error("the cluster has no such node")]
     UnknownMember,
     #[error("{0} is running; to take it out of the cluster, run `tidings cluster leave` on it")]
@@ -114,9 +121,11 @@ impl ApiError {
             | Self::LeaveRefused(_)
             | Self::LeaveUnfinished(_)
             | Self::LeaveInterrupted
+            | Self::OlderMember(_)
             | Self::MemberRunning(_)
             | Self::MemberRejected(_) => StatusCode::CONFLICT,
             Self::Metadata(error)
+            | Self::Settings(SettingsError::Metadata(error))
             | Self::Acl(AclError::Metadata(error))
             | Self::Certificate(ShareError::Metadata(error))
             | Self::Plan(PlanError::Metadata(error)) => match error {

@@ -19,6 +19,7 @@ pub(super) mod partitions;
 mod plans;
 mod pop;
 mod replay;
+pub(super) mod settings;
 pub(super) mod summary;
 mod swarm;
 pub(super) mod swarms;
@@ -72,6 +73,9 @@ crate::routes!(
     plans::publish_plan,
     replay::replay,
     pop::report_pop,
+    settings::get_settings,
+    settings::change_settings,
+    settings::get_settings_copies,
     swarm::get_counts,
     swarm::get_swarm,
     swarms::list_swarms,

@@ -50,6 +50,7 @@ pub(crate) fn local(context: &Context) -> NodeSummary {
         conditions: health::conditions(context),
         unserved: context.load.load(MINUTE).requests.unserved().into_iter().map(unserved).collect(),
         changes: changes(context),
+        overridden: super::settings::all_overridden(context),
         programs: clients::programs(context),
         memory_bytes: process::resident_bytes(),
         listeners: Some(listeners(context)),
@@ -94,7 +95,7 @@ fn listeners(context: &Context) -> Listeners {
         webtorrent: settings.announce.webtorrent,
         indirect: indirect.into_iter().filter(|(_, is_open)| *is_open).map(|(setting, _)| setting.into()).collect(),
         trusted_proxies: settings.announce.trusted_proxies.clone(),
-        only_known_torrents: settings.is_closed(),
+        only_known_torrents: context.current().settings.is_closed(),
         host_addresses: wildcards.into_iter().filter_map(families::default_source_ip).collect(),
     }
 }

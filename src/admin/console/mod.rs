@@ -13,6 +13,7 @@ mod palette;
 mod partitions;
 mod region_map;
 mod routes;
+mod settings;
 mod swarms;
 mod traces;
 

@@ -19,6 +19,7 @@ pub(super) enum View {
     Users,
     Events,
     Traces,
+    Settings,
 }
 
 impl View {

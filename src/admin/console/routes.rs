@@ -99,6 +99,7 @@ impl Console {
             View::Events => events::content(&*state.events().await, query),
             View::Swarms => swarms::content(&*state.swarms().await),
             View::Lookup => lookup::content(&LookupQuery::default(), None),
+            View::Settings => super::settings::content(&api::settings::report(context)),
             View::Users => private_mode_off(),
             View::Traces => {
                 let found = state.traces(query).await;

@@ -68,7 +68,7 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
     let mut conditions = raised.finish();
     let kinds = [Kind::ClientsAffected, Kind::RequestsFailing];
     for condition in conditions.iter_mut().filter(|it| kinds.iter().any(|kind| kind.is(it))) {
-        condition.cause = with_values(&condition.cause, &context.settings);
+        condition.cause = with_values(&condition.cause, &context.current().settings);
     }
     conditions
 }

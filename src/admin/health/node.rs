@@ -71,6 +71,11 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     if let Some(problem) = context.outcomes.traces().export_problem() {
         raised.own(Kind::TraceExport, format!("{me} does not export traces: {problem}"));
     }
+    let current = context.current();
+    let has_endpoint = current.row("telemetry.otlp_endpoint").and(current.settings.telemetry.otlp_endpoint.as_ref());
+    if has_endpoint.is_some() && !context.outcomes.traces().is_on() {
+        raised.own(Kind::TraceExport, format!("{me} does not export traces: its own settings turn tracing off"));
+    }
     for obstacle in &context.lifecycle.borrow().status().obstacles {
         let condition = match obstacle {
             Obstacle::Starting(cause) => raised.transient(Kind::Loading, me, format!("{me} {cause}"), RESTART_GRACE),
@@ -85,8 +90,11 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     if lists.missing().is_some() {
         // What it has of them says nothing about the operator's intent.
     } else if lists.ignores_allow_list() {
-        raised.own(Kind::AllowList, format!("{me} ignores allowed-torrents, because acl.mode is not \"allow\""));
-    } else if lists.allows_nothing() && context.settings.acl.torrents_file.is_some() {
+        raised.own(
+            Kind::AllowList,
+            format!("{me} ignores allowed-torrents, because the acl.mode in force is not \"allow\""),
+        );
+    } else if lists.allows_nothing() && lists.files.allows_nothing() && context.settings.acl.torrents_file.is_some() {
         raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));
     }
     check_peers(context, now, raised);
@@ -199,7 +207,7 @@ fn check_peers(context: &Context, now: Uptime, raised: &mut Raised<'_>) {
     let owners = context.router.owners().load();
     let hidden = owners.iter().filter_map(|owner| *owner.status().hidden_seeder.lock());
     // An external address would only list the strangers behind a shared one under the address of this host.
-    let hidden = hidden.filter(|it| now < it.at + context.settings.announce.interval && !is_shared(it.ip));
+    let hidden = hidden.filter(|it| now < it.at + context.current().settings.announce.interval && !is_shared(it.ip));
     // A seeder on this host announces in both families, and one external address makes it reachable.
     let has_external =
         context.settings.announce.external_ipv4.is_some() || context.settings.announce.external_ipv6.is_some();

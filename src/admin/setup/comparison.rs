@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytesize::ByteSize;
+use tidings_config::ACL_MODE;
 
 use super::facts::{Fact, Facts};
 use super::rules::{CRITICAL, Scope};
@@ -50,8 +51,13 @@ pub fn compare(me: NodeFacts<'_>, nodes: &[NodeFacts<'_>]) -> Vec<Difference> {
             Scope::Custom => departure(me, name, nodes),
             Scope::Limit { enough } => shortage(me, name, nodes, enough),
         };
-        if let Some(difference) = found {
-            let is_critical = is_private && CRITICAL.contains(&name.as_str());
+        if let Some(mut difference) = found {
+            let is_closed = |node: &NodeFacts<'_>| node.facts.values.get(name).is_some_and(|fact| fact.text == "allow");
+            let is_half_closed = name == ACL_MODE && nodes.iter().any(is_closed);
+            if is_half_closed {
+                difference.description += "; decide with `tidings config set acl.mode=allow` or `acl.mode=off`";
+            }
+            let is_critical = is_half_closed || (is_private && CRITICAL.contains(&name.as_str()));
             differences.push(Difference { is_critical, ..difference });
         }
     }

@@ -21,6 +21,7 @@ pub const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
 
 /// The text of a setting of which only the presence is compared.
 const SET: &str = "set";
+const UNSET: &str = "not set";
 
 /// Keeps anyone without the cluster's secret from testing guesses against a fingerprint. Fingerprints are only sent to
 /// other nodes, and never shown.
@@ -64,8 +65,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Returns the facts about all `settings`, as their [`Rule`]s say. `secret` is the cluster's placement key.
-    pub fn of_settings(settings: &Settings, secret: &[u8; 16]) -> Self {
+    /// Returns the facts about all `settings`, as their [`Rule`]s say.
+    pub fn of_settings(settings: &Settings, key: FingerprintKey) -> Self {
         let mut facts = Self::default();
         // A derived value agrees with the same one written out.
         let mut settings = settings.clone();
@@ -80,7 +81,7 @@ impl Facts {
                 continue;
             }
             match Rule::of(&name) {
-                Rule::Value(scope) => facts.add_value(&name, scope, &value, FingerprintKey::new(secret)),
+                Rule::Value(scope) => facts.add_value(&name, scope, &value, key),
                 Rule::Presence(scope) => facts.add(&name, scope, presence(&value)),
                 Rule::Content | Rule::List => facts.add(&name, Scope::Cluster, presence(&value)),
                 Rule::Listener => facts.add_listener(&name, &value),
@@ -100,6 +101,11 @@ impl Facts {
     pub fn add_fingerprint(&mut self, name: &str, summary: &str, fingerprint: u64) {
         self.values.insert(name.into(), Fact { text: summary.into(), fingerprint: Some(fingerprint) });
         self.scopes.insert(name.into(), Scope::Cluster);
+    }
+
+    /// Notes whether the node exports traces, which its variables decide too.
+    pub fn set_has_collector(&mut self, has_collector: bool) {
+        self.add("telemetry.otlp_endpoint", Scope::Cluster, if has_collector { SET } else { UNSET });
     }
 
     /// Whether the node keeps its tables across a restart.
@@ -153,7 +159,7 @@ pub(super) fn is_set(value: &Value) -> bool {
 }
 
 fn presence(value: &Value) -> &'static str {
-    if is_set(value) { SET } else { "not set" }
+    if is_set(value) { SET } else { UNSET }
 }
 
 /// Formats a value without quotes. The order of a list has no meaning.
@@ -222,17 +228,17 @@ mod tests {
         let mut settings = Settings::default();
         settings.telemetry.otlp_endpoint = Some("https://user:hunter2@collector".into());
         settings.events.kafka_region = Some("https://user:hunter2@broker".into());
-        let facts = Facts::of_settings(&settings, &[1; 16]);
+        let facts = Facts::of_settings(&settings, FingerprintKey::new(&[1; 16]));
         assert!(!format!("{facts:?}").contains("hunter2"));
-        let with_other_key = Facts::of_settings(&settings, &[2; 16]);
+        let with_other_key = Facts::of_settings(&settings, FingerprintKey::new(&[2; 16]));
         assert_ne!(facts.values["events.kafka_region"], with_other_key.values["events.kafka_region"]);
     }
 
     #[test]
     fn order_of_a_list_does_not_matter() {
         let mut settings = Settings::default();
-        let before = Facts::of_settings(&settings, &[1; 16]);
+        let before = Facts::of_settings(&settings, FingerprintKey::new(&[1; 16]));
         settings.rate_limit.exempt_networks.reverse();
-        assert_eq!(before.values, Facts::of_settings(&settings, &[1; 16]).values);
+        assert_eq!(before.values, Facts::of_settings(&settings, FingerprintKey::new(&[1; 16])).values);
     }
 }

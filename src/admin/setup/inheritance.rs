@@ -33,6 +33,7 @@ impl Inheritance {
         let defaults = Settings::default().entries();
         let mode = &entries["acl.mode"];
         let keeps_own_mode = *mode != defaults["acl.mode"] && !offer.contains(&format!("acl.mode={mode}"));
+        let ignores_file = offer.contains(&format!("acl.mode={}", defaults["acl.mode"]));
         for assignment in offer {
             let Some((name, text)) = assignment.split_once('=') else { continue };
             let (Ok(theirs), Some(ours)) = (text.parse::<Value>(), entries.get(name)) else { continue };
@@ -40,7 +41,7 @@ impl Inheritance {
             match Rule::of(name) {
                 _ if theirs == *ours => {}
                 // The mode says whether this file allows or denies.
-                _ if keeps_own_mode && name == "acl.torrents_file" => {}
+                _ if (keeps_own_mode || ignores_file) && name == "acl.torrents_file" => {}
                 Rule::Value(Scope::Cluster) if is_own && RESTRICTIONS.contains(&name) => {
                     let advice =
                         format!("This host keeps {name}={ours}, although the cluster has {theirs}. Make them equal.");
@@ -51,6 +52,10 @@ impl Inheritance {
                 // The operator has chosen this host's own value.
                 _ if is_own => {}
                 Rule::Value(Scope::Custom) => inheritance.assignments.push(assignment.clone()),
+                // Unless the URL has a credential.
+                _ if name == "telemetry.otlp_endpoint" && !text.contains(['@', '?']) => {
+                    inheritance.assignments.push(assignment.clone())
+                }
                 Rule::Listener if suits_any_host(&theirs) => inheritance.assignments.push(assignment.clone()),
                 // By default, the node would serve what the list forbids, or networks that the issuer does not.
                 rule @ (Rule::List | Rule::Listener) => {

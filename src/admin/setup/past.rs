@@ -56,7 +56,7 @@ impl Past {
         let file = settings.node.data_dir.path().map(|dir| dir.join(FILE));
         let content = file.as_ref().and_then(|file| fs::read(file).ok());
         let record = content.and_then(|content| serde_json::from_slice(&content).ok());
-        let mut configured = Facts::of_settings(settings, secret);
+        let mut configured = Facts::of_settings(settings, FingerprintKey::new(secret));
         configured.add_fingerprint(KEY, "", FingerprintKey::new(secret).fingerprint(KEY));
         Self { file, configured, record: ArcSwap::from_pointee(record.unwrap_or_default()) }
     }
@@ -69,7 +69,9 @@ impl Past {
     /// If the file cannot be written. The changes are then known only until the node stops.
     pub fn observe(&self, facts: &Facts, now_millis: u64) -> io::Result<()> {
         let mut current = facts.values.clone();
-        current.extend(self.configured.values.clone());
+        let is_in_force =
+            |name: &String| tidings_config::STORABLE.contains(&name.as_str()) && facts.values.contains_key(name);
+        current.extend(self.configured.values.clone().into_iter().filter(|(name, _)| !is_in_force(name)));
         current.remove(VOLATILE);
         let before = self.record.load_full();
         if current.iter().all(|(name, fact)| before.facts.get(name) == Some(fact)) {

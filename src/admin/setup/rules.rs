@@ -98,7 +98,7 @@ const RULES: &[(&str, Rule)] = &[
     ("cluster.secret_file", Exempt),
     ("cluster.weight", Exempt),
     ("cluster.replicate", Value(Region)),
-    ("telemetry.otlp_endpoint", Presence(Region)),
+    ("telemetry.otlp_endpoint", Presence(Cluster)),
     ("telemetry.trace_buffer_size", Value(Limit { enough: 1 << 20 })),
     ("telemetry.trusted_probes", Value(Region)),
 ];

@@ -39,13 +39,15 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         std::thread::sleep(self.after);
-        self.node.call(leave)?;
+        if let Some(refusal) = self.node.call(leave)? {
+            return Err(Failure::Run(anyhow::anyhow!(refusal)));
+        }
         print("The node has handed over its data, and is stopping.\n")
     }
 }
 
-/// Asks until the node has left, or has given up.
-async fn leave(client: &ApiClient) -> Result<(), ClientError> {
+/// Asks until the node has left, or has given up for the returned reason.
+async fn leave(client: &ApiClient) -> Result<Option<String>, ClientError> {
     let mut has_waited = false;
     loop {
         let earliest = Instant::now() + MIN_INTERVAL;
@@ -56,7 +58,8 @@ async fn leave(client: &ApiClient) -> Result<(), ClientError> {
                 }
                 sleep_until(earliest).await;
             }
-            result => return result,
+            Err(ClientError::Rejected { status, detail }) if status.as_u16() == 409 => return Ok(Some(detail)),
+            result => return result.map(|()| None),
         }
     }
 }

@@ -27,6 +27,7 @@ use tidings_common::format::{self, FormatError};
 use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::text::{self, Line, Lines};
 use tidings_common::volume::Directory;
+use tidings_config::{ACL_MODE, AccessMode};
 use tidings_config::{AUTHORITY_DIR, KEYS_DIR, Settings};
 use tidings_node::enrollment::{self, ClientError, JoinToken};
 use tidings_pki::{self as pki, CertifiedNode};
@@ -463,9 +464,21 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     let dir = data_dir.join(KEYS_DIR);
     let mut assignments =
         vec![assignment("cluster.keys_dir", dir.display().to_string()), assignment("cluster.issuer", &*token.address)];
+    let existing = node::existing(file)?;
     // A former issuer's CA stays on its disk.
-    if node::existing(file)?.cluster.authority_dir.is_some() {
+    if existing.cluster.authority_dir.is_some() {
         assignments.extend([assignment("cluster.authority_dir", OFF), assignment("cluster.join_listen", OFF)]);
+    }
+    // A standalone node leaves its stored settings behind, but joining must not open it.
+    if existing.cluster.gossip_listen.is_none() && data_dir.join(format::marker(format::NEWEST)).exists() {
+        if existing.acl.mode == AccessMode::Deny {
+            return Err(Failure::Settings(anyhow!(
+                "this node is closed, and joining could open it. Run `tidings config set acl.mode=off` on it, or replace \
+                 its deny list with acl.mode = \"allow\" in {}",
+                file.display()
+            )));
+        }
+        assignments.push(assignment(ACL_MODE, "allow"));
     }
     // Invalid arguments must not use up the node ID.
     let draft = node.setup(file, "localhost", assignments.clone())?;

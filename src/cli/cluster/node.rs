@@ -140,20 +140,27 @@ impl NodeArgs {
         Ok(self.changes_address(file)? || config::load(Some(file), [], &self.set)? != existing(file)?)
     }
 
-    /// Returns what to run on the other hosts if `--set` changes a setting that all nodes must share, and otherwise nothing.
+    /// Returns what else to run if `--set` changes a setting that all nodes must share, and otherwise nothing.
     pub(super) fn shared_settings_hint(&self, before: &Settings, after: &Settings) -> String {
         let names = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
         let changed =
             names.filter(|name| Rule::of(name) == Rule::Value(Scope::Cluster) && before.get(name) != after.get(name));
-        let quoted = |name| Some(format!(" --set '{name}={}'", after.get(name)?.to_string().replace('\'', "\"")));
-        let flags: String = changed.filter_map(quoted).collect();
+        let (storable, others): (Vec<_>, Vec<_>) = changed.partition(|name| config::STORABLE.contains(name));
+        let quoted = |name: &&str| Some(format!("'{name}={}'", after.get(name)?.to_string().replace('\'', "\"")));
+        let values: String = storable.iter().filter_map(quoted).map(|value| format!(" {value}")).collect();
+        let flags: String = others.iter().filter_map(quoted).map(|value| format!(" --set {value}")).collect();
+        let mut hint = String::new();
+        if !values.is_empty() {
+            hint +=
+                &format!("\nThat changes only this host. To change all nodes, run:\n  tidings config set{values}\n");
+        }
         if flags.is_empty() {
-            return flags;
+            return hint;
         }
         let on_issuer =
             if after.cluster.issuer.is_some() { "; on the first host, replace `join` with `init`" } else { "" };
         format!(
-            "\nAll nodes must share this change. Run this on each other host{on_issuer}:\n  \
+            "{hint}\nAll nodes must share this change. Run this on each other host{on_issuer}:\n  \
              tidings cluster join{flags} && systemctl restart tidings\n"
         )
     }

@@ -57,8 +57,6 @@ pub(super) enum Mismatch {
     Partitions { ours: u16, theirs: u16 },
     #[error("the nodes keep {ours} and {theirs} replicas; set cluster.replicas_per_region to the same number")]
     Replicas { ours: u8, theirs: u8 },
-    #[error("peer TTL mismatch: {ours} s and {theirs} s; set announce.peer_ttl to the same value")]
-    PeerTtl { ours: u16, theirs: u16 },
     #[error("the nodes have different secrets; give both the same file (cluster.keys_dir or cluster.secret_file)")]
     Secret,
     #[error("the nodes belong to the {ours} and to the {theirs}")]
@@ -153,9 +151,6 @@ pub(super) fn check(ours: &Hello, theirs: &Hello) -> Result<u16, Mismatch> {
     }
     if ours.replicas != theirs.replicas {
         return Err(Mismatch::Replicas { ours: ours.replicas, theirs: theirs.replicas });
-    }
-    if ours.peer_ttl != theirs.peer_ttl {
-        return Err(Mismatch::PeerTtl { ours: ours.peer_ttl, theirs: theirs.peer_ttl });
     }
     if ours.secret != theirs.secret {
         return Err(Mismatch::Secret);

@@ -7,6 +7,7 @@ use tidings_config::Replicate;
 use tidings_protocol::answered_by::is_name;
 use tidings_swarm::Partition;
 
+use super::member::{Closure, Terms};
 use crate::membership::member::{Member, NodeId, PartitionSet, Region};
 
 /// A node's identity and settings, constant for the lifetime of its process.
@@ -26,7 +27,7 @@ pub struct NodeDescriptor {
     pub partitions: u16,
     /// Copies of each partition per region. Must match on all nodes.
     pub replicas: u8,
-    /// Peer lifetime in seconds. Must match on all nodes.
+    /// Peer lifetime in seconds at the start. The previous release requires it to match.
     pub peer_ttl: u16,
     /// One-way fingerprint of the placement key. Must match on all nodes.
     pub secret: u64,
@@ -45,6 +46,7 @@ pub struct Advertised {
     /// The process is stopping.
     pub stopping: bool,
     pub held: PartitionSet,
+    pub terms: Terms,
 }
 
 /// Failure to decode a node's gossip state.
@@ -57,6 +59,7 @@ pub enum AdvertisedError {
     Malformed(&'static str),
 }
 
+const CLOSURE: &str = "closure";
 const HELD: &str = "held";
 const LEAVING: &str = "leaving";
 const REPLICATE: &str = "replicate";
@@ -66,12 +69,15 @@ const STOPPING: &str = "stopping";
 impl Advertised {
     /// Returns the state of a node that has just started.
     pub fn new(me: NodeDescriptor) -> Self {
-        Self { me, leaving: false, stopping: false, held: PartitionSet::default() }
+        let terms = Terms { peer_ttl: me.peer_ttl, closure: Some(Closure::Open) };
+        Self { me, leaving: false, stopping: false, held: PartitionSet::default(), terms }
     }
 
     /// Encodes the state as gossip keys and values.
     pub(crate) fn to_keys(&self) -> Vec<(String, String)> {
         let me = &self.me;
+        // A host without a disk that is rolled back then refuses to start, instead of serving any torrent.
+        let lowest = me.versions[usize::from(self.terms.closure == Some(Closure::Stored))];
         [
             ("region", me.region.to_string()),
             ("link", me.link.to_string()),
@@ -80,15 +86,16 @@ impl Advertised {
             (REPLICATE, me.replicate.into_str().into()),
             ("partitions", me.partitions.to_string()),
             ("replicas", me.replicas.to_string()),
-            ("peer_ttl", me.peer_ttl.to_string()),
+            ("peer_ttl", self.terms.peer_ttl.to_string()),
             ("secret", format!("{:016x}", me.secret)),
             ("site", format!("{}-{}", me.label.mode, me.label.id)),
-            ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
+            ("versions", format!("{lowest}-{}", me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
         ]
         .into_iter()
         .chain(self.stopping.then(|| (STOPPING, "1".into())))
+        .chain(self.terms.closure.map(|closure| (CLOSURE, closure.into_str().into())))
         .map(|(key, value)| (key.to_owned(), value))
         .collect()
     }
@@ -126,7 +133,8 @@ impl Advertised {
             _ => return Err(AdvertisedError::Malformed(LEAVING)),
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
-        Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held })
+        let terms = Terms { peer_ttl: me.peer_ttl, closure: get(CLOSURE).ok().and_then(|text| text.parse().ok()) };
+        Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held, terms })
     }
 
     /// Converts the state into a member list entry.
@@ -141,6 +149,7 @@ impl Advertised {
             leaving: self.leaving,
             stopping: self.stopping,
             held: self.held.clone(),
+            terms: self.terms,
             alive,
         }
     }
@@ -273,7 +282,7 @@ mod tests {
     #[test]
     fn distinguishes_missing_and_malformed_keys() {
         let state: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
-        for key in state.keys() {
+        for key in state.keys().filter(|key| *key != CLOSURE) {
             let mut keys = state.clone();
             keys.remove(key);
             assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");

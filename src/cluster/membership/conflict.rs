@@ -58,8 +58,6 @@ pub enum Difference {
     Partitions { theirs: u16, ours: u16 },
     /// Replicas per region.
     Replicas { theirs: u8, ours: u8 },
-    /// Peer lifetime in seconds.
-    PeerTtl { theirs: u16, ours: u16 },
     /// Data that this region shares with other regions.
     Replicate { theirs: Replicate, ours: Replicate },
     /// The placement key.
@@ -77,7 +75,7 @@ pub enum Difference {
 impl Difference {
     /// Whether this is a setting that a rolling restart cannot change, because the other nodes refuse the first.
     const fn needs_full_stop(self) -> bool {
-        matches!(self, Self::Partitions { .. } | Self::Replicas { .. } | Self::PeerTtl { .. } | Self::Private)
+        matches!(self, Self::Partitions { .. } | Self::Replicas { .. } | Self::Private)
     }
 }
 
@@ -135,11 +133,6 @@ impl fmt::Display for Disagreement {
                 f,
                 "node {node} keeps {theirs} replicas per region and this node {ours}: set cluster.replicas_per_region \
                  to the same number on all nodes"
-            )?,
-            Difference::PeerTtl { theirs, ours } => write!(
-                f,
-                "node {node} has a peer TTL of {theirs} s and this node {ours} s: set announce.peer_ttl to the \
-                 same value on all nodes"
             )?,
             Difference::Replicate { theirs, ours } => write!(
                 f,
@@ -278,8 +271,8 @@ impl IncompatibleGroups {
 }
 
 /// The settings that are compared cluster-wide.
-fn shared_settings(me: &NodeDescriptor) -> (u16, u8, u16, u64, Label, [u16; 2]) {
-    (me.partitions, me.replicas, me.peer_ttl, me.secret, me.label, me.versions)
+fn shared_settings(me: &NodeDescriptor) -> (u16, u8, u64, Label, [u16; 2]) {
+    (me.partitions, me.replicas, me.secret, me.label, me.versions)
 }
 
 /// Groups nodes whose clocks are close to each other.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::Terms;
 use super::{NodeId, PartitionSet, Seed};
 use crate::gossip_transport::clocks::Clocks;
 
@@ -15,6 +16,9 @@ pub trait Gossip: Send + Sync + 'static {
     fn set_stopping(&self);
     /// Advertises whether this node has access lists, which a node without them then waits for.
     fn set_has_lists(&self, has_lists: bool);
+    /// Advertises what the other nodes must know of this one's settings.
+    fn set_terms(&self, terms: Terms);
+
     /// Returns the clock offsets of recently seen nodes.
     fn clocks(&self) -> &Clocks;
     /// Read it before the list of members, so that a seed that is reached meanwhile is in one of the two.

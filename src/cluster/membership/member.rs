@@ -67,8 +67,30 @@ pub struct Member {
     pub stopping: bool,
     /// Partitions that the member has in sync and serves.
     pub held: PartitionSet,
+    pub terms: Terms,
     /// Heartbeats are arriving. For the local node: no conflict excludes it from the cluster.
     pub alive: bool,
+}
+
+/// What the other nodes must know of a node's settings, even before they have its tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// Time for which all nodes must keep the peers that this one has served, in seconds.
+    pub peer_ttl: u16,
+    /// `None` on a node that cannot store settings.
+    pub closure: Option<Closure>,
+}
+
+/// What makes a node serve only listed torrents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "snake_case")]
+pub enum Closure {
+    Open,
+    /// Only its own settings.
+    Own,
+    /// Only the stored ones, which a release without them would ignore.
+    Stored,
+    Both,
 }
 
 impl Member {
@@ -92,6 +114,7 @@ impl Member {
             leaving: false,
             stopping: false,
             held: PartitionSet::default(),
+            terms: Terms::default(),
             alive: true,
         }
     }

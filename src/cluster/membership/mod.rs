@@ -13,5 +13,5 @@ pub mod view;
 pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
 pub use gossip::{Gossip, Sightings};
-pub use member::{Member, Members, NodeId, PartitionSet, Region};
+pub use member::{Closure, Member, Members, NodeId, PartitionSet, Region, Terms};
 pub use service::{Membership, MembershipConfig, MembershipStatus, PHI_THRESHOLD, Seed};

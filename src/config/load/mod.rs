@@ -51,6 +51,14 @@ fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
     for assignment in assignments {
         settings = assign(&mut table, assignment).map_err(|problem| Error::new(assignment.origin.clone(), problem))?;
     }
+    let origins = assignments.iter().map(|made| (format!("{}.{}", made.section, made.key), made.origin.clone()));
+    settings.origins.0 = origins.collect();
+    if let Some(origin) = settings.origins.0.get("acl.torrents_file")
+        && settings.acl.torrents_file.is_some()
+        && !settings.origins.0.contains_key(crate::ACL_MODE)
+    {
+        return Err(Error::new(origin.clone(), Problem::ListWithoutMode));
+    }
     settings.validate().map_err(|invalid| {
         // Of the conflicting keys, the one set last is the most likely mistake.
         let origin = assignments
@@ -64,7 +72,7 @@ fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
 }
 
 /// Applies one assignment. Each one is checked on its own, so that an error can be traced to it.
-fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Problem> {
+pub(super) fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Problem> {
     let Assignment { section, key, value, .. } = assignment;
     let name = format!("{section}.{key}");
     let default = default_of(section, key);

@@ -18,6 +18,9 @@ const MIN_SLO_TARGET: f64 = 0.94;
 /// Above this target, even a busy tracker has too few failures per month to measure.
 const MAX_SLO_TARGET: f64 = 0.999_999;
 
+/// The longest interval that the longest TTL covers in a cluster.
+const MAX_CLUSTER_INTERVAL: Duration = Duration::from_secs(21_819);
+
 /// Returns [`ValidationError`] for these keys unless the rule holds.
 macro_rules! ensure {
     ($rule:expr, [$($key:literal),+], $($message:tt)+) => {
@@ -46,6 +49,32 @@ impl Settings {
         self.check_telemetry()?;
         self.check_slo()?;
         self.check_listeners()
+    }
+
+    /// Checks the constraints in which a value takes part that the cluster can store.
+    pub(super) fn validate_storable(&self) -> Result<(), ValidationError> {
+        self.check_cluster_ttl()?;
+        self.check_announce()?;
+        self.check_private()?;
+        self.check_telemetry()
+    }
+
+    /// Makes `[announce]` valid, whichever values in their ranges it has. The interval decides, because clients obey it.
+    pub(super) fn fit_announce(&mut self) {
+        let is_clustered = self.cluster.gossip_listen.is_some();
+        let announce = &mut self.announce;
+        if is_clustered {
+            announce.interval = announce.interval.min(MAX_CLUSTER_INTERVAL);
+        }
+        let interval = announce.interval_secs();
+        let least = if is_clustered { min_cluster_ttl(interval) } else { 0 }.max(min_peer_ttl(interval));
+        announce.peer_ttl = announce.peer_ttl.max(Duration::from_secs(least.into()));
+        announce.min_interval = announce.min_interval.min(announce.interval);
+        if !announce.udp_listen.is_empty() {
+            announce.max_numwant = announce.max_numwant.min(udp_room(self.limits.max_udp_reply_size) as u16);
+        }
+        announce.public_stats &= !self.private.enabled;
+        announce.full_scrape &= !self.private.enabled;
     }
 
     /// Returns warnings about settings that are valid but probably unintended.
@@ -106,7 +135,7 @@ impl Settings {
         );
 
         let reply_bytes = self.limits.max_udp_reply_size;
-        let room = (reply_bytes - UDP_ANNOUNCE_HEAD) / UDP_PEER;
+        let room = udp_room(reply_bytes);
         ensure!(
             announce.udp_listen.is_empty() || usize::from(max_numwant) <= room,
             ["announce.max_numwant", "limits.max_udp_reply_size"],
@@ -354,11 +383,10 @@ impl Settings {
         let peer_ttl = self.announce.peer_ttl_secs();
         let min_ttl = min_peer_ttl(interval).saturating_mul(4).div_ceil(3);
         ensure!(
-            self.cluster.gossip_listen.is_none() || u32::from(peer_ttl) * 3 / 4 >= interval + interval / 10,
+            self.cluster.gossip_listen.is_none() || u32::from(peer_ttl) >= min_cluster_ttl(interval),
             ["announce.peer_ttl", "announce.interval"],
             "announce.peer_ttl ({peer_ttl}s) is too short for a cluster, where renewals replicate up to a quarter of \
-             the TTL late: announce.interval ({interval}s) requires at least {min_ttl}s. All nodes must have the \
-             same TTL, so stop all of them before you change it"
+             the TTL late: announce.interval ({interval}s) requires at least {min_ttl}s"
         );
         Ok(())
     }
@@ -465,6 +493,16 @@ fn check_name(key: &str, name: &str, keys: &'static [&'static str]) -> Result<()
 /// Sizes of the UDP announce reply header and of one IPv4 peer (BEP 15).
 const UDP_ANNOUNCE_HEAD: usize = 20;
 const UDP_PEER: usize = 6;
+
+/// Returns the number of IPv4 peers that fit into a UDP reply.
+const fn udp_room(reply_bytes: usize) -> usize {
+    (reply_bytes - UDP_ANNOUNCE_HEAD) / UDP_PEER
+}
+
+/// Returns the TTL in seconds of which three quarters cover the interval and its jitter.
+const fn min_cluster_ttl(interval: u32) -> u32 {
+    (interval + interval / 10).saturating_mul(4).div_ceil(3)
+}
 
 /// Returns the minimum TTL in seconds: the interval, 10% jitter, and a grace period of 10% (at most a minute).
 fn min_peer_ttl(interval: u32) -> u32 {

@@ -32,5 +32,5 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 fn proptest_config() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, FileFailurePersistence};
-    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("extensions/edge/proptest-regressions"))
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("edge/proptest-regressions"))
 }

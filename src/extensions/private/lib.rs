@@ -129,7 +129,8 @@ impl Private {
         let is_excluded = cluster.as_ref().map(|cluster| cluster.is_revoked.clone()).unwrap_or_default();
         let links = cluster.as_ref().map(|cluster| cluster.links.clone());
         let is_new = storage.is_new() && !tables.metadata.is_complete() && !tables.metadata.is_damaged();
-        let slots = Arc::new(Slots::new(settings.announce.peer_ttl));
+        let stored = tables.settings.clone();
+        let slots = Arc::new(Slots::new(move || stored.peer_ttl()));
         let ledger = LedgerParts {
             storage,
             options,
@@ -201,5 +202,5 @@ impl Private {
 #[cfg(test)]
 fn proptest_config() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, FileFailurePersistence};
-    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("extensions/private/proptest-regressions"))
+    Config::with_failure_persistence(FileFailurePersistence::SourceParallel("private/proptest-regressions"))
 }

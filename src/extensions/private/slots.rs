@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_accounting::{AccountId, Entry};
@@ -18,8 +17,8 @@ const MAX_CLIENTS: usize = 16;
 pub(crate) struct Slots {
     /// Each list is in the order in which the downloads began.
     by_user: Mutex<HashMap<u32, Vec<Download>>>,
-    /// A download that is silent for this many seconds frees its slot.
-    ttl: u32,
+    /// Returns the seconds of silence after which a download frees its slot.
+    ttl: Box<dyn Fn() -> u16 + Send + Sync>,
 }
 
 /// Times are in seconds since the Unix epoch.
@@ -45,8 +44,8 @@ impl Downloader {
 }
 
 impl Slots {
-    pub(crate) fn new(ttl: Duration) -> Self {
-        Self { by_user: Mutex::default(), ttl: ttl.as_secs().try_into().unwrap_or(u32::MAX) }
+    pub(crate) fn new(ttl: impl Fn() -> u16 + Send + Sync + 'static) -> Self {
+        Self { by_user: Mutex::default(), ttl: Box::new(ttl) }
     }
 
     /// Takes or renews one of the user's `limit` slots, and returns whether there is one. `now` is in seconds since the
@@ -93,8 +92,9 @@ impl Slots {
     }
 
     fn expire(&self, downloads: &mut Vec<Download>, now: u32) {
+        let ttl = u32::from((self.ttl)());
         for download in downloads.iter_mut() {
-            download.clients.retain(|(_, seen)| seen.abs_diff(now) <= self.ttl);
+            download.clients.retain(|(_, seen)| seen.abs_diff(now) <= ttl);
         }
         downloads.retain(|download| !download.clients.is_empty());
     }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn slots() -> Slots {
-        Slots::new(Duration::from_secs(TTL.into()))
+        Slots::new(|| TTL as u16)
     }
 
     fn entry(torrent: u64, time: u32, is_visible: bool) -> Entry {

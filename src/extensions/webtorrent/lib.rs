@@ -73,8 +73,6 @@ pub struct WebTorrent {
     pending_offers: Pool,
     calls: Pool,
     origins: AllowedOrigins,
-    /// The announce interval outside emergency mode, in seconds.
-    interval: u32,
     access: Arc<Access>,
     outcomes: Arc<Outcomes>,
     random: fn() -> u64,
@@ -102,7 +100,6 @@ impl WebTorrent {
             pending_offers: Pool::new(connections.saturating_mul(PENDING_OFFERS_PER_CONNECTION)),
             calls: Pool::new(MAX_CALLS),
             origins: AllowedOrigins::new(&announce.webtorrent_origins),
-            interval: announce.webtorrent_interval_secs(),
             access,
             outcomes,
             random,

@@ -231,7 +231,11 @@ impl Session {
     /// Returns the announce interval in seconds.
     fn interval(&self, now: Uptime) -> u32 {
         let random = (self.tracker.random)() as u32;
-        self.tracker.access.emergency().scaled_intervals(self.tracker.interval, now).choose(ReplyKind::Normal, random)
+        let access = &self.tracker.access;
+        access
+            .emergency()
+            .scaled_intervals(access.lists().rules.webtorrent_interval, now)
+            .choose(ReplyKind::Normal, random)
     }
 
     /// Describes to the gate a periodic announce of a leecher that has no offers.

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tidings_admin::{BackupPart, Contents};
-use tidings_common::format::{self, VERSION};
+use tidings_common::format::{self, NEWEST};
 use tidings_common::identity::{ClusterId, Label};
 
 use super::{BackupError, io_error};
@@ -92,7 +92,7 @@ impl<W: Write> Writer<W> {
     pub(super) fn new(output: W, header: &Header) -> io::Result<Self> {
         let mut output = zstd::Encoder::new(output, zstd::DEFAULT_COMPRESSION_LEVEL)?;
         output.include_checksum(true)?;
-        writeln!(output, "{SIGNATURE}{VERSION}")?;
+        writeln!(output, "{SIGNATURE}{NEWEST}")?;
         write_record(&mut output, header)?;
         Ok(Self { output, summary: Summary::new(header) })
     }

@@ -1,7 +1,7 @@
 //! The released backup file. The samples of the tables and the ledger cover the changes and histories in it.
 
 use tidings_admin::BackupPart;
-use tidings_common::format::VERSION;
+use tidings_common::format::{NEWEST, VERSION};
 use tidings_common::frozen::{Format, Schema};
 
 use super::format::{Header, Writer};
@@ -21,5 +21,5 @@ fn backup_is_written_as_released() {
     }
     writer.finish().unwrap();
     // Another version of zstd may compress differently.
-    format.assert_unchanged("uncompressed", zstd::decode_all(&file[..]).unwrap());
+    Format::new("backup", NEWEST).assert_unchanged("uncompressed", zstd::decode_all(&file[..]).unwrap());
 }

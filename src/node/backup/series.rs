@@ -70,7 +70,7 @@ fn list(dir: &Path, pattern: &str) -> Result<Vec<PathBuf>, BackupError> {
 
 #[cfg(test)]
 mod tests {
-    use tidings_common::format::VERSION;
+    use tidings_common::format::{NEWEST, VERSION};
 
     use super::*;
 
@@ -84,7 +84,7 @@ mod tests {
             path
         };
         write(1, VERSION);
-        let newer = write(2, VERSION + 1);
+        let newer = write(2, NEWEST + 1);
         let written = write(3, VERSION);
         prune(dir.path(), &written, NonZeroUsize::MIN).unwrap();
         assert_eq!(list(dir.path(), PATTERN).unwrap(), [newer, written]);

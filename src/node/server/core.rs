@@ -129,14 +129,13 @@ fn cluster_routing(
     routes: SharedRoutes,
     common: &OwnerContext,
 ) -> Arc<ClusterRouting> {
-    let ttl = settings.announce.peer_ttl;
     Arc::new(ClusterRouting {
         id: me.id.clone(),
         routes,
         request_timeout: settings.cluster.request_timeout,
         hedges: HedgeBudget::default(),
         announce_clock: common.announce_clock.clone(),
-        stale: StaleCache::new(MAX_STALE_SWARMS, ttl, common.bans.clone()),
+        stale: StaleCache::new(MAX_STALE_SWARMS, common.emergency.clone(), common.bans.clone()),
         emergency: common.emergency.clone(),
         clock: common.clock.clone(),
         traces: common.outcomes.traces().clone(),

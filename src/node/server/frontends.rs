@@ -58,8 +58,6 @@ impl Frontends {
             connection_ids,
             access: access.clone(),
             external: ExternalAddrs { ipv4: announce.external_ipv4, ipv6: announce.external_ipv6 },
-            default_peers: announce.default_numwant(),
-            max_peers: announce.max_numwant,
             reply_bytes: settings.limits.max_udp_reply_size,
             batch_delay: announce.batch_delay,
             answered_by: AnsweredBy { node: settings.node.id.clone(), region: settings.node.region.clone() },
@@ -68,27 +66,24 @@ impl Frontends {
             outcomes: core.common.outcomes.clone(),
             authorizer: authorizer.clone(),
         };
-        let http = http_context(options, core, access, authorizer, tls, announce.full_scrape);
+        let http = http_context(options, core, access, authorizer, tls);
         Self { udp: Arc::new(udp), http: Arc::new(HttpContext { upgrades, ..http }) }
     }
 }
 
-/// Builds the HTTP frontend state. With `full_scrape`, a scrape without an info hash lists every swarm.
+/// Builds the HTTP frontend state.
 pub fn http_context(
     options: HttpOptions,
     core: &Core,
     access: Arc<Access>,
     authorizer: Option<Arc<dyn Authorizer>>,
     tls: Option<Arc<Tls>>,
-    full_scrape: bool,
 ) -> HttpContext {
-    let scrapes = full_scrape.then(|| Arc::new(FullScrapes::new(core.router.clone())));
-    let start = |scrapes: Arc<FullScrapes>| -> Box<FullScrape> {
-        Box::new(move || {
-            let scrapes = scrapes.clone();
-            Box::pin(async move { scrapes.start().await })
-        })
-    };
+    let scrapes = Arc::new(FullScrapes::new(core.router.clone()));
+    let full_scrape: Box<FullScrape> = Box::new(move || {
+        let scrapes = scrapes.clone();
+        Box::pin(async move { scrapes.start().await })
+    });
     let metrics = Arc::new(HttpMetrics::default());
     let connections = Arc::new(Connections::new(&options, core.common.outcomes.clone(), metrics.clone()));
     HttpContext {
@@ -99,7 +94,7 @@ pub fn http_context(
         router: core.router.clone(),
         access,
         tls,
-        full_scrape: scrapes.map(start),
+        full_scrape,
         full_scrapes: Pool::new(MAX_FULL_SCRAPES),
         random: rand::random,
         traces: core.common.outcomes.traces().clone(),

@@ -48,7 +48,7 @@ pub(super) fn record(
     let key = FingerprintKey::new(&secret.placement);
     // Not earlier, because the node creates some of these.
     let on_restart = FileSet::read(settings, Applied::OnRestart);
-    let mut fixed = Facts::of_settings(settings, &secret.placement);
+    let mut fixed = Facts::of_settings(settings, key);
     fixed.add("the version", Scope::Cluster, env!("CARGO_PKG_VERSION"));
     on_restart.add_to(&mut fixed, key);
     warnings.set_rechecked(exposed_secrets(settings));
@@ -161,6 +161,11 @@ fn inspect(context: &Context, keys: Option<&Keys>) -> (Facts, Findings) {
 fn facts(context: &Context, keys: Option<&Keys>, chain: Option<&Chain>) -> Facts {
     let setup = &context.setup;
     let mut facts = setup.fixed.clone();
+    let current = context.current();
+    if !current.rows.is_empty() {
+        facts.extend(&Facts::of_settings(&current.settings, setup.key));
+    }
+    facts.set_has_collector(context.outcomes.traces().has_collector());
     facts.extend(&setup.lists.load());
     facts.add_fingerprint(CONNECTION_ID_KEYS, "", setup.key.fingerprint(&**context.udp.connection_ids.load()));
     if let Some(keys) = keys {

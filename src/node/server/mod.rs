@@ -23,6 +23,7 @@ mod secret;
 mod sockets;
 mod startup_retry;
 mod threads;
+mod trace_settings;
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -204,6 +205,8 @@ impl Node {
             replayed: Mutex::default(),
         });
         background::spawn_node_workers(&background, &context, cluster.as_ref());
+        let state = (core.common.outcomes.traces().clone(), tables.settings.clone());
+        background.spawn("trace-settings", state, |(traces, table)| trace_settings::follow(traces, table));
         attach_reports(&context, cluster.as_ref());
         let admin = admin_listener.map(|it| admin::Server::start(it, context.clone(), tokens)).transpose()?;
 
@@ -408,9 +411,7 @@ async fn bind_sockets(
 
 /// Lets the statistics page and other nodes report on this one.
 fn attach_reports(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
-    if context.settings.announce.public_stats {
-        context.http.statistics.get_or_init(|| Box::new(tidings_admin::stats::statistics(context)));
-    }
+    context.http.statistics.get_or_init(|| Box::new(tidings_admin::stats::statistics(context)));
     if let Some(cluster) = cluster {
         cluster.services.register(admin::ReportService::new(context));
     }

@@ -66,16 +66,18 @@ impl<E: SpanExporter> ExportTask<E> {
     }
 
     /// Exports on every full batch and every `delay`. Flushes and returns when `stop` resolves.
-    async fn run(mut self, delay: Duration, mut stop: oneshot::Receiver<()>) {
+    async fn run(&mut self, delay: Duration, stop: &mut oneshot::Receiver<()>) {
         let mut pause = tokio::time::interval(delay);
         pause.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = &mut stop => break,
+                _ = &mut *stop => break,
                 () = self.queue.batch_ready() => self.round(false).await,
                 _ = pause.tick() => self.round(true).await,
             }
         }
+        // Polled again only if the collector changes during the last round.
+        *stop = oneshot::channel().1;
         self.round(true).await;
     }
 
@@ -101,6 +103,18 @@ impl<E: SpanExporter> ExportTask<E> {
         let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
         counter.fetch_add(count, Relaxed);
         *self.queue.problem.lock() = exported.err().map(message);
+    }
+}
+
+impl ExportTask<Exporter> {
+    /// Returns a task for the queue's current collector. If that is unusable, spans only go to the trace buffer.
+    fn connect(queue: &Arc<Queue>, resource: &Resource) -> Self {
+        let collector = queue.collector.borrow().clone();
+        let exporter = collector.map(|collector| collector.exporter(resource.clone())).transpose();
+        *queue.problem.lock() = exporter.as_ref().err().map(ToString::to_string);
+        let exporter = exporter.unwrap_or_default();
+        queue.exported.store(exporter.is_some(), Relaxed);
+        Self::new(queue, exporter)
     }
 }
 
@@ -142,24 +156,27 @@ impl TraceExport {
         // A separate runtime keeps exports from blocking the node's event loops.
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("traces").enable_all().build()?;
         let resource = resource(&options);
-        let inside = runtime.enter();
-        let exporter = options.collector.as_ref().map(|collector| collector.exporter(resource.clone())).transpose();
-        drop(inside);
-        let problem = exporter.as_ref().err().map(ToString::to_string);
-        if let Some(problem) = &problem {
-            options.advice.push(format!("traces are not exported: {problem}"));
-        }
-        let exporter = exporter.unwrap_or_default();
         let buffer = (options.buffer_size > 0).then(|| TraceBuffer::new(options.buffer_size));
-        let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, exporter.is_some()));
-        *queue.problem.lock() = problem;
-        let (stop, stop_requested) = oneshot::channel();
+        let queue = Arc::new(Queue::new(options.queue, options.batch, buffer, false));
+        queue.collector.send_replace(options.collector.clone());
+        let mut collector = queue.collector.subscribe();
+        let inside = runtime.enter();
+        let mut task = ExportTask::connect(&queue, &resource);
+        drop(inside);
+        options.advice.extend(queue.problem.lock().iter().map(|problem| format!("traces are not exported: {problem}")));
+        let (stop, mut stop_requested) = oneshot::channel();
         let (running, stopped) = mpsc::channel();
-        let task = ExportTask::<Exporter>::new(&queue, exporter);
         let delay = options.delay;
+        let origin = resource.clone();
         runtime.spawn(async move {
             let _running = running;
-            task.run(delay, stop_requested).await;
+            loop {
+                // A change does not wait for an export to a collector that is gone.
+                tokio::select! {
+                    () = task.run(delay, &mut stop_requested) => return,
+                    _ = collector.changed() => task = ExportTask::connect(&task.queue, &origin),
+                }
+            }
         });
         let provider = SdkTracerProvider::builder()
             .with_span_processor(Processor(queue.clone()))

@@ -26,8 +26,10 @@ pub(super) struct Inner {
     pub(super) anchor: AtomicU64,
     /// Uptime of the last wall clock reading, in seconds.
     pub(super) anchored: AtomicU64,
-    /// The probability with which head sampling selects an announce.
-    pub(super) ratio: f64,
+    /// The bits of the probability with which head sampling selects an announce.
+    pub(super) ratio: AtomicU64,
+    /// The latency threshold for tail sampling, in microseconds.
+    pub(super) slow: AtomicU64,
     pub(super) lower_bound: LowerBound,
     /// Bounds the traces of slow and failed announces.
     pub(super) limiter: Limiter,
@@ -40,6 +42,11 @@ pub(super) struct Inner {
 impl Inner {
     pub(super) fn now(&self) -> Uptime {
         self.clock.uptime()
+    }
+
+    #[inline]
+    pub(super) fn slow(&self) -> Duration {
+        Duration::from_micros(self.slow.load(Relaxed))
     }
 
     /// Returns the wall-clock time at uptime zero.

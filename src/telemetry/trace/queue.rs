@@ -15,9 +15,10 @@ use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use parking_lot::Mutex;
 use tidings_common::clock::Uptime;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::buffer::TraceBuffer;
+use super::collector::Collector;
 use super::context::TraceContext;
 use super::names::SCOPE;
 
@@ -151,7 +152,9 @@ pub(super) struct Queue {
     pub(super) batch: usize,
     batch_ready: Notify,
     /// If false, spans only go to the trace buffer.
-    exported: bool,
+    pub(super) exported: AtomicBool,
+    /// Where the export thread sends them.
+    pub(super) collector: watch::Sender<Option<Collector>>,
     /// Why spans do not reach the collector.
     pub(super) problem: Mutex<Option<String>>,
     /// Whether the backlog has dropped spans, and has not drained since.
@@ -182,7 +185,8 @@ impl Queue {
             limit,
             batch,
             batch_ready: Notify::new(),
-            exported,
+            exported: exported.into(),
+            collector: watch::Sender::new(None),
             problem: Mutex::default(),
             is_overflowing: AtomicBool::new(false),
         }
@@ -223,8 +227,9 @@ impl Queue {
         for record in records.drain(..) {
             record.into_sdk(scope, spans);
         }
-        let kept = if self.exported { spans.len().min(self.limit) } else { 0 };
-        if self.exported && kept < spans.len() {
+        let is_exported = self.exported.load(Relaxed);
+        let kept = if is_exported { spans.len().min(self.limit) } else { 0 };
+        if is_exported && kept < spans.len() {
             self.counts.queue_full.fetch_add((spans.len() - kept) as u64, Relaxed);
             self.is_overflowing.store(true, Relaxed);
         }

@@ -23,6 +23,14 @@ impl Countdown {
         it
     }
 
+    /// Starts over if the ratio has changed.
+    #[inline]
+    pub fn set_ratio(&mut self, ratio: f64) {
+        if ratio != self.ratio {
+            *self = Self::new(ratio, self.random);
+        }
+    }
+
     /// Counts a request and returns whether it is sampled.
     #[inline]
     pub fn hit(&mut self) -> bool {
@@ -61,6 +69,10 @@ impl LowerBound {
 
     pub(super) fn new(is_enabled: bool) -> Self {
         Self { due: AtomicU64::new(if is_enabled { 0 } else { u64::MAX }) }
+    }
+
+    pub(super) fn set(&self, is_enabled: bool) {
+        self.due.store(Self::new(is_enabled).due.into_inner(), Relaxed);
     }
 
     #[inline]

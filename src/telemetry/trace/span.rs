@@ -107,7 +107,7 @@ impl OpenSpan {
         match self.error {
             Some(error) if error.is_server_error() => TraceReason::Failed,
             Some(_) => TraceReason::Refused,
-            None if end.duration_since(self.start) >= self.inner.options.slow => TraceReason::Slow,
+            None if end.duration_since(self.start) >= self.inner.slow() => TraceReason::Slow,
             None if self.has(key::WARNING) => TraceReason::Warning,
             None if self.has(key::WATCH) => TraceReason::Watched,
             None if self.parent.is_some() => TraceReason::Probe,

@@ -74,11 +74,9 @@ impl Traces {
     ) -> Self {
         let inner = Inner {
             queue,
-            ratio: match options.ratio {
-                SampleRatio::Auto => AUTO_RATIO,
-                SampleRatio::Fixed(ratio) => ratio,
-            },
-            lower_bound: LowerBound::new(options.ratio == SampleRatio::Auto),
+            ratio: AtomicU64::new(0),
+            slow: AtomicU64::new(0),
+            lower_bound: LowerBound::new(false),
             limiter: Limiter::new(options.slow_per_second),
             reason_limiters: Reason::ALL.map(|_| Limiter::new(TRACES_PER_REASON)),
             options,
@@ -89,7 +87,36 @@ impl Traces {
             clock,
         };
         inner.anchor_at(inner.clock.uptime());
-        Self(Some(Arc::new(inner)))
+        let options = inner.options.clone();
+        let traces = Self(Some(Arc::new(inner)));
+        traces.apply(&options);
+        traces
+    }
+
+    /// Takes over the sampling and the collector of changed options. A disabled tracer stays so.
+    pub fn apply(&self, options: &TraceOptions) {
+        let Some(inner) = &self.0 else { return };
+        let ratio = match options.ratio {
+            SampleRatio::Auto => AUTO_RATIO,
+            SampleRatio::Fixed(ratio) => ratio,
+        };
+        inner.ratio.store(ratio.to_bits(), Relaxed);
+        inner.slow.store(options.slow.as_micros() as u64, Relaxed);
+        inner.lower_bound.set(options.ratio == SampleRatio::Auto);
+        if *inner.queue.collector.borrow() != options.collector {
+            inner.queue.collector.send_replace(options.collector.clone());
+        }
+    }
+
+    /// Returns the probability with which head sampling selects an announce.
+    #[inline]
+    pub fn ratio(&self) -> f64 {
+        self.0.as_ref().map_or(0.0, |inner| f64::from_bits(inner.ratio.load(Relaxed)))
+    }
+
+    /// Whether there is a collector, which need not work.
+    pub fn has_collector(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.queue.collector.borrow().is_some())
     }
 
     /// Returns whether tracing is enabled.
@@ -102,14 +129,14 @@ impl Traces {
     pub fn countdown(&self) -> Countdown {
         match &self.0 {
             None => Countdown::new(0.0, || 0),
-            Some(inner) => Countdown::new(inner.ratio, inner.random),
+            Some(inner) => Countdown::new(self.ratio(), inner.random),
         }
     }
 
     /// Makes a stateless head sampling decision, for callers that cannot keep a [`Countdown`].
     pub fn sample(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| {
-            let ratio = inner.ratio;
+            let ratio = self.ratio();
             ratio >= 1.0 || (ratio > 0.0 && ((inner.random)() as f64) < ratio * 2f64.powi(64))
         })
     }
@@ -200,7 +227,7 @@ impl Traces {
     /// Returns whether the time between two uptimes reaches `telemetry.slow_threshold`.
     #[inline]
     pub fn is_slow(&self, received: Uptime, answered: Uptime) -> bool {
-        self.0.as_ref().is_some_and(|inner| answered.duration_since(received) >= inner.options.slow)
+        self.0.as_ref().is_some_and(|inner| answered.duration_since(received) >= inner.slow())
     }
 
     /// Returns why spans do not reach the collector: a bad setting, the error of the last export, or its slowness.

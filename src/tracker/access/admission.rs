@@ -53,7 +53,7 @@ impl<'a> Admission<'a> {
     ) -> Result<(), Refusal> {
         let is_allowed = self.access.rates.allow_torrent(info_hash, event == Event::Stopped, self.uptime);
         // Otherwise anyone could fail the health checks by flooding their swarms.
-        if !is_allowed && !self.access.exempt.contains(ip) && !health_check::is_reserved(info_hash) {
+        if !is_allowed && !self.lists.rules.exempt.contains(ip) && !health_check::is_reserved(info_hash) {
             return Err(Refusal::TorrentRateLimit);
         }
         // A stop gets no peers, and its client would not repeat it.
@@ -102,8 +102,7 @@ impl<'a> Admission<'a> {
             return Err(Refusal::BlockedClient);
         }
         if !self.lists.permits(info_hash) {
-            let is_denied = !self.lists.is_closed() || self.lists.replicated.denied.contains(info_hash);
-            return Err(if is_denied { Refusal::DeniedTorrent } else { Refusal::UnlistedTorrent });
+            return Err(if self.lists.denies(info_hash) { Refusal::DeniedTorrent } else { Refusal::UnlistedTorrent });
         }
         Ok(())
     }
@@ -114,8 +113,8 @@ impl<'a> Admission<'a> {
     /// If the address is blocked, or a rate limit is exceeded.
     #[inline]
     pub fn charge(&self, ip: IpAddr, payer: Payer, cost: Cost) -> Result<(), Refusal> {
-        let Access { exempt, rates, emergency, .. } = self.access;
-        if exempt.contains(ip) {
+        let Access { rates, emergency, .. } = self.access;
+        if self.lists.rules.exempt.contains(ip) {
             return Ok(());
         }
         if !self.lists.blocklist_is_empty() && self.lists.blocks(ip) {

@@ -34,13 +34,15 @@ impl Bans {
     }
 
     /// Copies the blocked networks and the allow list from `lists`.
-    pub(super) fn update_lists(&self, lists: &ArcSwap<AccessLists>, exempt: &Networks) {
+    pub(super) fn update_lists(&self, lists: &ArcSwap<AccessLists>) {
         self.0.rcu(|old| {
             // Loaded for each attempt, so that the last of two concurrent updates has the latest lists.
             let lists = lists.load();
             let file = &lists.files.blocked;
             let table = &lists.replicated.blocked;
-            if *file == old.file && *table == old.table && !lists.is_closed() {
+            let exempt = &lists.rules.exempt;
+            let is_same = *file == old.file && *table == old.table && (*exempt == old.exempt || old.is_empty());
+            if is_same && !lists.is_closed() && old.listing.is_none() {
                 return Arc::clone(old);
             }
             Arc::new(BanList {

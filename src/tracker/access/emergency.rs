@@ -1,7 +1,8 @@
-//! Emergency mode: temporary, cluster-wide load shedding through longer announce intervals and lower rate limits.
+//! The announce interval and the peer TTL in force, and emergency mode, which sheds load by lengthening them and by
+//! lowering the rate limits.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tidings_common::clock::{Now, Uptime};
@@ -20,16 +21,18 @@ pub(super) const RATE_LIMIT_DIVISOR: u32 = 4;
 const BURST_TOLERANCE: Duration = Duration::from_millis(200);
 
 /// Emergency mode state and the parameters that depend on it. Shared by all threads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Emergency {
     /// Uptime at which emergency mode expires, in milliseconds; negative if it expired before startup.
     end: AtomicI64,
-    /// Normal mode, then emergency mode.
-    intervals: [AnnounceIntervals; 2],
     /// Normal mode, then emergency mode, in seconds.
-    peer_ttls: [u16; 2],
+    intervals: [AtomicU32; 2],
+    /// In seconds, before emergency mode extends it.
+    peer_ttl: AtomicU16,
+    /// The age in seconds up to which a peer may be following an interval that has changed since.
+    former_interval: AtomicU16,
     /// GCRA emission interval of the node-wide rate limit, in nanoseconds; 0 if unlimited.
-    cost: u64,
+    cost: AtomicU64,
     /// GCRA theoretical arrival time, in nanoseconds of uptime.
     used: AtomicU64,
 }
@@ -37,24 +40,24 @@ pub struct Emergency {
 impl Emergency {
     /// Creates the state with emergency mode off.
     pub fn new(settings: &Settings) -> Self {
-        let announce = &settings.announce;
-        let emergency = &settings.emergency;
-        let longer = emergency.interval_secs().max(announce.interval_secs());
-        // Extend the TTL by the added interval plus 10 % jitter. That must fit in three quarters of the TTL, because
-        // renewals in the first quarter are not replicated (`Record::renewal_due`).
-        let extra = ((longer - announce.interval_secs()) * 11 * 4).div_ceil(10 * 3);
-        let longer_ttl = (u32::from(announce.peer_ttl_secs()) + extra).min(MAX_TTL) as u16;
-        let peer_ttls = [announce.peer_ttl_secs(), longer_ttl.max(announce.peer_ttl_secs())];
-        Self {
-            end: AtomicI64::new(i64::MIN),
-            intervals: [
-                AnnounceIntervals::new(announce.interval_secs()),
-                AnnounceIntervals::new(longer).in_emergency(),
-            ],
-            peer_ttls,
-            cost: 1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or_default(),
-            used: AtomicU64::new(0),
-        }
+        let emergency = Self { end: AtomicI64::new(i64::MIN), ..Self::default() };
+        emergency.set_retention(settings.announce.peer_ttl_secs(), 0);
+        emergency.apply(settings);
+        emergency
+    }
+
+    /// Takes over the intervals and the node-wide rate limit.
+    pub(super) fn apply(&self, Settings { announce, emergency, .. }: &Settings) {
+        let [normal, longer] = &self.intervals;
+        normal.store(announce.interval_secs(), Relaxed);
+        longer.store(emergency.interval_secs().max(announce.interval_secs()), Relaxed);
+        self.cost.store(1_000_000_000u64.checked_div(emergency.max_requests_per_second.into()).unwrap_or(0), Relaxed);
+    }
+
+    /// Sets the peer TTL, and the TTL that has suited an earlier interval which some peers may still have, in seconds.
+    pub(crate) fn set_retention(&self, peer_ttl: u16, former_ttl: u16) {
+        self.peer_ttl.store(peer_ttl, Relaxed);
+        self.former_interval.store(former_ttl - former_ttl / 4, Relaxed);
     }
 
     /// Sets the expiry time, in milliseconds since the Unix epoch. It may be in the past.
@@ -77,33 +80,53 @@ impl Emergency {
     /// The announce intervals in effect at `uptime`.
     #[inline]
     pub fn intervals(&self, uptime: Uptime) -> AnnounceIntervals {
-        self.intervals[usize::from(self.is_on(uptime))]
+        let [normal, longer] = &self.intervals;
+        if self.is_on(uptime) {
+            AnnounceIntervals::new(longer.load(Relaxed)).in_emergency()
+        } else {
+            AnnounceIntervals::new(normal.load(Relaxed))
+        }
     }
 
     /// Returns the intervals for clients that normally announce every `seconds` instead of every `announce.interval`.
     /// Emergency mode lengthens them by the same factor, up to `emergency.interval`.
     pub fn scaled_intervals(&self, seconds: u32, uptime: Uptime) -> AnnounceIntervals {
         let current = self.intervals(uptime).normal;
-        AnnounceIntervals::new((seconds * current / self.intervals[0].normal).min(current.max(seconds)))
+        AnnounceIntervals::new((seconds * current / self.intervals[0].load(Relaxed)).min(current.max(seconds)))
     }
 
     /// Whether clients may have the long interval. They keep it until their next announce, so that lasts for one more
     /// TTL after emergency mode.
     fn has_effect(&self, uptime: Uptime) -> bool {
-        let [_, longer] = self.peer_ttls;
-        millis(uptime) < self.end.load(Relaxed).saturating_add(i64::from(longer) * 1000)
+        millis(uptime) < self.end.load(Relaxed).saturating_add(i64::from(self.extended_ttl()) * 1000)
+    }
+
+    /// Extends the TTL by the added interval plus 10 % jitter. That must fit in three quarters of the TTL, because
+    /// renewals in the first quarter are not replicated (`Record::renewal_due`).
+    fn extended_ttl(&self) -> u16 {
+        let [normal, longer] = self.intervals.each_ref().map(|interval| interval.load(Relaxed));
+        let extra = (longer.saturating_sub(normal) * 11 * 4).div_ceil(10 * 3);
+        (u32::from(self.peer_ttl.load(Relaxed)) + extra).min(MAX_TTL) as u16
     }
 
     /// Peer TTL in seconds. It is extended during emergency mode, and for one TTL after it.
     pub fn peer_ttl(&self, uptime: Uptime) -> u16 {
-        self.peer_ttls[usize::from(self.has_effect(uptime))]
+        if self.has_effect(uptime) { self.extended_ttl() } else { self.peer_ttl.load(Relaxed) }
+    }
+
+    /// Peer TTL in seconds, without the extension of emergency mode.
+    pub(crate) fn normal_peer_ttl(&self) -> u16 {
+        self.peer_ttl.load(Relaxed)
     }
 
     /// Returns the intervals by which a store interprets the age of a peer.
     pub(crate) fn peer_intervals(&self, uptime: Uptime) -> Intervals {
-        let longest = self.intervals[usize::from(self.has_effect(uptime))].normal;
+        let longest = self.intervals[usize::from(self.has_effect(uptime))].load(Relaxed);
         let overdue_after = (longest + longest.div_ceil(OVERDUE_DIVISOR)).min(MAX_TTL) as u16;
-        Intervals { overdue_after, short: self.intervals(uptime).short() as u16 }
+        Intervals {
+            overdue_after: overdue_after.max(self.former_interval.load(Relaxed)),
+            short: self.intervals(uptime).short() as u16,
+        }
     }
 
     /// Divisor for the per-client rate limits.
@@ -114,11 +137,12 @@ impl Emergency {
     /// Charges a request to the node-wide rate limit; `false` if the limit is exceeded.
     pub(super) fn admits(&self, uptime: Uptime) -> bool {
         let now = uptime.since_start().as_nanos() as u64;
+        let cost = self.cost.load(Relaxed);
         let take = |used: u64| {
-            let used = used.max(now) + self.cost;
-            (used <= now + self.cost.max(BURST_TOLERANCE.as_nanos() as u64)).then_some(used)
+            let used = used.max(now) + cost;
+            (used <= now + cost.max(BURST_TOLERANCE.as_nanos() as u64)).then_some(used)
         };
-        self.cost == 0 || self.used.fetch_update(Relaxed, Relaxed, take).is_ok()
+        cost == 0 || self.used.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 

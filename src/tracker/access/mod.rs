@@ -14,11 +14,12 @@ mod pool;
 mod rate_limits;
 mod refusal;
 mod replicated;
+mod rules;
 mod share;
 mod shared_address;
 mod torrents;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,7 @@ use rate_limits::RateLimits;
 pub use rate_limits::{Cost, Payer};
 pub use refusal::Refusal;
 pub(crate) use replicated::{AGENT_PREFIX, LayeredHashes, NetworkIndex, ReplicatedLists, is_client_prefix};
+pub use rules::Rules;
 pub use share::{Full, Share};
 pub use shared_address::SharedAddress;
 use shared_address::SharedAddresses;
@@ -60,9 +62,8 @@ pub struct Access {
     lists: ArcSwap<AccessLists>,
     changed: watch::Sender<()>,
     bans: Arc<Bans>,
-    /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
-    /// fail its readiness checks.
-    exempt: Networks,
+    /// The node's own settings, without the stored ones.
+    pub settings: Settings,
     local: LocalNetworks,
     rates: RateLimits,
     emergency: Arc<Emergency>,
@@ -86,6 +87,7 @@ pub struct FileLists {
 pub struct AccessLists {
     pub files: Arc<FileLists>,
     replicated: Arc<ReplicatedLists>,
+    pub rules: Arc<Rules>,
 }
 
 impl FileLists {
@@ -133,15 +135,18 @@ impl AccessLists {
     /// Whether requests for `info_hash` are served.
     #[inline]
     pub fn permits(&self, info_hash: &InfoHash) -> bool {
-        let is_allowed = || match &self.files.torrents {
-            TorrentList::Allow(hashes) => {
-                hashes.contains(info_hash)
-                    || self.replicated.allowed.contains(info_hash)
-                    || health_check::is_reserved(info_hash)
-            }
-            torrents => torrents.permits(info_hash),
-        };
-        !self.replicated.denied.contains(info_hash) && is_allowed()
+        !self.denies(info_hash) && (!self.is_closed() || self.allows(info_hash) || health_check::is_reserved(info_hash))
+    }
+
+    #[inline]
+    fn denies(&self, info_hash: &InfoHash) -> bool {
+        self.replicated.denied.contains(info_hash) || self.files.torrents.denies(info_hash)
+    }
+
+    /// Whether a torrent is on an allow list, whatever the mode is.
+    #[inline]
+    pub fn allows(&self, info_hash: &InfoHash) -> bool {
+        self.files.torrents.allows(info_hash) || self.replicated.allowed.contains(info_hash)
     }
 
     /// Returns why the node lacks the lists of its cluster, or `None` if it has them.
@@ -163,12 +168,13 @@ impl AccessLists {
 
     /// Whether only listed torrents are served.
     pub fn is_closed(&self) -> bool {
-        matches!(self.files.torrents, TorrentList::Allow(_))
+        self.rules.is_closed
     }
 
     /// Whether only listed torrents are served, and none is listed.
     pub fn allows_nothing(&self) -> bool {
-        self.files.allows_nothing() && self.replicated.allowed.is_empty()
+        let has_file = matches!(&self.files.torrents, TorrentList::Allow(hashes) if !hashes.is_empty());
+        self.is_closed() && !has_file && self.replicated.allowed.is_empty()
     }
 
     /// Names the list that keeps a torrent from being served.
@@ -177,7 +183,7 @@ impl AccessLists {
             None
         } else if self.replicated.denied.contains(info_hash) {
             Some("it is in denied-torrents")
-        } else if self.is_closed() {
+        } else if !self.denies(info_hash) {
             Some("acl.mode is \"allow\", and it is neither in acl.torrents_file nor in allowed-torrents")
         } else {
             Some("it is in acl.torrents_file")
@@ -216,7 +222,7 @@ impl AccessLists {
 impl Listing for AccessLists {
     fn keeps_count(&self, info_hash: &InfoHash) -> bool {
         // A list without entries is more likely to be late or lost than to be meant.
-        let is_listed = self.files.torrents.permits(info_hash) || self.replicated.allowed.contains(info_hash);
+        let is_listed = self.allows(info_hash);
         (is_listed || self.allows_nothing() || !self.replicated.is_current) && !health_check::is_probe(info_hash)
     }
 }
@@ -225,19 +231,13 @@ impl Access {
     /// `seed` must be random and secret: an attacker who knows it can craft collisions with other clients' rate limits.
     pub fn new(files: FileLists, settings: &Settings, seed: u64, emergency: Arc<Emergency>) -> Self {
         let Settings { announce, rate_limit, .. } = settings;
-        // Readiness checks reach a wildcard listener over loopback.
-        let own = announce.udp_listen.iter().chain(&announce.http_listen).map(|addr| match addr.ip().to_canonical() {
-            ip if !ip.is_unspecified() => IpNet::from(ip),
-            IpAddr::V4(_) => IpNet::from(IpAddr::from(Ipv4Addr::LOCALHOST)),
-            IpAddr::V6(_) => IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST)),
-        });
-        let exempt = rate_limit.exempt_networks.iter().copied().chain(own).collect();
-        let lists = AccessLists { files: Arc::new(files), ..AccessLists::default() };
+        let lists =
+            AccessLists { files: Arc::new(files), replicated: Arc::default(), rules: Arc::new(Rules::new(settings)) };
         Self {
             lists: ArcSwap::from_pointee(lists),
             changed: watch::Sender::new(()),
             bans: Arc::default(),
-            exempt,
+            settings: settings.clone(),
             local: LocalNetworks::new(announce.local_networks.iter().copied()),
             rates: RateLimits::new(rate_limit, seed),
             emergency,
@@ -246,9 +246,19 @@ impl Access {
         }
     }
 
+    /// Puts changed settings into force. The peer TTL is not among them, because it follows the other nodes too.
+    pub(crate) fn apply(&self, settings: &Settings) {
+        self.emergency.apply(settings);
+        self.rates.apply(&settings.rate_limit);
+        self.shared_addresses.set_interval(settings.announce.interval);
+        let rules = Arc::new(Rules::new(settings));
+        self.lists.rcu(|lists| AccessLists { rules: rules.clone(), ..AccessLists::clone(lists) });
+        self.publish_change();
+    }
+
     /// Keeps the blocked networks in `bans` up to date.
     pub fn with_bans(self, bans: Arc<Bans>) -> Self {
-        bans.update_lists(&self.lists, &self.exempt);
+        bans.update_lists(&self.lists);
         Self { bans, ..self }
     }
 
@@ -275,7 +285,7 @@ impl Access {
     /// Replaces the file-based lists for subsequent requests.
     pub fn replace(&self, files: FileLists) {
         let files = Arc::new(files);
-        self.lists.rcu(|lists| AccessLists { files: files.clone(), replicated: lists.replicated.clone() });
+        self.lists.rcu(|lists| AccessLists { files: files.clone(), ..AccessLists::clone(lists) });
         self.publish_change();
     }
 
@@ -304,7 +314,7 @@ impl Access {
     }
 
     fn publish_change(&self) {
-        self.bans.update_lists(&self.lists, &self.exempt);
+        self.bans.update_lists(&self.lists);
         self.changed.send_replace(());
     }
 
@@ -315,12 +325,13 @@ impl Access {
 
     /// Whether a client skips the network blocklist and the rate limits.
     pub fn is_exempt(&self, client: IpAddr) -> bool {
-        self.exempt.contains(client)
+        self.lists().rules.exempt.contains(client)
     }
 
     /// Describes the exemption that overlaps `blocked`, for an operator who has tried to block it.
     pub fn exemption(&self, blocked: IpNet) -> Option<String> {
-        let network = self.exempt.network_of(self.exempt.first_in(blocked)?)?;
+        let exempt = &self.lists().rules.exempt;
+        let network = exempt.network_of(exempt.first_in(blocked)?)?;
         Some(format!("{network} is never blocked, as part of rate_limit.exempt_networks or the node's own address"))
     }
 
@@ -347,7 +358,7 @@ impl Access {
         &self.stats
     }
 
-    pub fn emergency(&self) -> &Emergency {
+    pub fn emergency(&self) -> &Arc<Emergency> {
         &self.emergency
     }
 }

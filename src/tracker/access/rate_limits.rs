@@ -92,24 +92,26 @@ enum Account {
 pub(crate) struct RateLimits {
     /// Hashes are never exposed to clients, so the hasher need not be cryptographic.
     hasher: SeedableRandomState,
-    /// `None` if unlimited.
-    quotas: Option<ClientQuotas>,
+    /// Also that of a user.
+    host: SharedQuota,
+    prefix: SharedQuota,
+    torrent: SharedQuota,
     verified: Table,
     /// A separate table, so that spoofed addresses cannot displace verified clients.
     unverified: Table,
-    torrents: Option<(Quota, Table)>,
+    torrents: Table,
     pub(super) pressure: Pressure,
 }
 
-#[derive(Clone, Copy)]
-struct ClientQuotas {
-    /// Also that of a user.
-    host: Quota,
-    prefix: Quota,
+/// A [`Quota`] that can change. A cost of 0 means no limit.
+#[derive(Default)]
+struct SharedQuota {
+    cost: AtomicU64,
+    tolerance: AtomicU64,
 }
 
 /// GCRA parameters, in ticks.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 struct Quota {
     /// Emission interval: the time that one request consumes.
     cost: u64,
@@ -144,12 +146,18 @@ impl Quota {
     }
 }
 
-impl ClientQuotas {
-    /// Returns `None` for a rate of 0.
-    fn new(per_second: u32, burst: Duration) -> Option<Self> {
-        let host = Quota::new(per_second, burst)?;
-        let prefix = Quota::new(per_second.saturating_mul(HOSTS_PER_PREFIX), burst)?;
-        Some(Self { host, prefix })
+impl SharedQuota {
+    #[inline]
+    fn get(&self) -> Option<Quota> {
+        Some(Quota { cost: self.cost.load(Relaxed), tolerance: self.tolerance.load(Relaxed) }).filter(|it| it.cost > 0)
+    }
+
+    /// Returns whether it has replaced another limit.
+    fn set(&self, quota: Option<Quota>) -> bool {
+        let before = self.get();
+        self.tolerance.store(quota.map_or(0, |it| it.tolerance), Relaxed);
+        self.cost.store(quota.map_or(0, |it| it.cost), Relaxed);
+        before.is_some() && before != quota
     }
 }
 
@@ -178,15 +186,30 @@ impl Balance<'_> {
 impl RateLimits {
     /// `seed` keys the hash that maps clients to buckets.
     pub(crate) fn new(settings: &RateLimit, seed: u64) -> Self {
-        let RateLimit { requests_per_second: rate, burst, torrent_announces_per_second, .. } = *settings;
-        let torrents = Quota::new(torrent_announces_per_second, burst.min(MAX_TORRENT_BURST));
-        Self {
+        let limits = Self {
             hasher: SeedableRandomState::with_seed(seed, SharedSeed::global_random()),
-            quotas: ClientQuotas::new(rate, burst),
+            host: SharedQuota::default(),
+            prefix: SharedQuota::default(),
+            torrent: SharedQuota::default(),
             verified: Table::new(),
             unverified: Table::new(),
-            torrents: torrents.map(|quota| (quota, Table::new())),
+            torrents: Table::new(),
             pressure: Pressure::default(),
+        };
+        limits.apply(settings);
+        limits
+    }
+
+    /// Takes over the limits. A change forgives all debts, which could otherwise outlast the new burst by an hour.
+    pub(super) fn apply(&self, settings: &RateLimit) {
+        let RateLimit { requests_per_second: rate, burst, torrent_announces_per_second, .. } = *settings;
+        self.prefix.set(Quota::new(rate.saturating_mul(HOSTS_PER_PREFIX), burst));
+        if self.host.set(Quota::new(rate, burst)) {
+            self.verified.clear();
+            self.unverified.clear();
+        }
+        if self.torrent.set(Quota::new(torrent_announces_per_second, burst.min(MAX_TORRENT_BURST))) {
+            self.torrents.clear();
         }
     }
 
@@ -201,13 +224,13 @@ impl RateLimits {
         uptime: Uptime,
         divisor: u32,
     ) -> Result<(), Refusal> {
-        let Some(quotas) = self.quotas else { return Ok(()) };
+        let (Some(quota), Some(prefix_quota)) = (self.host.get(), self.prefix.get()) else { return Ok(()) };
         let requests = match cost {
             Cost::Scrape(torrents) => 1 + (torrents / TORRENTS_PER_REQUEST) as u32,
             Cost::Request | Cost::Stop | Cost::Other => 1,
         };
-        let quota = quotas.host.times(requests * divisor);
-        let prefix_quota = quotas.prefix.times(requests * divisor);
+        let quota = quota.times(requests * divisor);
+        let prefix_quota = prefix_quota.times(requests * divisor);
         let now = ticks(uptime);
         let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
         let is_stop = cost == Cost::Stop;
@@ -254,9 +277,9 @@ impl RateLimits {
     /// separately, because clients do not repeat them.
     #[inline]
     pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Uptime) -> bool {
-        let Some((quota, table)) = &self.torrents else { return true };
+        let Some(quota) = self.torrent.get() else { return true };
         let now = ticks(uptime);
-        let balance = table.balance(self.hasher.hash_one((info_hash.0, is_stop)), *quota, now);
+        let balance = self.torrents.balance(self.hasher.hash_one((info_hash.0, is_stop)), quota, now);
         let fits = balance.fits(0);
         if fits {
             balance.pay(now);
@@ -277,6 +300,12 @@ impl Table {
             .unwrap_or_else(|_| handle_alloc_error(Layout::new::<[AtomicU64; LENGTH]>()));
         let first = slots.as_ptr().align_offset(SLOTS_PER_BUCKET * size_of::<AtomicU64>()).min(SLOTS_PER_BUCKET);
         Self { slots, first }
+    }
+
+    fn clear(&self) {
+        for slot in &self.slots {
+            slot.store(0, Relaxed);
+        }
     }
 
     #[inline]

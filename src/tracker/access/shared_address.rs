@@ -46,7 +46,8 @@ const PATHS: [(Transport, Family); 4] = [
 /// A sample of the clients that are active, by their source addresses.
 pub struct SharedAddresses {
     /// Time within which an active client is heard from.
-    lifetime: Duration,
+    /// In milliseconds.
+    lifetime: AtomicU64,
     /// In the order of [`PATHS`].
     samples: [Sample; PATHS.len()],
 }
@@ -164,8 +165,14 @@ impl Census {
 impl SharedAddresses {
     /// `interval` is the announce interval.
     pub(super) fn new(interval: Duration) -> Self {
+        let addresses = Self { lifetime: AtomicU64::default(), samples: Default::default() };
+        addresses.set_interval(interval);
+        addresses
+    }
+
+    pub(super) fn set_interval(&self, interval: Duration) {
         // The interval has up to a tenth of jitter.
-        Self { lifetime: interval.mul_f64(1.2), samples: Default::default() }
+        self.lifetime.store(interval.mul_f64(1.2).as_millis() as u64, Relaxed);
     }
 
     /// Returns the sample for a caller, unless there is none or it is paused.
@@ -224,7 +231,8 @@ impl SharedAddresses {
         let censuses = self.samples.each_ref().map(|sample| {
             let mut sources = sample.sources.lock();
             sources.retain(|_, source| {
-                source.clients.retain(|client| now.duration_since(client.seen) <= self.lifetime);
+                let lifetime = Duration::from_millis(self.lifetime.load(Relaxed));
+                source.clients.retain(|client| now.duration_since(client.seen) <= lifetime);
                 !source.clients.is_empty()
             });
             let census = Census::of(&sources);

@@ -7,23 +7,23 @@ use super::info_hashes::InfoHashes;
 /// An allow list or deny list of info hashes.
 #[derive(Clone, Debug, Default)]
 pub enum TorrentList {
-    /// Every info hash is served.
+    /// There is no file.
     #[default]
     Off,
-    /// Only the listed info hashes are served.
+    /// The listed info hashes are served even by a closed tracker.
     Allow(InfoHashes),
     /// The listed info hashes are rejected.
     Deny(InfoHashes),
 }
 
 impl TorrentList {
-    /// Whether requests for `info_hash` are served.
     #[inline]
-    pub fn permits(&self, info_hash: &InfoHash) -> bool {
-        match self {
-            Self::Off => true,
-            Self::Allow(hashes) => hashes.contains(info_hash),
-            Self::Deny(hashes) => !hashes.contains(info_hash),
-        }
+    pub fn allows(&self, info_hash: &InfoHash) -> bool {
+        matches!(self, Self::Allow(hashes) if hashes.contains(info_hash))
+    }
+
+    #[inline]
+    pub fn denies(&self, info_hash: &InfoHash) -> bool {
+        matches!(self, Self::Deny(hashes) if hashes.contains(info_hash))
     }
 }

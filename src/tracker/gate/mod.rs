@@ -20,6 +20,7 @@ pub use self::authorizer::{
     SiteApi,
 };
 pub use self::exchange::Exchange;
+use crate::access::Rules;
 use crate::access::{Access, Admission, Cost, Payer, RawAnnounce, Refusal, software};
 use crate::outcomes::{Outcomes, Request, TraceSlot};
 
@@ -131,6 +132,12 @@ impl<'a> Gate<'a> {
             }
             Err(refusal) => Err(self.record(&request, &Sender { raw, ..*sender }, refusal)),
         }
+    }
+
+    /// Returns the settings that apply to its requests.
+    #[inline]
+    pub(crate) fn rules(&self) -> &Rules {
+        &self.admission.lists().rules
     }
 
     /// Admits a public announce whose batch records its outcome, and returns its trace. The `countdown` samples it.

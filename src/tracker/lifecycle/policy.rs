@@ -25,13 +25,13 @@ impl Policy {
     pub(super) const CLOSED: Self = Self { lists: Favour::Safety, seeds: Favour::Answering, records_stops: false };
     pub(super) const PRIVATE: Self = Self { lists: Favour::Safety, seeds: Favour::Safety, records_stops: true };
 
-    pub fn of(settings: &Settings) -> Self {
-        if settings.private.enabled {
-            Self::PRIVATE
-        } else if settings.is_closed() {
-            Self::CLOSED
-        } else {
-            Self::OPEN
-        }
+    /// Returns the policy of a node that is not closed.
+    pub const fn of(settings: &Settings) -> Self {
+        if settings.private.enabled { Self::PRIVATE } else { Self::OPEN }
+    }
+
+    /// Returns the policy of the same node while it serves only listed torrents.
+    pub const fn closed(self) -> Self {
+        if self.records_stops { Self::PRIVATE } else { Self::CLOSED }
     }
 }

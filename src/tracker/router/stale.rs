@@ -12,6 +12,7 @@ use tidings_protocol::{Audience, Counts, Family};
 use tidings_swarm::PeerFilter;
 
 use crate::access::Bans;
+use crate::access::Emergency;
 
 /// Minimum age before an entry is replaced. Avoids rewriting popular swarms many times per second.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +25,8 @@ const AUDIENCES: [Audience; 4] = [Audience::Loopback, Audience::Local, Audience:
 pub struct StaleCache {
     /// Ordered by insertion; reads do not promote an entry.
     entries: Option<Mutex<LruCache<Key, Entry>>>,
-    ttl: Duration,
+    /// Has the peer TTL.
+    emergency: Arc<Emergency>,
     bans: Arc<Bans>,
     last_ban: Mutex<LastBan>,
 }
@@ -59,15 +61,19 @@ struct LastBan {
 }
 
 impl StaleCache {
-    /// Creates a cache of up to `swarms` entries that expire after `ttl`, the peer TTL. Zero disables the cache.
-    pub fn new(swarms: usize, ttl: Duration, bans: Arc<Bans>) -> Self {
+    /// Creates a cache of up to `swarms` entries that expire after the peer TTL. Zero disables the cache.
+    pub fn new(swarms: usize, emergency: Arc<Emergency>, bans: Arc<Bans>) -> Self {
         let entries = NonZeroUsize::new(swarms).map(|swarms| {
             // Allocate lazily, since most nodes never fill the cache.
             let mut entries = LruCache::unbounded();
             entries.resize(swarms);
             Mutex::new(entries)
         });
-        Self { entries, ttl, bans, last_ban: Mutex::default() }
+        Self { entries, emergency, bans, last_ban: Mutex::default() }
+    }
+
+    fn ttl(&self, now: Uptime) -> Duration {
+        Duration::from_secs(self.emergency.peer_ttl(now).into())
     }
 
     /// Returns the time of the oldest entry that may be served. Replies do not name users, so a ban outdates them all.
@@ -77,7 +83,7 @@ impl StaleCache {
         if generation != last_ban.generation {
             *last_ban = LastBan { generation, effective_at: now + BAN_DELAY };
         }
-        last_ban.effective_at.max(now.saturating_sub(self.ttl))
+        last_ban.effective_at.max(now.saturating_sub(self.ttl(now)))
     }
 
     /// Stores the replies of a batch.
@@ -101,7 +107,7 @@ impl StaleCache {
     pub(crate) fn evict_expired(&self, now: Uptime) {
         let Some(entries) = &self.entries else { return };
         let mut entries = entries.lock();
-        while entries.peek_lru().is_some_and(|(_, entry)| now.duration_since(entry.at) > self.ttl) {
+        while entries.peek_lru().is_some_and(|(_, entry)| now.duration_since(entry.at) > self.ttl(now)) {
             entries.pop_lru();
         }
     }
@@ -163,8 +169,6 @@ mod tests {
     use super::*;
     use crate::access::{Access, Emergency, FileLists};
 
-    const SECOND: Duration = Duration::from_secs(1);
-
     const fn at(second: u64) -> Uptime {
         Uptime::from_secs(second)
     }
@@ -173,9 +177,15 @@ mod tests {
         vec![SwarmReply { hash, family: Family::V4, audience: Audience::Local, counts, peers }]
     }
 
+    fn with_ttl(seconds: u16) -> Arc<Emergency> {
+        let emergency = Emergency::new(&Settings::default());
+        emergency.set_retention(seconds, 0);
+        Arc::new(emergency)
+    }
+
     #[test]
     fn keeps_last_reply_until_ttl() {
-        let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
+        let cache = StaleCache::new(2, with_ttl(60), Arc::default());
         let counts = Counts { seeders: 1, ..Counts::default() };
         cache.put(reply(1, counts, &[1; 12]), at(1));
         assert_eq!(cache.get(1, Family::V4, Audience::Local, 50, at(61)), Some((counts, vec![1; 12])));
@@ -193,7 +203,7 @@ mod tests {
 
     #[test]
     fn prefers_a_reply_to_the_same_audience() {
-        let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
+        let cache = StaleCache::new(2, with_ttl(60), Arc::default());
         let peers = |audience| cache.get(1, Family::V4, audience, 50, at(5)).unwrap().1;
         cache.put(reply(1, Counts::default(), &[10; 6]), at(1));
         assert_eq!(peers(Audience::Internet), [10; 6]);
@@ -208,7 +218,7 @@ mod tests {
 
     #[test]
     fn announces_and_scrapes_get_the_latest_counts_of_either_family() {
-        let cache = StaleCache::new(2, 60 * SECOND, Arc::default());
+        let cache = StaleCache::new(2, with_ttl(60), Arc::default());
         let counts = Counts { seeders: 2, ..Counts::default() };
         cache.put(reply(1, Counts::default(), &[1; 6]), at(1));
         let later = SwarmReply { hash: 1, family: Family::V6, audience: Audience::Local, counts, peers: &[2; 18] };
@@ -221,7 +231,7 @@ mod tests {
     fn serves_no_blocked_host_or_banned_user() {
         let settings = Settings::default();
         let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
-        let cache = StaleCache::new(2, 60 * SECOND, access.bans().clone());
+        let cache = StaleCache::new(2, with_ttl(60), access.bans().clone());
         let put = |second| cache.put(reply(1, Counts::default(), &[[1; 6], [2; 6]].concat()), at(second));
         let get = |second| cache.get(1, Family::V4, Audience::Local, 1, at(second)).map(|(_, peers)| peers);
         put(1);
@@ -239,14 +249,14 @@ mod tests {
 
     #[test]
     fn respects_capacity_including_zero() {
-        let cache = StaleCache::new(2, SECOND, Arc::default());
+        let cache = StaleCache::new(2, with_ttl(1), Arc::default());
         for hash in 0..3 {
             cache.put(reply(hash, Counts::default(), &[0; 6]), at(1));
         }
         let held: Vec<_> =
             (0..3).filter(|hash| cache.get(*hash, Family::V4, Audience::Local, 1, at(1)).is_some()).collect();
         assert_eq!(held, [1, 2]);
-        let off = StaleCache::new(0, SECOND, Arc::default());
+        let off = StaleCache::new(0, with_ttl(1), Arc::default());
         off.put(reply(0, Counts::default(), &[0; 6]), at(1));
         assert_eq!(off.get(0, Family::V4, Audience::Local, 1, at(1)), None);
     }

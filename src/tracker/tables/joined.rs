@@ -1,4 +1,4 @@
-//! The access lists that a host gets from the issuer when it joins.
+//! The access lists and stored settings that a host gets from the issuer when it joins.
 //!
 //! They wait in a file of their own, because a standalone node may still have the tables open. The node merges them at
 //! its next start, so it denies what its cluster denies even if it reaches no other node.
@@ -28,14 +28,15 @@ pub fn store_joined_lists(volume: &dyn Volume, lists: &[u8]) -> io::Result<()> {
 }
 
 impl Tables {
-    /// Encodes the access lists for a joining host. The result is empty if this node lacks them. Blocks on disk I/O.
+    /// Encodes the access lists and the settings for a joining host. The result is empty if this node lacks them. Blocks on disk I/O.
     ///
     /// # Errors
     /// If a table is unreadable.
     pub fn export_lists(&self) -> Result<Vec<u8>, MetadataError> {
         let mut bytes = Vec::new();
-        for list in AclName::ALL.into_iter().filter(|_| self.metadata.is_complete()) {
-            let mut cursor = Some(TableCursor::of(list.as_str()));
+        let tables = AclName::ALL.into_iter().map(AclName::as_str).chain([super::settings::TABLE]);
+        for table in tables.filter(|_| self.metadata.is_complete()) {
+            let mut cursor = Some(TableCursor::of(table));
             while let Some(at) = cursor {
                 let part = self.metadata.backup_part(&at)?;
                 rmp_serde::encode::write_named(&mut bytes, &part).map_err(|_| MetadataError::Malformed)?;
@@ -57,6 +58,10 @@ impl Tables {
         let file = volume.file(FILE)?;
         let mut bytes = vec![0; file.size()? as usize];
         file.read_at(0, &mut bytes)?;
+        if self.roster.list().is_empty() {
+            // What a standalone node has stored for itself must not change the cluster.
+            self.settings.forget().map_err(io::Error::other)?;
+        }
         let mut rest = bytes.as_slice();
         let mut restore = TableRestore::default();
         while !rest.is_empty() {

@@ -6,6 +6,7 @@ mod emergency;
 mod joined;
 mod plans;
 pub mod roster;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ pub use self::joined::store_joined_lists;
 pub use self::plans::PlanError;
 pub(crate) use self::plans::PlanTable;
 use self::roster::Roster;
+use self::settings::SettingsTable;
 use crate::access::Access;
 use crate::metadata::{Metadata, MetadataError, Table};
 
@@ -32,6 +34,7 @@ pub struct Tables {
     pub certificate: Arc<Table<CertificateSchema>>,
     pub plans: PlanTable,
     pub roster: Roster,
+    pub settings: Arc<SettingsTable>,
 }
 
 impl Tables {
@@ -64,17 +67,19 @@ impl Tables {
             certificate: metadata.open_table(|_| {})?,
             plans: PlanTable::open(&mut metadata, clock.clone())?,
             roster: Roster::open(&mut metadata)?,
+            settings: Arc::new(SettingsTable::open(&mut metadata, access.clone(), clock.clone())?),
             metadata: Arc::new(metadata),
         })
     }
 
-    /// Whether any access list has ever had an entry on this node.
+    /// Whether any access list has ever had an entry on this node, or a setting has been stored.
     pub fn has_lists(&self) -> bool {
-        self.metadata.written_tables().any(|name| name.parse::<AclName>().is_ok())
+        self.metadata.written_tables().any(|name| name == settings::TABLE || name.parse::<AclName>().is_ok())
     }
 
-    /// Whether no table but the roster has ever had a row.
+    /// Whether the tables have never had a row that the nodes would not write again by themselves.
     pub fn is_blank(&self) -> bool {
-        self.metadata.written_tables().all(|name| name == roster::TABLE)
+        self.metadata.written_tables().all(|name| [roster::TABLE, settings::TABLE].contains(&name))
+            && self.settings.is_blank()
     }
 }

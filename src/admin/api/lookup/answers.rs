@@ -82,7 +82,7 @@ impl Asker {
 
     fn requester(self, context: &Context, swarm: &SwarmKey) -> Requester {
         let client = context.users.is_some().then_some(self.client);
-        let want = usize::from(context.settings.announce.default_numwant());
+        let want = usize::from(context.http.access.lists().rules.default_peers);
         let stage = if self.origin == Origin::Stored { Stage::Returning } else { Stage::Starting };
         // Not random, so that equal copies give equal answers.
         Requester { peer: self.peer, client, role: self.role, stage, want, random: swarm.hash }

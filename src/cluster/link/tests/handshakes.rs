@@ -29,7 +29,6 @@ async fn incompatible_nodes_report_reason() {
     assert_rejected(Hello { cluster: "other".into(), ..b.clone() }, "b", "check cluster.name").await;
     assert_rejected(Hello { partitions: 512, ..b.clone() }, "b", "512 and 256 partitions").await;
     assert_rejected(Hello { replicas: 3, ..b.clone() }, "b", "3 and 2 replicas").await;
-    assert_rejected(Hello { peer_ttl: 60, ..b.clone() }, "b", "60 s and 2400 s").await;
     assert_rejected(Hello { secret: 2, ..b.clone() }, "b", "different secrets; give both the same file").await;
     for label in [Label { id: ClusterId(2), ..b.label }, Label { mode: Mode::Private, ..b.label }] {
         assert_rejected(Hello { label, ..b.clone() }, "b", "the nodes belong to the").await;

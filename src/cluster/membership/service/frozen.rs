@@ -7,6 +7,7 @@ use tidings_swarm::Partition;
 
 use super::*;
 use crate::gossip_transport::seal::VERSION;
+use crate::membership::Closure;
 use crate::node_verifier::NodeRevocation;
 
 fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertised {
@@ -24,7 +25,8 @@ fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertise
         label: Label { id: ClusterId(0x0123_4567_89ab_cdef), mode },
         versions: [1, 2],
     };
-    Advertised { me, leaving: mode == Mode::Private, stopping: false, held }
+    let terms = Terms { peer_ttl: me.peer_ttl, closure: None };
+    Advertised { me, leaving: mode == Mode::Private, stopping: false, held, terms }
 }
 
 #[test]
@@ -67,6 +69,23 @@ fn key_for_lists() {
         has_lists: Some(false),
     };
     assert_eq!(state.to_keys().last(), Some(&("lists".to_owned(), "false".to_owned())));
+}
+
+/// Older nodes ignore this key too, and must find no version in common with a node that only its tables close.
+#[test]
+fn key_for_closure() {
+    for (closure, text) in
+        [(Closure::Open, "open"), (Closure::Own, "own"), (Closure::Stored, "stored"), (Closure::Both, "both")]
+    {
+        let mut state = advertised(Replicate::Full, Mode::Public, PartitionSet::default());
+        state.me.versions = [3, 4];
+        state.terms.closure = Some(closure);
+        let keys = BTreeMap::from_iter(state.to_keys());
+        assert_eq!(
+            [&keys["closure"], &keys["versions"]],
+            [text, if closure == Closure::Stored { "4-4" } else { "3-4" }]
+        );
+    }
 }
 
 /// Revocation lists travel in gossip.

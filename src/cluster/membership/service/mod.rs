@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::Terms;
 use crate::gossip_transport::clocks::Clocks;
 use crate::membership::advertised::{Advertised, NodeDescriptor};
 use crate::membership::conflict::Conflict;
@@ -182,6 +183,12 @@ impl Gossip for Membership {
     fn set_has_lists(&self, has_lists: bool) {
         if self.shared.own.lock().has_lists != Some(has_lists) {
             self.advertise(|own| own.has_lists = Some(has_lists));
+        }
+    }
+
+    fn set_terms(&self, terms: Terms) {
+        if self.shared.own.lock().advertised.terms != terms {
+            self.advertise(|own| own.advertised.terms = terms);
         }
     }
 

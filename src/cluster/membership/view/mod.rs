@@ -235,8 +235,6 @@ impl View {
             Some(Difference::Partitions { theirs: theirs.partitions, ours: ours.partitions })
         } else if ours.replicas != theirs.replicas {
             Some(Difference::Replicas { theirs: theirs.replicas, ours: ours.replicas })
-        } else if ours.peer_ttl != theirs.peer_ttl {
-            Some(Difference::PeerTtl { theirs: theirs.peer_ttl, ours: ours.peer_ttl })
         } else if ours.label.mode != theirs.label.mode {
             Some(Difference::Private)
         } else if ours.secret != theirs.secret {

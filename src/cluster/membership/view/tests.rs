@@ -172,10 +172,9 @@ fn changed(observation: ObservedNode, change: SettingsChange) -> ObservedNode {
 
 #[test]
 fn rejects_and_reports_incompatible_settings() {
-    let cases: [(SettingsChange, &str); 7] = [
+    let cases: [(SettingsChange, &str); 6] = [
         (|me| me.partitions = 512, "node b has 512 partitions and this node has 256: set cluster.partitions"),
         (|me| me.replicas = 3, "node b keeps 3 replicas per region and this node 2: set cluster.replicas_per_region"),
-        (|me| me.peer_ttl = 60, "node b has a peer TTL of 60 s and this node 2400 s: set announce.peer_ttl"),
         (|me| me.secret = 2, "node b has a different cluster secret: give all nodes the same file"),
         (|me| me.label.mode = Mode::Private, "only one of node b and this node is in private mode"),
         (|me| me.label.id.0 = 2, "node b has the data of cluster 0000000000000002 and this node of cluster"),

@@ -153,7 +153,7 @@ mod tests {
     fn newer_state_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(dir.path());
-        fs::write(dir.path().join(format!("format-version.{}", format::VERSION + 1)), "").unwrap();
+        fs::write(dir.path().join(format!("format-version.{}", format::NEWEST + 1)), "").unwrap();
         assert!(matches!(SavedState::read(&settings.state_file()), Err(PlanError::Format(_))));
         assert!(matches!(PlanStore::open(&settings), Err(PlanError::Format(_))));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tidings_accounting::{AccountId, Factors, LedgerTime};
 use tidings_api::{AclAction, AclName, AclRequest, UserAccess};
 use tidings_common::clock::Clock;
-use tidings_common::format::VERSION;
+use tidings_common::format::{NEWEST, VERSION};
 use tidings_common::frozen::{self, Format, Tree};
 use tidings_config::Settings;
 use tidings_tracker::access::{Access, Emergency, FileLists};
@@ -101,7 +101,8 @@ fn fill_directory(directory: &Directory) {
 }
 
 fn fill(tables: &Tables, directory: &Directory) {
-    let Tables { metadata, acls, emergency, certificate, plans, roster } = tables;
+    // The settings have a sample of their own, because version 1 has none.
+    let Tables { metadata, acls, emergency, certificate, plans, roster, settings: _ } = tables;
     for list in AclName::ALL {
         let entries = match list {
             AclName::DeniedTorrents | AclName::AllowedTorrents => ["aa", "bb", "cc"].map(|byte| byte.repeat(20)),
@@ -137,7 +138,7 @@ fn fill(tables: &Tables, directory: &Directory) {
 
 #[test]
 fn tables_are_written_and_read_as_released() {
-    let format = Format::new("tables", VERSION);
+    let format = Format::new("tables", NEWEST);
     let dir = TempDir::new().unwrap();
     let (written, directory) = open(dir.path());
     fill(&written, &directory);

@@ -61,8 +61,12 @@ impl Driver {
         let search = self.scout.as_deref().map(Scout::search).unwrap_or_default();
         let reports: Vec<_> = self.stores.iter().map(|store| store.report()).collect();
         let now = self.clock.uptime();
+        let mut start = self.start;
+        if self.access.lists().is_closed() || self.scout.as_deref().is_some_and(Scout::knows_of_closure) {
+            start.policy = start.policy.closed();
+        }
         self.lifecycle.send_modify(|lifecycle| {
-            lifecycle.observe(&self.start, now, &search, &reports);
+            lifecycle.observe(&start, now, &search, &reports);
             // Before anybody can see that the node listens.
             self.access.set_missing(lifecycle.status().missing_lists.as_ref());
         });

@@ -9,6 +9,7 @@ mod handover;
 mod peers;
 mod roster;
 mod search;
+mod settings;
 mod tables;
 
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! The partitions, with their peers and download counts, as a store of the lifecycle.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tidings_telemetry::trace::names;
 use tidings_tracker::lifecycle::{Data, Handover, Report, Round, SharedLifecycle, Source, State, Store, Unconfirmed};
 use tidings_tracker::partition::{MANAGER_TICK_INTERVAL, ManagerMessage, Remainder};
 use tidings_tracker::router::SharedRoutes;
+use tidings_tracker::tables::settings::SettingsTable;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
@@ -31,8 +33,7 @@ pub(super) struct Peers {
     view: ClusterView,
     manager: ActorRef<ManagerMessage>,
     routes: SharedRoutes,
-    /// Whether download counts outlive their swarms.
-    keeps_counts: bool,
+    settings: Arc<SettingsTable>,
     lifecycle: SharedLifecycle,
     /// The number of records that no node has confirmed, once the last round has ended.
     pub unconfirmed: AtomicU64,
@@ -44,7 +45,7 @@ impl Peers {
             view: cluster.view.clone(),
             manager: cluster.manager.clone(),
             routes: cluster.routes.clone(),
-            keeps_counts: member.settings.is_closed(),
+            settings: member.tables.settings.clone(),
             lifecycle: member.lifecycle.clone(),
             unconfirmed: AtomicU64::new(0),
         }
@@ -101,7 +102,8 @@ impl Peers {
         let members = status.members.iter().filter(|member| member.state != MemberState::Left);
         let nodes = members.filter_map(|member| table.index_of(&member.id.as_str().into()));
         let others: Vec<_> = nodes.filter(|node| *node != table.me()).collect();
-        others.iter().all(|node| table.crosses_residency_boundary(*node)) && !(others.is_empty() && self.keeps_counts)
+        let keeps_counts = self.settings.current().settings.is_closed();
+        others.iter().all(|node| table.crosses_residency_boundary(*node)) && !(others.is_empty() && keeps_counts)
     }
 }
 

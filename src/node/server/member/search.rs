@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidings_admin::ClusterView;
 use tidings_cluster::Conflict;
-use tidings_cluster::membership::{Gossip, Seed};
+use tidings_cluster::membership::{Closure, Gossip, Seed};
 use tidings_tracker::lifecycle::{AbsentSeed, Evidence, SEED_PATIENCE, Search};
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::workers::Workers;
@@ -82,6 +82,12 @@ impl Scout {
             absent_seed: seed.map(|seed| AbsentSeed { description: seed.to_string(), is_resolved: seed.is_resolved() }),
             evidence: self.evidence(&sightings.absent_seeds),
         }
+    }
+
+    /// Whether a member says that the cluster is closed, which this node's tables may not know yet.
+    pub(super) fn knows_of_closure(&self) -> bool {
+        let members = self.view.members.borrow();
+        members.0.iter().any(|member| matches!(member.terms.closure, Some(Closure::Stored | Closure::Both)))
     }
 
     fn evidence(&self, absent_seeds: &[Seed]) -> Evidence {

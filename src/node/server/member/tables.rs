@@ -15,10 +15,10 @@ use tidings_api::{AclName, MemberState};
 use tidings_cluster::NodeId;
 use tidings_cluster::link::ConnectFailure;
 use tidings_cluster::membership::Gossip;
-use tidings_common::faults;
 use tidings_common::identity::Mode;
 use tidings_common::task::BoxFuture;
-use tidings_config::Settings;
+use tidings_common::{faults, format};
+use tidings_config::{ACL_MODE, Settings};
 use tidings_tracker::access::Access;
 use tidings_tracker::lifecycle::{
     Company, Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed,
@@ -51,6 +51,9 @@ pub(super) struct TableCopy {
 pub(super) async fn resume(tables: &Arc<Tables>, settings: &Settings) {
     let mode = mode_settings(settings).mode;
     let has_joined = settings.cluster.issuer.is_some();
+    // A standalone node has no other copy, but the mark for older releases outlasts the loss of its tables.
+    let marker = settings.node.data_dir.path().map(|dir| dir.join(format::marker(format::NEWEST)));
+    let marker = marker.filter(|_| settings.cluster.gossip_listen.is_none());
     let owned = tables.clone();
     let resume = move || {
         match mode {
@@ -59,6 +62,12 @@ pub(super) async fn resume(tables: &Arc<Tables>, settings: &Settings) {
             // A standalone node has no roster. Its tables were all that there are, but it has joined a cluster since.
             Mode::Public if has_joined && owned.roster.list().is_empty() => owned.metadata.note_incomplete(),
             Mode::Public => owned.metadata.resume(),
+        }
+        if owned.settings.current().row(ACL_MODE).is_none()
+            && marker.is_some_and(|marker| marker.exists())
+            && let Err(error) = owned.settings.adopt_closure("the tables of a closed tracker were lost")
+        {
+            tracing::error!(event = "closure_lost", %error, "cannot close the tracker again after the loss of its tables");
         }
         if has_joined && let Err(error) = owned.import_joined_lists() {
             tracing::warn!(event = "joined_lists_failed", "cannot use the access lists from the join: {error}");
@@ -231,6 +240,8 @@ impl Store for TableCopy {
                 gossip.set_has_lists(self.tables.has_lists());
                 view.links.set_has_data(self.has_data());
             }
+            let cluster = self.cluster.as_ref().map(|(view, gossip)| (view, &**gossip));
+            super::settings::follow(&self.access.settings, &self.tables, cluster, status).await;
         })
     }
 

@@ -24,6 +24,8 @@ pub(super) struct HttpAnnounce {
     announce: Announce,
     client: IpAddr,
     is_compact: bool,
+    /// In seconds.
+    min_interval: u32,
 }
 
 /// The bencoded reply to an announce.
@@ -51,8 +53,8 @@ impl HttpAnnounce {
         let client = sender.caller.ip;
         let num_want = match parsed.num_want {
             _ if parsed.event == Event::Stopped => 0,
-            Some(requested) => u16::try_from(requested).unwrap_or(u16::MAX).min(options.max_peers),
-            None => options.default_peers,
+            Some(requested) => u16::try_from(requested).unwrap_or(u16::MAX).min(gate.rules().max_peers),
+            None => gate.rules().default_peers,
         };
         let announce = health_check::anonymize(Announce {
             info_hash: parsed.info_hash,
@@ -64,12 +66,12 @@ impl HttpAnnounce {
             takes_both_families: true,
         });
         let exchange = gate.admit(sender, Operation::Announce(&announce, raw))?;
-        Ok(Self { exchange, announce, client, is_compact: parsed.compact })
+        Ok(Self { exchange, announce, client, is_compact: parsed.compact, min_interval: gate.rules().min_interval })
     }
 
     /// Serves the announce. Returns its reply, and the exchange to finish once that is written.
     pub(super) async fn serve(self, context: &HttpContext) -> Result<(Reply, Exchange), Refusal> {
-        let Self { mut exchange, announce, client, is_compact } = self;
+        let Self { mut exchange, announce, client, is_compact, min_interval } = self;
         let HttpContext { options, router, access, random, .. } = context;
         let served = exchange.serve(router, announce).await?;
         let kind = served.reply_kind();
@@ -83,7 +85,7 @@ impl HttpAnnounce {
             counts: reply.counts,
             interval,
             // Clients wait for the longer of the two.
-            min_interval: options.min_interval.min(interval),
+            min_interval: min_interval.min(interval),
             external_ip: Some(options.external.public_ip(client)),
             peers: &reply.peers,
             other_peers: &reply.other_peers,

@@ -33,12 +33,6 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The settings of the frontend.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// Minimum announce interval, in seconds.
-    pub min_interval: u32,
-    /// Maximum peers per reply.
-    pub max_peers: u16,
-    /// Peers per reply if the client does not specify a number.
-    pub default_peers: u16,
     /// Maximum open connections across all listeners.
     pub max_connections: usize,
     /// Maximum memory of all connections, in bytes.
@@ -70,9 +64,6 @@ impl HttpOptions {
         // Validated node and region names are always legal header values.
         let name = |name: &str| HeaderValue::from_str(name).unwrap_or_else(|_| HeaderValue::from_static("-"));
         Ok(Self {
-            min_interval: announce.min_interval_secs(),
-            max_peers: announce.max_numwant,
-            default_peers: announce.default_numwant(),
             max_connections: limits.max_http_connections,
             max_connection_memory: limits.max_connection_memory,
             max_connection_memory_per_prefix: limits.max_connection_memory_per_prefix,
@@ -109,11 +100,10 @@ pub struct HttpContext {
     pub access: Arc<Access>,
     /// If set, every listener accepts TLS as well as plain connections.
     pub tls: Option<Arc<Tls>>,
-    /// If set, a scrape without an info hash lists every swarm.
-    pub full_scrape: Option<Box<FullScrape>>,
+    pub full_scrape: Box<FullScrape>,
     /// Divides the concurrent full scrapes of a node among hosts.
     pub full_scrapes: Pool,
-    /// If set, `/stats` and `/stats.json` are public. Set late, because the pages depend on the rest of the node.
+    /// Set late, because the pages depend on the rest of the node.
     pub statistics: OnceLock<Box<StatisticsSource>>,
     /// `None` in public mode.
     pub authorizer: Option<Arc<dyn Authorizer>>,

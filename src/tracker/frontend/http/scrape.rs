@@ -63,15 +63,14 @@ async fn some(
 }
 
 async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr) -> Result<ReplyBody, Refusal> {
-    let start = match &context.full_scrape {
-        Some(start) if context.authorizer.is_none() => start,
-        _ => return Err(Refusal::FullScrapeDisabled),
-    };
+    if !context.access.lists().rules.has_full_scrapes || context.authorizer.is_some() {
+        return Err(Refusal::FullScrapeDisabled);
+    }
     if context.access.emergency().is_on(context.outcomes.now()) {
         return Err(Refusal::FullScrapeBusy);
     }
     let slot = context.full_scrapes.charge(context.access.host(client), 1).map_err(|_| Refusal::FullScrapeBusy)?;
-    let mut batches = start().await?;
+    let mut batches = (context.full_scrape)().await?;
     let lists = context.access.all_lists();
     let mut head = Vec::new();
     bencode::write_scrape_begin(&mut head);

@@ -284,7 +284,7 @@ impl Session {
             Method::HEAD if action != Action::Other => serve().map(|()| text(Bytes::new())),
             Method::GET | Method::POST | Method::HEAD => match (path, self.context.statistics.get()) {
                 ("/", _) => serve().map(|()| text(Bytes::from_static(WELCOME.as_bytes()))),
-                ("/stats" | "/stats.json", Some(statistics)) => {
+                ("/stats" | "/stats.json", Some(statistics)) if self.context.access.lists().rules.has_public_stats => {
                     serve()?;
                     let pages = statistics().await;
                     let (kind, page) = match path {

@@ -24,10 +24,6 @@ pub struct UdpContext {
     pub connection_ids: Arc<ArcSwap<ConnectionIds>>,
     pub access: Arc<Access>,
     pub external: ExternalAddrs,
-    /// Peers per reply if the client does not specify a number.
-    pub default_peers: u16,
-    /// Maximum peers per reply.
-    pub max_peers: u16,
     /// Maximum reply size, in bytes.
     pub reply_bytes: usize,
     /// The setting `announce.batch_delay`.

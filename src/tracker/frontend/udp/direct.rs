@@ -219,6 +219,7 @@ impl UdpFrontend {
         let is_drained = count < MAX_BATCH;
         self.coalescing.record(count, is_drained, now.uptime);
         self.repeats.count(count, now.uptime);
+        self.countdown.set_ratio(self.context.traces.ratio());
         let buffer = self.overload.buffer();
         self.overload.observe(if is_drained { Duration::ZERO } else { self.receiver.waited(0) }, now.uptime);
         if self.overload.buffer() != buffer {

@@ -230,10 +230,10 @@ impl<'a> Handler<'a> {
         let context = self.context;
         let peer = context.external.peer(ip, request.port);
         let peers_that_fit = udp::max_peers(peer.family(), self.max_reply_bytes);
-        let max_peers = peers_that_fit.min(context.max_peers.into()) as u16;
+        let max_peers = peers_that_fit.min(self.gate.rules().max_peers.into()) as u16;
         let num_want = match request.num_want {
             // BEP 15 specifies -1 for the default, but many clients send 0.
-            ..=0 => context.default_peers,
+            ..=0 => self.gate.rules().default_peers,
             requested => requested.try_into().unwrap_or(u16::MAX),
         };
         health_check::anonymize(Announce {

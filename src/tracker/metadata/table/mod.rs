@@ -337,6 +337,13 @@ impl<S: Schema> Table<S> {
         Ok((WriteSummary { changed: inserted + modified + peak_rows - rows, rows }, since.stamp))
     }
 
+    /// Discards all changes, as if this node had never had any. No other node learns of that.
+    pub(crate) fn forget(&self) -> Result<()> {
+        let _writer = self.writer.lock();
+        let remove = self.shared.store.lock()?.versions(S::NAME, Version::default()).collect();
+        self.save(TableSnapshot::empty(), WriteBatch { remove, ..WriteBatch::default() })
+    }
+
     /// Builds the first snapshot from the stored log, and finds out whether damage has cost it anything.
     pub(super) fn load(&self) -> Result<()> {
         let store = &self.shared.store;

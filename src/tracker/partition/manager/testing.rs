@@ -53,6 +53,8 @@ impl Gossip for StubGossip {
 
     fn set_has_lists(&self, _: bool) {}
 
+    fn set_terms(&self, _: tidings_cluster::membership::Terms) {}
+
     fn sightings(&self) -> Sightings {
         Sightings::default()
     }

@@ -114,7 +114,7 @@ fn router(routes: Routes) -> Router {
         sink: None,
         routes: Arc::new(ArcSwap::from_pointee(routes)),
         request_timeout: TEST_TIMEOUT,
-        stale: StaleCache::new(1, TEST_TIMEOUT, Arc::default()),
+        stale: StaleCache::new(1, Arc::new(Emergency::new(&Settings::default())), Arc::default()),
         emergency: Arc::new(Emergency::new(&Settings::default())),
         clock: clock.clone(),
         traces: Traces::off(),

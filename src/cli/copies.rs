@@ -1,10 +1,10 @@
-//! Waits for the other members to confirm a change of a list.
+//! Waits for the other members to confirm a change of a list or of the settings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use tidings_api::{AclCopy, AclName, ApiClient, ClientError, CopyState};
+use tidings_api::{ApiClient, ClientError, Copies, CopyState, MemberCopy};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::tell;
 use tokio::time::{Instant, sleep};
@@ -17,16 +17,18 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// A transfer that still makes progress after this long goes on without the command.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// Mentions the members that lack the list for a good reason, and fails if any other does.
-pub(crate) fn confirm(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
-    let copies = node.call(async |client| wait(client, list).await);
+/// Returns the members that have confirmed the API's `resource`. It mentions those that lack the change for a good reason,
+/// and fails if any other does.
+pub(crate) fn confirm(node: &AdminArgs, resource: &str) -> Result<Vec<String>, Failure> {
+    let copies = node.call(async |client| wait(client, &format!("/api/v1/{resource}/copies")).await);
     let copies =
         copies.map_err(|error| Failure::Unfinished(anyhow!("the change is stored, but not confirmed: {error}")))?;
+    let mut confirmed = Vec::new();
     let mut behind = Vec::new();
-    for AclCopy { node, state } in copies {
+    for MemberCopy { node, state } in copies {
         match state {
-            CopyState::Confirmed => {}
-            CopyState::Copying => tell(format!("note: {node} is still copying {list}")),
+            CopyState::Confirmed => confirmed.push(node),
+            CopyState::Copying => tell(format!("note: {node} is still copying the change")),
             CopyState::Older => {
                 tell(format!("note: {node} runs the previous release, and has not confirmed the change yet"))
             }
@@ -35,7 +37,7 @@ pub(crate) fn confirm(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
         }
     }
     if behind.is_empty() {
-        return Ok(());
+        return Ok(confirmed);
     }
     Err(Failure::Unfinished(anyhow!(
         "the change is stored, but not yet in force on {}; `tidings status` shows what keeps it from arriving",
@@ -44,11 +46,11 @@ pub(crate) fn confirm(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
 }
 
 /// Returns the copies once none is worth waiting for.
-async fn wait(client: &ApiClient, list: AclName) -> Result<Vec<AclCopy>, ClientError> {
+async fn wait(client: &ApiClient, path: &str) -> Result<Vec<MemberCopy>, ClientError> {
     let start = Instant::now();
     let mut copying_at = BTreeMap::new();
     loop {
-        let copies = match client.acl_copies(list).await {
+        let copies = match client.get::<Copies>(path).await {
             // A node of the previous release cannot tell.
             Err(ClientError::Rejected { status, .. }) if status.as_u16() == 404 => return Ok(Vec::new()),
             result => result?.copies,
@@ -56,7 +58,7 @@ async fn wait(client: &ApiClient, list: AclName) -> Result<Vec<AclCopy>, ClientE
         for copy in copies.iter().filter(|copy| copy.state == CopyState::Copying) {
             copying_at.insert(copy.node.clone(), Instant::now());
         }
-        let is_awaited = |copy: &AclCopy| {
+        let is_awaited = |copy: &MemberCopy| {
             let is_settled = matches!(copy.state, CopyState::Confirmed | CopyState::Down);
             !is_settled && copying_at.get(&copy.node).unwrap_or(&start).elapsed() < PATIENCE
         };

@@ -1,0 +1,172 @@
+//! `tidings config show`, `set` and `unset`.
+
+use std::collections::BTreeMap;
+
+use anyhow::anyhow;
+use serde_json::Value;
+use tidings_api::{Setting, SettingsEffect, SettingsReport, SettingsRequest, ValueChange, setting_text};
+use tidings_config::STORABLE;
+use tidings_tools::failure::Failure;
+use tidings_tools::health;
+use tidings_tools::output::{columns, print, print_json, utc};
+
+use crate::admin::{AdminArgs, Note};
+
+const PATH: &str = "/api/v1/settings";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Show {
+    /// Only the settings whose names begin with one of these, such as announce or acl.mode
+    #[arg(value_name = "KEY")]
+    keys: Vec<String>,
+    /// Also list the defaults of the settings that the cluster cannot store
+    #[arg(long)]
+    all: bool,
+    /// Print the settings as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = set_help())]
+pub(super) struct Set {
+    /// VALUE is TOML, but strings need no quotes
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_assignment)]
+    assignments: Vec<(String, String)>,
+    #[command(flatten)]
+    change: Change,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Unset {
+    /// Settings, such as announce.interval
+    #[arg(required = true, value_name = "KEY")]
+    keys: Vec<String>,
+    #[command(flatten)]
+    change: Change,
+}
+
+#[derive(Debug, clap::Args)]
+struct Change {
+    /// Show the effect without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    note: Note,
+    #[command(flatten)]
+    node: AdminArgs,
+}
+
+fn set_help() -> String {
+    format!(
+        "The cluster stores the values, which win over the file and the variables of every node. They reach absent nodes, \
+joiners\nand backups too. If a member that is up does not confirm them, the exit code is 3.
+
+Settings:
+  {}
+
+Examples:
+  tidings config set acl.mode=allow --dry-run
+  tidings config set announce.interval=1h announce.peer_ttl=2h --reason \"less traffic\"
+  tidings config set telemetry.otlp_endpoint=http://collector.example.org:4317",
+        STORABLE.join("\n  ")
+    )
+}
+
+fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as announce.interval=30m")?;
+    Ok((key.trim().into(), value.into()))
+}
+
+impl Show {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (mut report, nodes) =
+            self.node.call(async |client| tokio::try_join!(client.get::<SettingsReport>(PATH), client.nodes()))?;
+        if let Some(key) = self.keys.iter().find(|key| !report.settings.iter().any(|it| it.name.starts_with(*key))) {
+            return Err(Failure::Settings(anyhow!(
+                "no setting begins with {key}; `tidings config show --all` lists them"
+            )));
+        }
+        report.settings.retain(|it| match &self.keys[..] {
+            [] => self.all || it.storable || it.source != "default",
+            keys => keys.iter().any(|key| it.name.starts_with(key)),
+        });
+        if self.json {
+            return print_json(&report);
+        }
+        let row = |it: &Setting| [it.name.clone(), it.source.clone(), setting_text(&it.value)];
+        let mut text = columns(&["SETTING", "FROM", "VALUE"], &report.settings.iter().map(row).collect::<Vec<_>>());
+        let mut remarks = String::new();
+        for Setting { name, change, note, .. } in &report.settings {
+            if let Some(change) = change {
+                let time = utc(change.time_unix_millis / 1000);
+                remarks += &format!("{name} was stored by {} at {time}: {}\n", change.author, change.reason);
+            }
+            remarks.extend(note.iter().map(|note| format!("{name}: {note}\n")));
+        }
+        if !remarks.is_empty() {
+            text += &format!("\n{remarks}");
+        }
+        print(&(text + &health::overridden(&nodes)))
+    }
+}
+
+impl Set {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let mut values = BTreeMap::new();
+        for (key, value) in self.assignments {
+            if values.insert(key.clone(), Value::String(value)).is_some() {
+                return Err(Failure::Settings(anyhow!("{key} is given twice")));
+            }
+        }
+        self.change.send(values)
+    }
+}
+
+impl Unset {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.change.send(self.keys.into_iter().map(|key| (key, Value::Null)).collect())
+    }
+}
+
+impl Change {
+    fn send(self, values: BTreeMap<String, Value>) -> Result<(), Failure> {
+        let request = SettingsRequest { values, dry_run: self.dry_run, author: self.note.by, reason: self.note.reason };
+        let effect: SettingsEffect = self.node.call(async |client| client.post(PATH, &request).await)?;
+        if !self.json {
+            print(&describe(&effect))?;
+        }
+        let confirmed = if self.dry_run { Ok(Vec::new()) } else { crate::copies::confirm(&self.node, "settings") };
+        if self.json {
+            print_json(&Outcome { effect, dry_run: self.dry_run, confirmed: confirmed.as_deref().ok() })?;
+            return confirmed.map(drop);
+        }
+        match &confirmed?[..] {
+            _ if self.dry_run => print("This was a dry run, so nothing has changed.\n"),
+            [] => print("In force on this node.\n"),
+            others => print(&format!("In force on this node, and confirmed by {}.\n", others.join(", "))),
+        }
+    }
+}
+
+#[derive(serde::Serialize)]
+struct Outcome<'a> {
+    #[serde(flatten)]
+    effect: SettingsEffect,
+    dry_run: bool,
+    /// The other members that have the change; null if one that is up lacks it.
+    confirmed: Option<&'a [String]>,
+}
+
+fn describe(effect: &SettingsEffect) -> String {
+    let line = |ValueChange { name, from, to }: &ValueChange| match [from, to].map(setting_text) {
+        [from, to] if from == to => format!("{name} stays {to}.\n"),
+        [from, to] => format!("{name} changes from {from} to {to}.\n"),
+    };
+    effect.changes.iter().map(line).chain(effect.notes.iter().map(|note| format!("{note}\n"))).collect()
+}
