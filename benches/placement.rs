@@ -101,6 +101,7 @@ fn table(nodes: usize, partitions: u16) -> (Duration, usize) {
             .filter(|at| placement.list(&member.region, Partition(*at)).any(|id| *id == member.id))
             .map(Partition)
             .collect(),
+        terms: Default::default(),
         alive: true,
     };
     let mut members = Members(ring.as_slice().iter().map(member).collect());

@@ -45,13 +45,10 @@ fn default_settings_file_is_valid() {
 }
 
 #[test]
-fn config_check_warns_and_ignores_environment() {
+fn config_check_warns() {
     let (_dir, path) = file("[announce]\ninterval = \"60s\"\nmin_interval = \"30s\"\n");
     let remark = "note: announce.interval is 1m, but clients expect 5m to 3h\n";
-    assert_eq!(
-        run(&["config", "check", &path], &[("TIDINGS_ANNOUNCE__INTERVAL", "0")]),
-        (0, format!("{path} is valid\n{remark}"), String::new())
-    );
+    assert_eq!(run(&["config", "check", &path], &[]), (0, format!("{path} is valid\n{remark}"), String::new()));
 }
 
 #[test]
@@ -188,7 +185,7 @@ fn help_version_and_usage_errors() {
     }
     let (code, version, _) = run(&["--version"], &[]);
     assert_eq!((code, version), (0, format!("tidings {}\n", env!("CARGO_PKG_VERSION"))));
-    for arguments in [&["sevre"][..], &["--no-such-flag"], &["config", "check"]] {
+    for arguments in [&["sevre"][..], &["--no-such-flag"], &["config", "set"]] {
         let (code, output, errors) = run(arguments, &[]);
         assert_eq!((code, output.as_str()), (2, ""), "{arguments:?}");
         assert!(!errors.is_empty());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidings_cluster::KeyDir;
-use tidings_common::format::VERSION;
+use tidings_common::format::{NEWEST, VERSION};
 use tidings_common::frozen::{Format, Tree};
 use tidings_node::server::Launch;
 use tidings_pki as pki;
@@ -24,7 +24,7 @@ use tidings_testkit::wait::wait_until;
 const TORRENT: [u8; 20] = [0x61; 20];
 const DENIED: &str = "dddddddddddddddddddddddddddddddddddddddd";
 const TEN_YEARS: Duration = Duration::from_hours(10 * 365 * 24);
-const NEWER: u16 = VERSION + 1;
+const NEWER: u16 = NEWEST + 1;
 const PRIVATE_SETTINGS: &str = "[node]\ndata_dir = \"data\"\n\n[private]\nenabled = true\n";
 
 /// A directory with a node's `data`. That of a sample also has the `time` at which it was written.
@@ -104,7 +104,7 @@ impl Host {
         let errors = String::from_utf8_lossy(&output.stderr);
         let reason = format!(
             "{newer} is from a newer release of Tidings: it has format version {NEWER}, and this release supports up \
-             to {VERSION}"
+             to {NEWEST}"
         );
         assert!(output.status.code() == Some(2) && errors.contains(&reason), "{arguments}: {output:?}");
         assert!(Tree::read(self.0.path()) == before, "{arguments} has changed a file");

@@ -52,7 +52,7 @@ fn selects_node_by_flag_config_or_environment() {
     let began = std::time::Instant::now();
     let (code, output, errors) = run(&["cluster", "leave", "--config", &path, "--after", "1s"], &[]);
     assert!(began.elapsed().as_secs() >= 1);
-    assert_eq!((code, &*output), (0, "The node will hand off its partitions and then stop.\n"), "{errors}");
+    assert_eq!((code, &*output), (0, "The node has handed over its data, and is stopping.\n"), "{errors}");
     assert_eq!(tracker.wait().code(), Some(0));
 }
 
@@ -95,7 +95,7 @@ fn https_requires_a_trusted_certificate() {
         let (code, _, errors) = run(&["cluster", "leave", "--admin", &url], &[("SSL_CERT_FILE", &ca_file)]);
         assert_eq!(code, expected, "{errors}");
     }
-    assert_eq!(proxy.join().unwrap(), [None, Some("POST /eu-1/api/v1/leave HTTP/1.1".to_owned())]);
+    assert_eq!(proxy.join().unwrap(), [None, Some("POST /eu-1/api/v1/leave?wait=true HTTP/1.1".to_owned())]);
 }
 
 #[track_caller]

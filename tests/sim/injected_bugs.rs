@@ -126,8 +126,8 @@ fn seeds_with_slow_node() -> Vec<u64> {
 #[test]
 #[ignore = "needs fault-injection"]
 fn fixed_timeouts_violate_stable_links() {
-    // Both have a round trip of 400 ms and 1 % loss. Only one in five such seeds has a long enough silence.
-    assert_detected(&faults::FIXED_TIMEOUTS, stable_links::NAME, Profile::Wan, &[17, 33]);
+    // It has a round trip of 400 ms and 1 % loss. Only one in five such seeds has a long enough silence.
+    assert_detected(&faults::FIXED_TIMEOUTS, stable_links::NAME, Profile::Wan, &[0]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tidings_testkit::sim::operator::private::{
     CLUSTERS_APART, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, Operation, RESTORED_WHOLE, SCRUBBED, STAYS_REVOKED, TORN_WRITES,
 };
 use tidings_testkit::sim::operator::public::{COUNTS_SURVIVE, JOINER_DENIES, LISTS_ARRIVE, LISTS_SURVIVE};
+use tidings_testkit::sim::operator::settings::{SAME_SETTINGS, STAYS_CLOSED};
 use tidings_testkit::sim::operator::{CONVERGED, GREEN_IS_RIGHT, LEAVES};
 use tidings_testkit::sim::plan::Plan;
 use tidings_testkit::sim::plan::Profile::{self, Operations, Years};
@@ -25,6 +26,7 @@ fn operations_seed_sweep() {
     let mut expected = Vec::from(Operation::ALL.map(|(operation, _)| operation.into()));
     expected.extend([COUNTED_ONCE, STAYS_REVOKED, GREEN_IS_RIGHT, SCRUBBED, TORN_WRITES, LEAVES, REFUSED_LEAVES]);
     expected.extend([LISTS_SURVIVE, LISTS_ARRIVE, JOINER_DENIES, COUNTS_SURVIVE, survival::NAME]);
+    expected.extend([SAME_SETTINGS, STAYS_CLOSED]);
     sweep(Plan::with_operator, choose(20, 1000), &expected);
 }
 

@@ -46,6 +46,8 @@ fn check(document: &Value, schema: &Value, value: &Value, at: &str, depth: usize
         return;
     }
     match value {
+        // A schema with only a description allows any value.
+        _ if schema.as_object().is_some_and(|schema| schema.keys().eq(["description"])) => {}
         Value::Array(values) => {
             for (index, value) in values.iter().enumerate() {
                 check(document, &schema["items"], value, &format!("{at}[{index}]"), depth + 1, violations);

@@ -8,7 +8,7 @@ use tidings_tracker::access::Refusal;
 use tidings_tracker::access::{FileLists, TorrentList};
 use torrust_bencode::BRefAccess;
 
-use super::harness::{HASH, Tracker, context, options};
+use super::harness::{HASH, Tracker, context, context_with, options};
 
 fn announce(client: &mut Connection, rest: &str) -> Reply {
     client.get(&format!("/announce?info_hash={HASH}&peer_id=-TR4060-0123456789ab&left=1&{rest}"))
@@ -176,14 +176,14 @@ fn trap_10_local_peer_gets_external_address() {
 
 #[test]
 fn trap_14_numwant_is_exact_and_capped() {
-    let mut options = options();
-    (options.max_peers, options.default_peers) = (7, 4);
-    let tracker = Tracker::with(context(options));
+    let tracker = Tracker::with(context_with(options(), "announce.max_numwant=55"));
     let mut client = tracker.connect();
-    for port in 1001..1020 {
+    for port in 1001..1070 {
         announce(&mut client, &format!("port={port}"));
     }
-    for (numwant, peers) in [("", 4), ("&numwant=-1", 4), ("&numwant=0", 0), ("&numwant=3", 3), ("&numwant=70000", 7)] {
+    for (numwant, peers) in
+        [("", 50), ("&numwant=-1", 50), ("&numwant=0", 0), ("&numwant=3", 3), ("&numwant=70000", 55)]
+    {
         assert_eq!(announce(&mut client, &format!("port=99{numwant}")).bytes("peers").len(), peers * 6, "{numwant}");
     }
     assert_eq!(announce(&mut client, "port=99&event=stopped&numwant=9").bytes("peers"), b"");
@@ -264,9 +264,9 @@ fn trap_28_overload_sets_retry_delay() {
 fn retry_delays_are_spread() {
     let randoms: [(fn() -> u32, _); 2] = [(|| 0, (300, 5)), (|| u32::MAX, (599, 10))];
     for (random, expected) in randoms {
-        let mut context = context(options());
+        let mut context = context_with(options(), "announce.full_scrape=true");
         context.random = random;
-        context.full_scrape = Some(Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) })));
+        context.full_scrape = Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) }));
         let reply = Tracker::with(context).get("/scrape");
         assert_eq!((reply.int("interval"), reply.int("retry in")), expected);
     }
@@ -316,8 +316,8 @@ fn acl_changes_apply_without_restart() {
     let tracker = Tracker::new();
     let mut client = tracker.connect();
     announce(&mut client, "port=6881").int("interval");
-    let nothing = FileLists { torrents: TorrentList::Allow(Default::default()), ..FileLists::default() };
-    tracker.context.access.replace(nothing);
+    let denied = ["123456789abcdef123456789abcdef123456789a".parse().unwrap()].into_iter().collect();
+    tracker.context.access.replace(FileLists { torrents: TorrentList::Deny(denied), ..FileLists::default() });
     assert!(announce(&mut client, "port=6881").failure().contains("does not serve"));
     assert_eq!(client.get(&format!("/scrape?info_hash={HASH}")).body, b"d5:filesdee");
     tracker.context.access.replace(FileLists::default());
@@ -327,8 +327,8 @@ fn acl_changes_apply_without_restart() {
 
 #[test]
 fn streams_full_scrape_when_enabled() {
-    let mut context = context(options());
-    context.full_scrape = Some(Box::new(|| {
+    let mut context = context_with(options(), "announce.full_scrape=true");
+    context.full_scrape = Box::new(|| {
         Box::pin(async {
             let (sender, receiver) = tokio::sync::mpsc::channel(1);
             tokio::spawn(async move {
@@ -343,7 +343,7 @@ fn streams_full_scrape_when_enabled() {
             });
             Ok(receiver)
         })
-    }));
+    });
     let tracker = Tracker::with(context);
     let mut client = tracker.connect();
     let body = client.full_scrape("").unwrap().body;
@@ -352,8 +352,8 @@ fn streams_full_scrape_when_enabled() {
 
 #[test]
 fn aborted_full_scrape_is_visibly_truncated() {
-    let mut context = context(options());
-    context.full_scrape = Some(Box::new(|| {
+    let mut context = context_with(options(), "announce.full_scrape=true");
+    context.full_scrape = Box::new(|| {
         Box::pin(async {
             let (sender, receiver) = tokio::sync::mpsc::channel(1);
             tokio::spawn(async move {
@@ -362,7 +362,7 @@ fn aborted_full_scrape_is_visibly_truncated() {
             });
             Ok(receiver)
         })
-    }));
+    });
     let tracker = Tracker::with(context);
     let mut client = tracker.connect();
     client.send("GET /scrape HTTP/1.1\r\nhost: x\r\n\r\n");

@@ -17,7 +17,7 @@ use tidings_tracker::access::Refusal;
 use tidings_tracker::frontend::http::{HttpContext, HttpOptions};
 use tidings_tracker::router::{FullScrapes, Router};
 
-use super::harness::{Tracker, context, options, start_owner};
+use super::harness::{Tracker, context, context_with, options, start_owner};
 
 /// Gives each of `count` swarms a peer.
 async fn fill(router: &Router, count: u32) {
@@ -47,7 +47,7 @@ fn with_full_scrapes(scrapes: &Arc<FullScrapes>, context: HttpContext) -> HttpCo
         let scrapes = scrapes.clone();
         Box::pin(async move { scrapes.start().await }) as _
     };
-    HttpContext { full_scrape: Some(Box::new(start)), ..context }
+    HttpContext { full_scrape: Box::new(start), ..context }
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +96,7 @@ async fn unread_scrapes_share_bounded_lists() {
 
 #[test]
 fn limits_concurrent_stalled_readers() {
-    let context = context(HttpOptions { max_connections: 1024, ..options() });
+    let context = context_with(HttpOptions { max_connections: 1024, ..options() }, "announce.full_scrape=true");
     let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
     let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -122,14 +122,14 @@ fn limits_concurrent_stalled_readers() {
 
 #[test]
 fn excess_full_scrape_counts_as_limited() {
-    let mut context = context(options());
-    context.full_scrape = Some(Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) })));
+    let mut context = context_with(options(), "announce.full_scrape=true");
+    context.full_scrape = Box::new(|| Box::pin(async { Err(Refusal::FullScrapeBusy) }));
     assert_limited(&Tracker::with(context));
 }
 
 #[test]
 fn emergency_mode_limits_full_scrapes() {
-    let context = context(options());
+    let context = context_with(options(), "announce.full_scrape=true");
     let scrapes = Arc::new(FullScrapes::new(context.router.clone()));
     let tracker = Tracker::with(with_full_scrapes(&scrapes, context));
     let HttpContext { access, outcomes, .. } = &*tracker.context;

@@ -41,10 +41,15 @@ fn core() -> Core {
 
 /// A context whose router has no owners yet.
 pub fn context(options: HttpOptions) -> HttpContext {
-    let emergency = Arc::new(Emergency::new(&Settings::default()));
-    let access = Arc::new(Access::new(FileLists::default(), &Settings::default(), 9, emergency));
+    context_with(options, "announce.full_scrape=false")
+}
+
+/// The same, with one setting.
+pub fn context_with(options: HttpOptions, setting: &str) -> HttpContext {
+    let settings = tidings_config::load(None, [], &[setting.into()]).unwrap();
+    let access = Arc::new(Access::new(FileLists::default(), &settings, 9, Arc::new(Emergency::new(&settings))));
     // The middle of the range, so that there is no jitter.
-    HttpContext { random: || 1 << 31, ..http_context(options, &core(), access, None, None, false) }
+    HttpContext { random: || 1 << 31, ..http_context(options, &core(), access, None, None) }
 }
 
 /// Starts an owner for `router` on the current runtime.

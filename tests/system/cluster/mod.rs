@@ -30,6 +30,7 @@ mod regions;
 mod restarts;
 mod revocation;
 mod routine;
+mod settings;
 mod sick_nodes;
 mod small_hosts;
 mod snapshots;

@@ -183,3 +183,35 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs PREVIOUS_BINARY"]
+fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster() {
+    let mut rollout = Rollout::start(Cluster::new(Network::loopback(), &[]), &["eu-1", "us-1"], &Figures::default());
+    // The stand-in for the release knows stored settings.
+    let is_older =
+        !Command::new(&rollout.cluster.binary).args(["config", "set", "--help"]).output().unwrap().status.success();
+    let cluster = &mut rollout.cluster;
+    let previous = std::mem::replace(&mut cluster.binary, rollout.next.clone());
+    cluster.relaunch("eu-1", &[]);
+    cluster.wait_ready();
+    let outcome = cluster.try_run("eu-1", "config set acl.mode=allow", "");
+    assert_eq!(outcome.is_err_and(|error| error.contains("us-1 runs the previous release")), is_older);
+    cluster.relaunch("us-1", &[]);
+    cluster.wait_ready();
+    cluster.try_run("eu-1", "config set acl.mode=allow", "").unwrap();
+
+    cluster.stop("us-1");
+    cluster.binary = previous;
+    let disk = format!("node.data_dir={}", cluster.data_dir("us-1").display());
+    for (data_dir, cause) in [(disk, "newer release"), ("node.data_dir=off".into(), "protocol version")] {
+        if is_older {
+            let (status, log) = cluster.run_until_exit("us-1", &[data_dir]);
+            assert!(!status.success() && log.contains(cause), "{log}");
+        }
+    }
+    cluster.try_run("eu-1", "config set acl.mode=off", "").unwrap();
+    cluster.binary.clone_from(&rollout.next);
+    cluster.launch("us-1", &[]);
+    wait_until("us-1 is open", || !cluster.data_dir("us-1").join("format-version.2").exists());
+}

@@ -78,7 +78,7 @@ fn named_change(base: &Settings, key: &str, docs: &KeyDocs) -> Option<Change> {
     let facts = |settings: &Settings| {
         let mut effective = settings.clone();
         effective.limits.fit_into(MEMORY);
-        Facts::of_settings(&effective, &[7; 16])
+        Facts::of_settings(&effective, tidings_admin::setup::FingerprintKey::new(&[7; 16]))
     };
     let usual = facts(base);
     changes(base, key, docs).into_iter().find(|change| {

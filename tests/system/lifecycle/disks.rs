@@ -61,7 +61,7 @@ fn last_copy_does_not_leave() {
     eu.upload(1..=USERS, MB);
     wait_until("us-1 is down", || eu.members_up() == 1);
     let (code, text) = eu.run("cluster leave");
-    assert!(code == 2 && text.contains("last copy"), "{code} {text}");
+    assert!(code == 1 && text.contains("last copy"), "{code} {text}");
     assert!(eu.is_ready());
 
     us.start();

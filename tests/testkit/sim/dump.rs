@@ -100,7 +100,7 @@ fn collect<F: AddressFamily>(
         if !mine(&info_hash) {
             continue;
         }
-        for record in records.iter().filter(|record: &&Record<F>| !record.expired(now, TTL)) {
+        for record in records.iter().filter(|record: &&Record<F>| !record.expired(now, store.ttl())) {
             let held = StoredRecord { stamp: record.stamp, role: record.role(), age: record.seen.age(now) };
             copy.records.insert((info_hash, F::peer(record.key)), held);
         }

@@ -69,6 +69,10 @@ impl Gossip for ScriptedGossip {
         *self.has_lists.lock() = Some(has_lists);
     }
 
+    fn set_terms(&self, terms: tidings_cluster::membership::Terms) {
+        self.own.lock().terms = terms;
+    }
+
     fn sightings(&self) -> Sightings {
         self.sightings.lock().clone()
     }

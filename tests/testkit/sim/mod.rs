@@ -82,6 +82,8 @@ pub struct World {
     sick_random: Mutex<SmallRng>,
     /// The announce events of every incarnation of every node.
     event_queues: Mutex<Vec<Arc<Queue>>>,
+    /// Whether an operator has raised the peer TTL.
+    has_longest_ttl: std::sync::atomic::AtomicBool,
     pub oracle: Mutex<Oracle>,
     pub faults: Mutex<FaultLog>,
     custody: Mutex<Custody>,
@@ -134,6 +136,8 @@ pub struct NodeState {
     listener: Option<webtorrent::Listener>,
     /// Nonces of the announces received directly from clients.
     pub nonces: BTreeSet<u16>,
+    /// When a first transfer of its lists last made progress.
+    copied_at: Option<Uptime>,
     pub restarts: u64,
     /// The time of each request forwarded over a long path, and what the link added to its timeout.
     pub distant_forwards: Vec<(Uptime, Duration)>,
@@ -184,6 +188,7 @@ impl World {
             wan: Wan::new(plan.seed, plan.wan),
             sick_random: Mutex::new(SmallRng::seed_from_u64(plan.seed ^ 0x51c)),
             event_queues: Mutex::default(),
+            has_longest_ttl: false.into(),
             addresses: Mutex::default(),
             cuts: Mutex::default(),
             stopped: Mutex::default(),
@@ -357,6 +362,7 @@ impl NodeState {
             link_port: net::PORT,
             listener: None,
             nonces: BTreeSet::new(),
+            copied_at: None,
             restarts: 0,
             distant_forwards: Vec::new(),
             disconnects: BTreeMap::new(),

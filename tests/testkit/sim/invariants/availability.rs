@@ -18,6 +18,8 @@ use crate::sim::plan::{Profile, Tracker, name};
 pub const NAME: &str = "availability";
 /// The longest time from the start of a node to its first answer.
 pub const MAX_STARTUP: Duration = Duration::from_secs(20);
+/// Time for a node to notice that its lists are complete.
+const REACTION_TIME: Duration = Duration::from_millis(250);
 /// Twice `cluster.request_timeout`, plus local processing and two simulation steps.
 const MAX_LATENCY: Duration = Duration::from_millis(600 + 40);
 /// Time for an owner actor to restart, plus rounding to simulation steps.
@@ -94,11 +96,14 @@ pub fn check_timeouts(world: &World, region: usize, timeouts: &[(usize, Uptime)]
 /// Checks that every node has begun to listen in time, and that those of an open tracker also answer.
 pub fn check_startups(world: &World) {
     let now = world.now();
-    for (node, state) in world.nodes.lock().iter().filter(|(_, state)| now > state.started + MAX_STARTUP) {
+    for (node, state) in world.nodes.lock().iter_mut().filter(|(_, state)| now > state.started + MAX_STARTUP) {
         let Some(running) = &state.running else { continue };
+        if running.view().tables.moved_bytes() >= 64 << 10 {
+            state.copied_at = Some(now);
+        }
         let listens = running.member.lifecycle.borrow().status().listens;
         let refuses = world.plan.tracker == Tracker::Open && running.member.access.lists().refuses_clients();
-        let is_late = !listens || (refuses && running.view().tables.moved_bytes() < 64 << 10);
+        let is_late = !listens || (refuses && state.copied_at.is_none_or(|at| now > at + REACTION_TIME));
         if is_late && !world.faults.lock().stalled(*node, state.started, now) {
             world.violated(NAME, format!("{} does not answer its clients yet", name(*node)));
         }

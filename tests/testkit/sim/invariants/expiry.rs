@@ -1,6 +1,7 @@
 //! Expiry: no peer is returned later than its TTL, plus some slack, after its last announce. A stale reply may contain
 //! peers for one more TTL.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
@@ -8,16 +9,17 @@ use tidings_common::clock::Uptime;
 use crate::sim::World;
 use crate::sim::clients::CLIENT_TIMEOUT;
 use crate::sim::oracle::ReturnedPeers;
-use crate::sim::plan::TTL;
+use crate::sim::plan::{LONGEST_TTL, TTL};
 
 pub const NAME: &str = "expiry";
 const SLACK: Duration = Duration::from_secs(4);
 
 pub fn check_reply(world: &World, swarm: u32, returned: &ReturnedPeers, stale: bool) {
     let now = world.now();
+    let ttl = if world.has_longest_ttl.load(Relaxed) { LONGEST_TTL } else { TTL };
     let deadline = |sent: Uptime| {
         // A record does not age while a stall holds its announce or delta in the network.
-        let lifetime = Duration::from_secs(TTL.into()) + SLACK + world.faults.lock().stall_time(sent, now);
+        let lifetime = Duration::from_secs(ttl.into()) + SLACK + world.faults.lock().stall_time(sent, now);
         sent + CLIENT_TIMEOUT + if stale { 2 * lifetime } else { lifetime }
     };
     for peer in &returned.0 {

@@ -2,6 +2,7 @@
 
 pub mod private;
 pub mod public;
+pub mod settings;
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! node may start, for the first time or again, with or without its disk, behind a firewall or while the others are
 //! down. The invariants on peers hold as in any other run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,27 +34,29 @@ pub const COUNTS_SURVIVE: &str = "counts survive";
 const MAX_IMPORT: u32 = 1000;
 /// This many entries take longer to reach another node than a node may wait without progress.
 const LARGE_IMPORT: u32 = 25_000;
-const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const PATIENCE: Duration = Duration::from_secs(90);
 /// Longer than a node may keep its clients waiting.
-const OUTAGE: Duration = Duration::from_secs(25);
+pub(super) const OUTAGE: Duration = Duration::from_secs(25);
 /// Longer than any swarm outlives its last announce.
 const LONG_ABSENCE: Duration = Duration::from_secs(TTL as u64 + 10);
 
 /// An invariant is violated, and the run cannot go on.
 pub(crate) struct Violated;
 
-type Outcome = Result<(), Violated>;
+pub(super) type Outcome = Result<(), Violated>;
 
-struct Operator<'a> {
-    simulation: &'a mut Simulation,
-    world: Arc<World>,
-    random: SmallRng,
-    nodes: Range<usize>,
+pub(super) struct Operator<'a> {
+    pub simulation: &'a mut Simulation,
+    pub world: Arc<World>,
+    pub random: SmallRng,
+    pub nodes: Range<usize>,
     list: AclName,
     /// The entries are the numbers below this one.
     imported: u32,
     /// The completed downloads of each entry.
     downloads: BTreeMap<u32, u32>,
+    /// While the cluster is closed by its stored settings, the nodes whose disks have learnt of that.
+    pub closed_nodes: Option<BTreeSet<usize>>,
 }
 
 /// Operates the cluster until shortly before the end of its faults, and leaves all nodes running.
@@ -67,6 +69,7 @@ pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
         list: if plan.tracker == Tracker::Open { AclName::DeniedTorrents } else { AclName::AllowedTorrents },
         imported: 0,
         downloads: BTreeMap::new(),
+        closed_nodes: None,
         world: world.clone(),
         simulation,
     };
@@ -83,7 +86,10 @@ pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
         operator.operate()?;
     }
     operator.check_lists(LISTS_SURVIVE, PATIENCE)?;
+    // A node that was alone until now has yet to compare its copies.
+    operator.run_for(if operator.downloads.is_empty() { Duration::ZERO } else { Duration::from_secs(15) });
     operator.check_counts()?;
+    operator.check_settings()?;
     if plan.seeds == Seeds::FirstOnly && !is_large { operator.reinstall_during_outage() } else { Ok(()) }
 }
 
@@ -94,7 +100,7 @@ fn entry(number: u32) -> InfoHash {
 }
 
 impl Operator<'_> {
-    fn process(&self, node: usize) -> Running {
+    pub(super) fn process(&self, node: usize) -> Running {
         self.world.running(node).expect("it is running")
     }
 
@@ -107,7 +113,7 @@ impl Operator<'_> {
         self.world.node(node, |state| state.is_ready())
     }
 
-    fn check(&self, invariant: &'static str, holds: bool, failure: impl Into<String>) -> Outcome {
+    pub(super) fn check(&self, invariant: &'static str, holds: bool, failure: impl Into<String>) -> Outcome {
         self.world.checked(invariant);
         if !holds {
             self.world.violated(invariant, failure);
@@ -116,20 +122,21 @@ impl Operator<'_> {
     }
 
     /// Returns whether the condition has held within `limit`.
-    fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
+    pub(super) fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> bool {
         let end = self.world.now() + limit;
         while !holds(self) && self.world.now() < end {
             self.simulation.step();
+            self.watch_closure();
         }
         holds(self)
     }
 
-    fn run_for(&mut self, time: Duration) {
+    pub(super) fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
     }
 
     /// Waits until the running nodes are ready and connected, as `tidings status` would show them.
-    fn wait_until_ready(&mut self) -> Outcome {
+    pub(super) fn wait_until_ready(&mut self) -> Outcome {
         let up: Vec<usize> = self.nodes.clone().filter(|node| !self.simulation.is_down(*node)).collect();
         let links =
             |it: &Self, node| it.process(node).view().links.all().iter().filter(|link| link.is_routable()).count();
@@ -198,7 +205,8 @@ impl Operator<'_> {
         // Total silence is a first start, unless the node has a token.
         let kinds = &Firewall::ALL[usize::from(!self.world.node(node, |state| state.has_token))..];
         let firewall = kinds.choose(&mut self.random).copied().filter(|_| self.random.random_bool(0.5));
-        match self.random.random_range(0..8) {
+        match self.random.random_range(0..9) {
+            8 => self.change_settings(node, (node + 1) % self.nodes.len())?,
             0 | 1 => self.import(node, 0),
             2 => self.download(node, 0..self.imported)?,
             3 => self.leave(node)?,
@@ -232,6 +240,8 @@ impl Operator<'_> {
         self.check_lists(LISTS_SURVIVE, PATIENCE)?;
         let number = self.random.random_range(entries);
         *self.downloads.entry(number).or_default() += 1;
+        self.world.trace(format!("entry {number} is downloaded at n{node}"));
+        self.world.node(node, |state| state.nonces.insert(0));
         let peer = plan::peer(0, self.downloads.values().sum());
         for (event, seeder) in [(protocol::Event::Started, false), (protocol::Event::Completed, true)] {
             let Running { member, runtime, .. } = self.process(node);
@@ -258,6 +268,9 @@ impl Operator<'_> {
         self.world.node(node, |state| state.has_disk = keeps_disk);
         self.simulation.apply(Event::Stop { node, down: UNTIL_ENDED });
         let has_stopped = self.run_until(PATIENCE, |it| it.simulation.is_down(node));
+        if let Some(closed) = self.closed_nodes.as_mut().filter(|_| !keeps_disk) {
+            closed.remove(&node);
+        }
         self.check(CONVERGED, has_stopped, "a handover does not end")
     }
 
@@ -289,7 +302,7 @@ impl Operator<'_> {
         self.wait_until_ready()
     }
 
-    fn restart(&mut self, node: usize, keeps_disk: bool, firewall: Option<Firewall>) -> Outcome {
+    pub(super) fn restart(&mut self, node: usize, keeps_disk: bool, firewall: Option<Firewall>) -> Outcome {
         self.stop(node, keeps_disk)?;
         let everywhere = self.nodes.clone().filter_map(|other| self.entries(other)).min();
         let downtime = STEP * self.random.random_range(1..100);

@@ -21,6 +21,8 @@ use super::wan::Path;
 
 /// Peer TTL in seconds.
 pub const TTL: u16 = 120;
+/// The peer TTL to which an operator may raise it. Copies of a record still differ by no more than the invariants allow.
+pub const LONGEST_TTL: u16 = 124;
 /// The end of the fault-free period at the start of a run.
 pub const WARMUP_END: Uptime = Uptime::from_secs(14);
 /// Period without client traffic before the final checks.

@@ -57,8 +57,7 @@ pub(super) fn serve(world: &World, node: usize, Member { core, settings, access,
     let workers = core.workers.group();
     let Some(webtorrent) = webtorrent.clone() else { return workers };
     let options = HttpOptions::new(settings).expect("the default header is valid");
-    let context =
-        HttpContext { upgrades: Some(webtorrent), ..http_context(options, core, access.clone(), None, None, false) };
+    let context = HttpContext { upgrades: Some(webtorrent), ..http_context(options, core, access.clone(), None, None) };
     let (listener, connections) = mpsc::channel(BACKLOG);
     workers.spawn_graceful("http", |stop| serve_in_memory(connections, Arc::new(context), stop));
     world.node(node, |state| state.listener = Some(listener));
