@@ -44,6 +44,11 @@ pub trait Users: Feature {
     /// Returns why a torrent's peers are withheld from all users, or from `user`.
     fn torrent_verdicts(&self, info_hash: &InfoHash, user: Option<u32>) -> Vec<Reason>;
 
+    /// Returns the registered torrents, each with the number of users who had completed it at the last checkpoint.
+    fn torrents(&self) -> Vec<(InfoHash, u32)>;
+
+    fn is_registered(&self, info_hash: &InfoHash) -> bool;
+
     /// Renders the content of the console's page of users, which was requested as `uri`.
     async fn console_page(&self, uri: &Uri) -> Markup;
 

@@ -27,6 +27,7 @@ mod server;
 pub mod setup;
 mod state;
 pub mod stats;
+mod torrents;
 
 pub use api::backup::{BackupPart, Contents};
 pub use context::{Addrs, ClusterView, Connectivity, Context, FaultLayer, NetworkFault};
@@ -35,6 +36,7 @@ pub use load::{LoadMeter, measure};
 pub use reports::ReportService;
 pub use server::Server;
 pub use state::AdminState;
+pub use torrents::watch_seeders;
 
 pub use self::auth::Tokens;
 

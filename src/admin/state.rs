@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
+use tidings_tracker::tables::Tables;
 use tokio_util::sync::CancellationToken;
 
 use super::api::traces::{self, TraceQuery};
@@ -45,6 +46,10 @@ impl AdminState {
             swarms: TtlCache::default(),
             traces: Default::default(),
         }
+    }
+
+    pub fn tables(&self) -> &Tables {
+        &self.context.tables
     }
 
     pub(crate) async fn nodes(&self) -> Arc<NodesReport> {

@@ -49,6 +49,11 @@ impl AclName {
         }
     }
 
+    /// Whether its entries are info hashes.
+    pub const fn has_torrents(self) -> bool {
+        matches!(self, Self::DeniedTorrents | Self::AllowedTorrents)
+    }
+
     /// Returns the name used in commands, paths and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -93,7 +98,7 @@ pub struct AclReport {
     pub digest: String,
     /// One summary per list.
     pub lists: Vec<AclSummary>,
-    /// Whether `allowed-torrents` has entries, although `acl.mode` is not `"allow"` on this node.
+    /// Whether `allowed-torrents` has entries, although `acl.mode` is neither `"allow"` on this node nor stored.
     #[serde(default)]
     pub ignores_allow_list: bool,
 }
@@ -166,6 +171,9 @@ pub struct AclChange {
     pub action: AclAction,
     /// Number of entries in the change.
     pub entries: usize,
+    /// Up to ten of the info hashes that have changed.
+    #[serde(default)]
+    pub hashes: Vec<String>,
     /// Author given in the request.
     pub author: String,
     /// Reason given in the request.

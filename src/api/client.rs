@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use crate::{
     AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
     Condition, EmergencyReport, EmergencyRequest, LookupReport, MESSAGE_PACK, NodeReport, NodesReport, PlanRequest,
-    PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TraceReport, TracesReport, WatchReport,
-    WatchRequest, recipient,
+    PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TorrentsPage, TorrentsQuery, TraceReport,
+    TracesReport, WatchReport, WatchRequest, recipient,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -219,6 +219,11 @@ impl ApiClient {
         let body = rmp_serde::to_vec(request).expect("a request always serializes");
         let request = self.request(Method::POST, "/api/v1/replay").await?;
         self.fetch(request.header(CONTENT_TYPE, MESSAGE_PACK).body(body)).await
+    }
+
+    /// Fetches a page of the listed torrents. Denied ones, authors and reasons need the token.
+    pub async fn torrents(&self, query: &TorrentsQuery) -> Result<TorrentsPage, ClientError> {
+        self.fetch(self.request(Method::GET, "/api/v1/torrents").await?.query(query)).await
     }
 
     /// Fetches any JSON resource, such as `/readyz`. `path` may include a query.

@@ -55,6 +55,7 @@ mod replay;
 mod settings;
 mod swarms;
 mod token;
+mod torrents;
 pub mod trace_tree;
 mod traces;
 
@@ -78,4 +79,5 @@ pub use reqwest::StatusCode;
 pub use settings::*;
 pub use swarms::*;
 pub use token::{Token, TokenError};
+pub use torrents::*;
 pub use traces::*;

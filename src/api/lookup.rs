@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{Condition, ListedTrace, MergedChange, SwarmPeers};
+use crate::{Condition, EntryChange, ListedTrace, MergedChange, SwarmPeers};
 
 /// Response of `GET /api/v1/lookup`, which one node collects from all others.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -14,6 +14,12 @@ pub struct LookupReport {
     pub subject: String,
     /// The info hash, if a torrent was given together with a client or user.
     pub torrent: Option<String>,
+    /// The name of the torrent, if it is known. That of a denied one needs the admin token.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// The change that has put the torrent into `denied-torrents`. Null without the admin token.
+    #[serde(default)]
+    pub denial: Option<EntryChange>,
     /// Today's pseudonym of a client or user in traces; null for a torrent.
     pub pseudonym: Option<String>,
     /// Today's pseudonym of a client among the busiest clients; null for other subjects.

@@ -97,7 +97,7 @@ pub struct NodeSummary {
     /// WebTorrent, which the four numbers above leave out; absent if it is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webtorrent: Option<WebTorrentSummary>,
-    /// Sum of the completed counts in the partitions that the node owns in its region.
+    /// The node's share of all downloads. The shares of a region add up to the total.
     pub downloads: u64,
     /// The conditions that the node has raised, errors first.
     pub conditions: Vec<Condition>,

@@ -4,6 +4,8 @@
 pub const MAX_AUTHOR: usize = 64;
 /// Maximum length of a change's reason, in characters.
 pub const MAX_REASON: usize = 256;
+/// The reason that commands record if they are given none.
+pub const NO_REASON: &str = "not given";
 
 /// The author or reason of a change is empty, too long or contains a control character.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use indicatif::ProgressIterator;
 
-use tidings_api::{AclAction, AclName, AclReport, AclRequest, MAX_ACL_PAGE, MAX_BODY_BYTES};
+use tidings_api::{AclAction, AclName, AclReport, AclRequest, AclResponse, MAX_ACL_PAGE, MAX_BODY_BYTES};
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{Reader, columns, counted, print, print_json, print_part, tell, utc, warn};
@@ -23,6 +23,8 @@ use super::torrent_folder::check_readable;
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A list remembers removed entries until it is rewritten, which an import does once they exceed this fraction of it.
 const REWRITE_DIVISOR: usize = 8;
+/// Fewer removed entries are not worth a rewrite, which gives all entries its own author and reason.
+const MIN_REWRITTEN: usize = 1024;
 /// Quoting for CSV and then for JSON can make an entry of `blocked-clients` four times as long.
 const MAX_QUOTED_CLIENT_BYTES: usize = 320;
 
@@ -61,6 +63,8 @@ enum Action {
         json: bool,
     },
     /// Print all entries of a list, one per line
+    ///
+    /// `tidings torrents` shows the names of torrents, and who has listed or denied each and why.
     Export { list: AclName },
     /// Add entries to a list
     Add(EditArgs),
@@ -110,6 +114,9 @@ struct ChangeOptions {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    /// A replacement removes exactly the entries that its file lacks, whereas `remove` means whole torrents.
+    #[arg(skip)]
+    both_hashes: bool,
 }
 
 /// Moves peer ID prefixes such as `-XX0012-` behind `--`, so that they are not taken for flags.
@@ -156,9 +163,11 @@ fn history(node: &AdminArgs, list: AclName, json: bool) -> Result<(), Failure> {
     }
     let rows = report.history.into_iter().map(|change| {
         let action = format!("{:?}", change.action).to_lowercase();
-        [utc(change.time_unix_millis / 1000), action, change.entries.to_string(), change.author, change.reason]
+        let hash = change.hashes.join(" ");
+        [utc(change.time_unix_millis / 1000), action, change.entries.to_string(), change.author, change.reason, hash]
     });
-    print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON"], &rows.collect::<Vec<_>>()))
+    let hashes = if list.has_torrents() { "HASHES" } else { "" };
+    print(&columns(&["TIME", "ACTION", "ENTRIES", "AUTHOR", "REASON", hashes], &rows.collect::<Vec<_>>()))
 }
 
 fn export(node: &AdminArgs, list: AclName) -> Result<(), Failure> {
@@ -193,12 +202,22 @@ fn read_pages(
 
 impl EditArgs {
     fn run(self, node: &AdminArgs, action: AclAction) -> Result<(), Failure> {
-        let Self { list, entries: arguments, options } = self;
+        let Self { list, entries: arguments, mut options } = self;
+        options.both_hashes = action == AclAction::Remove && list.has_torrents();
         let input = Input::of_arguments(list, action, &arguments)?;
         input.warn();
         options.apply(node, list, action, &input.entries)?.print(options.json)?;
-        if arguments.iter().filter_map(|text| Torrent::parse(text)).any(|torrent| torrent.hybrid_info_hash.is_none()) {
-            tell("note: a hybrid torrent has a second info hash; give its torrent file to cover both");
+        if action == AclAction::Add {
+            options.describe(node, &input)?;
+            if arguments
+                .iter()
+                .filter_map(|text| Torrent::parse(text))
+                .any(|torrent| torrent.hybrid_info_hash.is_none())
+            {
+                tell(
+                    "note: if this is a hybrid torrent, the tracker needs its file once to learn its second info hash",
+                );
+            }
         }
         options.confirm(node, list)
     }
@@ -228,6 +247,7 @@ impl Import {
             options.apply(node, list, AclAction::Add, &input.entries)?
         };
         effect.print(options.json)?;
+        options.describe(node, &input)?;
         options.confirm(node, list)?;
         check_readable(&input.unreadable, "the import is incomplete and has removed nothing")
     }
@@ -256,7 +276,8 @@ impl ChangeOptions {
         let missing: Vec<String> = (0..size).filter(|at| !is_listed[*at]).map(|at| entries[at].clone()).collect();
         let mut lists = node.call(async |client| client.acls().await)?.lists.into_iter();
         let remembered = lists.find(|it| it.name == list).map_or(0, |it| it.removed) + surplus.len();
-        if remembered > size / REWRITE_DIVISOR && !self.dry_run {
+        let tolerated = if size == 0 { 0 } else { MIN_REWRITTEN.max(size / REWRITE_DIVISOR) };
+        if remembered > tolerated && !self.dry_run {
             self.apply(node, list, AclAction::Replace, entries)?;
         } else if !self.dry_run {
             self.apply(node, list, AclAction::Add, &missing)?;
@@ -278,11 +299,13 @@ impl ChangeOptions {
         for (part, number) in parts.into_iter().progress().zip(1..) {
             // Only the last part of a replacement removes entries, so retained entries stay in effect throughout.
             let action = if replacement.is_some() && number < count { AclAction::Add } else { action };
-            let Self { note: Note { reason, by: author }, dry_run, .. } = self.clone();
+            let Self { note: Note { reason, by: author }, dry_run, both_hashes, .. } = self.clone();
             let entries = if action == AclAction::Remove { part.to_vec() } else { as_written(list, part) };
             let request = AclRequest { action, entries, author, reason, dry_run, replacement };
-            let sent =
-                node.call(async |client| client.clone().with_timeout(UPDATE_TIMEOUT).update_acl(list, &request).await);
+            let path = format!("/api/v1/acl/{list}{}", if both_hashes { "?both_hashes=true" } else { "" });
+            let sent = node.call(async |client| {
+                client.clone().with_timeout(UPDATE_TIMEOUT).post::<AclResponse>(&path, &request).await
+            });
             let done = sent.map_err(|failure| match failure {
                 _ if count == 1 => failure,
                 Failure::Settings(_) => failure.context(format!("the import stopped at part {number} of {count}")),
@@ -300,6 +323,12 @@ impl ChangeOptions {
         Ok(self.effect(list, action, if action == AclAction::Remove { [0, changed] } else { [changed, 0] }, size))
     }
 
+    fn describe(&self, node: &AdminArgs, input: &Input) -> Result<(), Failure> {
+        let described = if self.dry_run { &[][..] } else { &input.described };
+        crate::torrents::describe(node, described, &self.note)
+            .map_err(|failure| Failure::Unfinished(anyhow!("the list has changed, but names are missing: {failure}")))
+    }
+
     fn confirm(&self, node: &AdminArgs, list: AclName) -> Result<(), Failure> {
         warn_if_ineffective(node, list);
         if self.dry_run { Ok(()) } else { crate::copies::confirm(node, &format!("acl/{list}")).map(drop) }
@@ -315,7 +344,7 @@ fn warn_if_ineffective(node: &AdminArgs, list: AclName) {
     if list == AclName::AllowedTorrents
         && let Ok(AclReport { ignores_allow_list: true, .. }) = node.call(async |client| client.acls().await)
     {
-        warn(format!("{list} has no effect until you run `tidings config set acl.mode=allow`"));
+        warn("the tracker serves unlisted torrents too, until you run `tidings config set acl.mode=allow`");
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Input {
     pub spared: HashSet<String>,
     /// A message for each file of a folder that cannot be read.
     pub unreadable: Vec<String>,
+    /// The torrents of which more is known than a hash.
+    pub described: Vec<Torrent>,
     warnings: Vec<String>,
 }
 
@@ -76,11 +78,14 @@ impl Input {
 
     fn add_torrent(&mut self, torrent: &Torrent) {
         self.entries.extend(torrent.info_hashes().map(|hash| hash.to_string()));
+        self.described.push(torrent.clone());
     }
 
     fn parse<G: Grammar<Entry: ToString>>(&mut self, argument: &str) -> Result<(), Failure> {
         let mut entries = Vec::new();
-        let warning = Parser::<G>::default().parse_entry(argument, &mut entries);
+        let mut parser = Parser::<G>::default();
+        let warning = parser.parse_entry(argument, &mut entries);
+        self.described.extend(parser.into_described());
         self.warnings.extend(warning.map_err(|error| Failure::Settings(error.into()))?);
         self.entries.extend(entries.iter().map(ToString::to_string));
         Ok(())
@@ -93,6 +98,7 @@ impl Input {
             return Err(refuse(ListError::Lines(list.ambiguous)));
         }
         self.entries = list.entries.iter().map(ToString::to_string).collect();
+        self.described = list.described;
         self.warnings = list.warnings;
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(super) struct AdminArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Note {
     /// Reason to record with the change
-    #[arg(long, value_name = "TEXT", default_value = "not given")]
+    #[arg(long, value_name = "TEXT", default_value = tidings_api::NO_REASON)]
     pub reason: String,
     /// Author to record with the change
     #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true, default_value = "operator")]

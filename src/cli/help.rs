@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["demo", "serve", "config"]),
     ("Manage", &["cluster", "acl", "private", "events"]),
-    ("Observe and debug", &["status", "lookup", "trace", "doctor"]),
+    ("Observe and debug", &["status", "torrents", "lookup", "trace", "doctor"]),
     ("Test a tracker", &["probe", "load"]),
     ("Other", &["generate", "help"]),
 ];

@@ -25,6 +25,7 @@ mod serve;
 mod status;
 mod storage;
 mod torrent_folder;
+mod torrents;
 mod trace;
 
 use std::ffi::OsString;
@@ -72,6 +73,8 @@ enum Command {
     /// Changes reach all nodes within a second. Nodes that are down catch up when they return.
     #[command(verbatim_doc_comment)]
     Acl(acl::Args),
+    /// List your torrents with their seeders and downloads
+    Torrents(torrents::Args),
     /// Manage the users, torrents and tokens of a private tracker
     Private(private::Args),
     /// Read and replay the stream of announce events
@@ -111,6 +114,7 @@ Examples:
   tidings probe --target udp://HOST:6969                 test a tracker
   tidings doctor                                         get advice on this host's settings
   tidings acl add denied-torrents HASH --reason TEXT     block a torrent on all nodes
+  tidings torrents --since 7d                            count the downloads of the last week
   tidings cluster backup FILE                            back up a running node
   tidings lookup HASH                                    find out why a torrent gets no peers
   tidings trace --slow                                   list slow announces
@@ -146,6 +150,7 @@ pub fn main() -> ExitCode {
         Some(Command::Generate(args)) => args.run(),
         Some(Command::Status(args)) => args.run(),
         Some(Command::Acl(args)) => args.run(),
+        Some(Command::Torrents(args)) => args.run(),
         Some(Command::Private(args)) => args.run(),
         #[cfg(feature = "events")]
         Some(Command::Events(args)) => args.run(),

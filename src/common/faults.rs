@@ -64,8 +64,10 @@ pub static TRUST_EMPTY_DISK: Fault = Fault::new();
 pub static WAIT_FOR_LISTS: Fault = Fault::new();
 /// An empty node takes itself for a new cluster although a node of an earlier one answers.
 pub static IGNORE_EVIDENCE: Fault = Fault::new();
-/// A node discards download counts by an allow list that it has not brought up to date.
-pub static TRUST_STALE_LIST: Fault = Fault::new();
+/// A node settles download counts although it lacks the events of another member.
+pub static SETTLE_ALONE: Fault = Fault::new();
+/// A download that was reported to two nodes counts twice.
+pub static COUNT_EACH_REPORT: Fault = Fault::new();
 /// A node leaves although no other has confirmed its data.
 pub static LEAVE_UNCONFIRMED: Fault = Fault::new();
 /// A node that has joined with a token ignores the lists that it got from the issuer.

@@ -1,5 +1,7 @@
 //! An announce and its reply, independent of the transport.
 
+use siphasher::sip::SipHasher13;
+
 use super::{Family, InfoHash, PeerAddr};
 
 /// The `event` of an announce (BEP 3, BEP 15, BEP 21).
@@ -49,10 +51,18 @@ pub struct Announce {
     pub seeder: bool,
     /// `downloaded` is not zero, so the client has found a peer that works.
     pub has_downloaded: bool,
+    /// The [`client_hash`] of a seeder, by which its download counts once. Zero if it is unknown.
+    pub client: u32,
     /// Number of peers to return of each family, after applying the default and the maximum.
     pub num_want: u16,
     /// The reply can carry peers of both address families, as over HTTP (BEP 7).
     pub takes_both_families: bool,
+}
+
+/// Hashes a peer ID. Nodes store and compare these hashes, so all releases must compute the same.
+#[inline]
+pub fn client_hash(peer_id: &[u8; 20]) -> u32 {
+    SipHasher13::new().hash(peer_id) as u32
 }
 
 /// Peer and download counts of a swarm, or of the clients of a torrent.

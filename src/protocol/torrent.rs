@@ -25,8 +25,10 @@ pub struct Torrent {
     pub hybrid_info_hash: Option<InfoHash>,
     /// Whether the torrent has the `private` flag (BEP 27). Only a torrent file tells.
     pub is_private: Option<bool>,
-    /// The name of its file or folder, as the torrent file gives it. It may have any characters.
+    /// The name of its file or folder, as the torrent file or the link gives it. It may have any characters.
     pub name: Option<String>,
+    /// The size of its content in bytes, without padding files (BEP 47).
+    pub size: Option<u64>,
 }
 
 /// Why something does not name a torrent.
@@ -64,7 +66,16 @@ impl Torrent {
     pub fn parse(text: &str) -> Option<Self> {
         let Some(query) = magnet_query(text) else { return Self::new(parse_hash(text), None) };
         let [v1, v2] = topics(query)?;
-        Self::new(v1.first().copied(), v2.first().copied()).filter(|_| v1.len() < 2 && v2.len() < 2)
+        let mut torrent =
+            Self::new(v1.first().copied(), v2.first().copied()).filter(|_| v1.len() < 2 && v2.len() < 2)?;
+        for (key, value) in url::form_urlencoded::parse(query.as_bytes()) {
+            match key.trim_start_matches("amp;") {
+                "dn" if !value.is_empty() => torrent.name = Some(value.into()),
+                "xl" => torrent.size = value.parse().ok(),
+                _ => {}
+            }
+        }
+        Some(torrent)
     }
 
     /// Like [`Self::parse`], but appends the hashes of any number of torrents. Returns whether there were any.
@@ -99,13 +110,25 @@ impl Torrent {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let [info] = lookup(bytes, [b"info"])?;
         let info = info?;
-        let [pieces, tree, private, name] = lookup(info, [b"pieces", b"file tree", b"private", b"name"])?;
+        let [pieces, tree, private, name, utf8_name, length, files] =
+            lookup(info, [b"pieces", b"file tree", b"private", b"name", b"name.utf-8", b"length", b"files"])?;
         let hash = |algorithm| truncate(digest(algorithm, info).as_ref());
         let v1 = pieces.and_then(|_| hash(&SHA1_FOR_LEGACY_USE_ONLY));
         let v2 = tree.and_then(|_| hash(&SHA256));
         let is_private = Some(private == Some(b"i1e"));
-        let name = name.and_then(split_string).map(|(name, _)| String::from_utf8_lossy(name).into());
-        Some(Self { is_private, name, ..Self::new(v1, v2)? })
+        let name = utf8_name.or(name).and_then(split_string).map(|(name, _)| String::from_utf8_lossy(name).into());
+        let size = tree.and_then(tree_size).or_else(|| files.and_then(list_size)).or_else(|| length.and_then(integer));
+        Some(Self { is_private, name, size, ..Self::new(v1, v2)? })
+    }
+
+    /// Whether it was read from its torrent file.
+    pub const fn is_from_file(&self) -> bool {
+        self.is_private.is_some()
+    }
+
+    /// Whether more is known than one hash.
+    pub const fn has_details(&self) -> bool {
+        self.name.is_some() || self.size.is_some() || self.hybrid_info_hash.is_some()
     }
 
     /// Returns the one or two hashes under which clients announce the torrent.
@@ -114,7 +137,7 @@ impl Torrent {
     }
 
     fn new(v1: Option<InfoHash>, v2: Option<InfoHash>) -> Option<Self> {
-        Some(Self { info_hash: v1.or(v2)?, hybrid_info_hash: v1.and(v2), is_private: None, name: None })
+        Some(Self { info_hash: v1.or(v2)?, hybrid_info_hash: v1.and(v2), is_private: None, name: None, size: None })
     }
 }
 
@@ -131,6 +154,45 @@ fn lookup<'a, const N: usize>(bytes: &'a [u8], keys: [&[u8]; N]) -> Option<[Opti
         }
     }
     Some(values)
+}
+
+fn integer(value: &[u8]) -> Option<u64> {
+    Some(split_number(value.strip_prefix(b"i")?, b'e')?.0)
+}
+
+/// Adds up the `files` of a v1 torrent (BEP 3).
+fn list_size(files: &[u8]) -> Option<u64> {
+    let mut size = 0u64;
+    let mut rest = files.strip_prefix(b"l")?;
+    while !rest.starts_with(b"e") {
+        let [length, attributes] = lookup(rest, [b"length", b"attr"])?;
+        if attributes.and_then(split_string).is_none_or(|(attributes, _)| !attributes.contains(&b'p')) {
+            size = size.checked_add(integer(length?)?)?;
+        }
+        rest = skip_value(rest)?;
+    }
+    Some(size)
+}
+
+/// Adds up the `file tree` of a v2 torrent, in which a file has its properties under the empty key (BEP 52).
+fn tree_size(tree: &[u8]) -> Option<u64> {
+    let mut size = 0u64;
+    let mut rest = tree.strip_prefix(b"d")?;
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix(b"e") {
+            rest = after;
+            continue;
+        }
+        let (name, value) = split_string(rest)?;
+        if name.is_empty() {
+            let [length] = lookup(value, [b"length"])?;
+            size = size.checked_add(integer(length?)?)?;
+            rest = skip_value(value)?;
+        } else {
+            rest = value.strip_prefix(b"d")?;
+        }
+    }
+    Some(size)
 }
 
 /// Returns what follows the value at the start of `bytes`. A decoder's tree would take 24 times the size of a file list.
@@ -229,6 +291,19 @@ mod tests {
         }
         let v1 = "01".repeat(20);
         assert_eq!(hashes(Torrent::parse(&format!("magnet:?xt=urn:btmh:1220{v2}&xt=urn:btih:{v1}"))), [v1, hex]);
+    }
+
+    #[test]
+    fn size_is_that_of_the_content() {
+        for (info, size) in [
+            ("6:lengthi7e6:pieces0:", Some(7)),
+            ("5:filesld6:lengthi7eed4:attr1:p6:lengthi9eed6:lengthi1eee6:pieces0:", Some(8)),
+            ("9:file treed1:ad0:d6:lengthi7eee1:bd1:cd0:d6:lengthi2eeeee", Some(9)),
+            ("5:filesld6:lengthi18446744073709551615eee6:pieces0:", None),
+            ("6:lengthi-1e6:pieces0:", None),
+        ] {
+            assert_eq!(Torrent::decode(format!("d4:infod{info}ee").as_bytes()).and_then(|it| it.size), size, "{info}");
+        }
     }
 
     #[test]

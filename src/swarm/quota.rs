@@ -82,8 +82,6 @@ impl Quota {
 pub struct Totals {
     /// Swarms, including swarms that contain only tombstones.
     pub swarms: usize,
-    /// Completed counts of listed torrents that have no swarm.
-    pub kept_counts: usize,
     /// Leechers, excluding partial seeds.
     pub leechers: usize,
     pub partial_seeds: usize,
@@ -120,7 +118,6 @@ impl Totals {
 impl std::ops::AddAssign for Totals {
     fn add_assign(&mut self, other: Self) {
         self.swarms += other.swarms;
-        self.kept_counts += other.kept_counts;
         self.leechers += other.leechers;
         self.partial_seeds += other.partial_seeds;
         self.seeders += other.seeders;

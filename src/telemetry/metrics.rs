@@ -110,7 +110,14 @@ pub const WEBTORRENT_PEERS: Metric =
 pub const DOWNLOADS: Metric = gauge(
     "tidings_downloads",
     &[],
-    "Completed downloads of the listed or active torrents that this node owns. The sum over one region is the total.",
+    "This node's share of the downloads of listed and active torrents. The sum over one region is the total.",
+);
+pub const DOWNLOADS_MISSED: Metric =
+    counter("tidings_downloads_missed_total", &[], "Downloads that were not counted, because the disk did not take them in time.");
+pub const TORRENTS_WITHOUT_SEEDER: Metric = gauge(
+    "tidings_torrents_without_seeder",
+    &[],
+    "Listed torrents that this node owns, and that had a seeder but have none now. The sum over one region is the total.",
 );
 pub const SWARMS: Metric =
     gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use tidings_api::{
-    ClientSwarm, Holder, LookupReport, RecentOutcome, SwarmPeers, TraceReport, WatchReport, WatchRequest,
+    ClientSwarm, EntryChange, Holder, LookupReport, RecentOutcome, SwarmPeers, TraceReport, WatchReport, WatchRequest,
 };
+use tidings_common::text::printable;
 use tidings_telemetry::trace::TraceReason;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
 use crate::health;
-use crate::output::{Reader, columns};
+use crate::output::{Reader, columns, utc};
 use crate::target::AdminTarget;
 use crate::trace::list;
 
@@ -24,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub fn text(report: &LookupReport) -> String {
     let torrent = report.torrent.as_ref().map(|torrent| format!(" in torrent {torrent}")).unwrap_or_default();
     let mut out = format!("{} {}{torrent}\n", report.kind.as_str(), report.subject);
+    if let Some(name) = &report.name {
+        out += &format!("Name: {}\n", printable(name));
+    }
     if let Some(pseudonyms) = report.describe_pseudonyms() {
         out += &format!("{pseudonyms}\n");
     }
@@ -32,6 +36,9 @@ pub fn text(report: &LookupReport) -> String {
     }
     for verdict in &report.verdicts {
         out += &format!("Verdict on {}: {}: {}.\n", verdict.nodes.join(", "), verdict.reason, verdict.explanation);
+    }
+    if let Some(EntryChange { time_unix_millis, author, reason }) = &report.denial {
+        out += &format!("Denied by {author} at {}: {reason}\n", utc(time_unix_millis / 1000));
     }
     if report.verdicts.is_empty() {
         out += "Verdict: no list or rule restricts it.\n";

@@ -7,8 +7,10 @@ use axum::extract::rejection::QueryRejection;
 use axum::response::Response;
 use serde::Deserialize;
 use tidings_api::{AclAction, AclName, AclPage, AclReport, AclRequest, AclResponse, Copies, MAX_ACL_PAGE, check_note};
+use tidings_protocol::Torrent;
 use tidings_tracker::access::Access;
 use tidings_tracker::access::grammar::{NetworkGrammar, Parser};
+use tidings_tracker::metadata::Audit;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, Segment, blocking, parse_object};
@@ -22,6 +24,12 @@ const DEFAULT_LIMIT: usize = 1000;
 pub(super) struct PageQuery {
     after: Option<String>,
     limit: Option<usize>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct UpdateQuery {
+    #[serde(default)]
+    both_hashes: bool,
 }
 
 /// List the access control lists and their sizes.
@@ -40,7 +48,8 @@ pub(super) async fn list_acls(_: Authorized, state: SharedState) -> Response {
         check_complete(&state.context)?;
         let tables = &state.context.tables;
         let lists = AclName::ALL.map(|name| tables.acls.get(name).summary()).into();
-        let ignores_allow_list = state.context.http.access.lists().ignores_allow_list();
+        let ignores_allow_list = state.context.http.access.lists().ignores_allow_list()
+            && state.context.current().row(tidings_config::ACL_MODE).is_none();
         Ok(AclReport { digest: format!("{:016x}", tables.metadata.digest()), lists, ignores_allow_list })
     })
     .await
@@ -89,6 +98,7 @@ pub(super) async fn get_acl(
     path = "/api/v1/acl/{name}",
     params(
         ("name" = String, Path, description = "denied-torrents, allowed-torrents, blocked-networks or blocked-clients"),
+        ("both_hashes" = Option<bool>, Query, description = "Also remove the other hash of each known hybrid torrent"),
         Bearer,
     ),
     request_body = AclRequest,
@@ -105,11 +115,12 @@ pub(super) async fn update_acl(
     _: Authorized,
     state: SharedState,
     Segment(name): Segment,
+    query: Result<Query<UpdateQuery>, QueryRejection>,
     LimitedBody(body): LimitedBody,
 ) -> Response {
     blocking(move || {
-        let name = name.parse()?;
-        let request: AclRequest = parse_object(&body)?;
+        let name: AclName = name.parse()?;
+        let mut request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
         super::check_durable(&state.context)?;
         // An operator must be able to block an attacker during any outage.
@@ -118,7 +129,23 @@ pub(super) async fn update_acl(
         }
         let blocks = name == AclName::BlockedNetworks && request.action != AclAction::Remove;
         let warning = if blocks { overruled_block(&request.entries, &state.context.http.access) } else { None };
-        let response = state.context.tables.acls.get(name).update(request)?;
+        let Context { tables, http, .. } = &*state.context;
+        let torrents =
+            request.entries.iter().filter(|_| name.has_torrents()).filter_map(|it| Torrent::parse(it.trim()));
+        let mut described = Vec::new();
+        if request.action != AclAction::Remove {
+            described.extend(torrents.filter(|torrent| torrent.has_details() && !request.dry_run));
+        } else if query.map_err(|_| ApiError::Query)?.both_hashes {
+            let lists = http.access.all_lists();
+            let partners = |hash| lists.hybrids().both(hash).filter(move |other| *other != hash);
+            let partners: Vec<_> = torrents.flat_map(|torrent| partners(torrent.info_hash)).collect();
+            request.entries.extend(partners.iter().map(ToString::to_string));
+        }
+        let audit = Audit { author: request.author.clone(), reason: request.reason.clone() };
+        let response = tables.acls.get(name).update(request)?;
+        if !described.is_empty() {
+            tables.describe(&described, &audit)?;
+        }
         Ok(AclResponse { warning: warning.or(response.warning), ..response })
     })
     .await
@@ -143,7 +170,7 @@ pub(super) async fn get_copies(_: Authorized, state: SharedState, Segment(name):
 }
 
 /// Fails if the node lacks the lists of its cluster.
-pub(super) fn check_complete(context: &Context) -> Result<(), ApiError> {
+pub(crate) fn check_complete(context: &Context) -> Result<(), ApiError> {
     match context.http.access.lists().missing() {
         Some(missing) => Err(ApiError::MissingLists(missing.cause.clone())),
         None => Ok(()),

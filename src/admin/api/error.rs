@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
-use tidings_protocol::InfoHashError;
+use tidings_protocol::{InfoHash, InfoHashError};
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::router::Unavailable;
@@ -29,6 +29,10 @@ pub enum ApiError {
     Digest,
     #[error("invalid query: expected after=ENTRY or limit=N with N from 1 to {MAX_ACL_PAGE}")]
     Query,
+    #[error("invalid query: {0}")]
+    TorrentsQuery(String),
+    #[error("{0} is not listed and has no count, so the request has changed nothing; list it first")]
+    Unlisted(InfoHash),
     #[error("emergency mode can last at most a day (86400 seconds)")]
     EmergencyTooLong,
     #[error(transparent)]
@@ -122,6 +126,7 @@ impl ApiError {
             | Self::LeaveUnfinished(_)
             | Self::LeaveInterrupted
             | Self::OlderMember(_)
+            | Self::Unlisted(_)
             | Self::MemberRunning(_)
             | Self::MemberRejected(_) => StatusCode::CONFLICT,
             Self::Metadata(error)

@@ -23,6 +23,7 @@ pub(super) mod settings;
 pub(super) mod summary;
 mod swarm;
 pub(super) mod swarms;
+pub(super) mod torrents;
 pub(super) mod traces;
 pub(super) mod watches;
 mod webtorrent;
@@ -79,6 +80,9 @@ crate::routes!(
     swarm::get_counts,
     swarm::get_swarm,
     swarms::list_swarms,
+    torrents::list_torrents,
+    torrents::change_torrents,
+    torrents::get_torrents_copies,
     traces::list_traces,
     traces::get_trace,
     watches::start_watch,

@@ -111,9 +111,7 @@ async fn effect(context: &Context, request: &SettingsRequest, after: &Settings) 
             }
         });
     } else if was_closed && !is_closed {
-        effect
-            .notes
-            .push("An open tracker serves any torrent, and keeps no download count after a swarm has ended.".into());
+        effect.notes.push("An open tracker serves any torrent.".into());
     }
     let kept = Duration::from_secs(context.tables.settings.needed_ttl().into());
     if after.announce.peer_ttl < before.announce.peer_ttl {

@@ -159,7 +159,7 @@ fn line(series: &Series, window: Window, y: impl Fn(f64) -> f64) -> String {
 }
 
 /// Rounds up to 1, 2, 4 or 6 times a power of ten, whose halves are round too.
-fn axis_maximum(peak: f64) -> f64 {
+pub(super) fn axis_maximum(peak: f64) -> f64 {
     let power = 10f64.powf(peak.max(1.0).log10().floor());
     [1.0, 2.0, 4.0, 6.0].map(|step| step * power).into_iter().find(|top| *top >= peak).unwrap_or(10.0 * power)
 }

@@ -35,6 +35,7 @@ pub(super) fn form(query: &LookupQuery) -> Markup {
 fn answer(report: &LookupReport, nodes: &NodesReport) -> Markup {
     html! {
         h2 { (report.kind.as_str()) " " code { (report.subject) } @if let Some(torrent) = &report.torrent { " in torrent " code { (torrent) } } }
+        @if let Some(name) = &report.name { p.name { (name) } }
         @if let Some(pseudonyms) = report.describe_pseudonyms() { p.muted { (pseudonyms) } }
         @if !report.missing.is_empty() { p.note { "No response from " (report.missing.join(", ")) "." } }
         @if report.verdicts.is_empty() {
@@ -46,6 +47,7 @@ fn answer(report: &LookupReport, nodes: &NodesReport) -> Markup {
                 }
             }
         }
+        @if let Some(denial) = &report.denial { p { "Denied " (super::torrents::change(denial)) } }
         @for note in &report.notes { p.note { "Note: " (note) "." } }
         @for answer in &report.answers {
             p { strong { (answer.summary()) } }

@@ -14,7 +14,7 @@ mod partitions;
 mod region_map;
 mod routes;
 mod settings;
-mod swarms;
+mod torrents;
 mod traces;
 
 pub use format::{count, table_head, uptime};

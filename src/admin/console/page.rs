@@ -13,7 +13,7 @@ pub(super) enum View {
     Overview,
     Partitions,
     Network,
-    Swarms,
+    Torrents,
     Lookup,
     /// Only in private mode.
     Users,

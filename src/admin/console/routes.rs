@@ -15,11 +15,12 @@ use axum::routing::get;
 use futures_util::stream::{self, Stream};
 use maud::{Markup, html};
 use strum::VariantArray;
+use tidings_api::TorrentsQuery;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::page::{View, page};
-use super::{events, lookup, network, overview, partitions, swarms, traces};
+use super::{events, lookup, network, overview, partitions, torrents, traces};
 use crate::api::lookup::{LookupError, LookupQuery};
 use crate::api::{self, Segment};
 use crate::response::{text, uncached};
@@ -51,12 +52,13 @@ pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
         .route("/console/console.css", asset("text/css; charset=utf-8", include_str!("console.css")))
         .route("/console/console.js", asset("text/javascript; charset=utf-8", include_str!("console.js")))
         .route("/console/icon.svg", asset("image/svg+xml", include_str!("icon.svg")))
-        .route("/console/swarms", get(swarms))
+        .route("/console/torrents", get(torrents))
         .route("/console/lookup", get(lookup))
         .route("/console/users", get(users))
         .route("/console/traces/{id}", get(trace));
     // These pages are not live, because an update would reset their forms.
-    for view in View::VARIANTS.iter().copied().filter(|view| !matches!(view, View::Swarms | View::Lookup | View::Users))
+    for view in
+        View::VARIANTS.iter().copied().filter(|view| !matches!(view, View::Torrents | View::Lookup | View::Users))
     {
         let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
             console.page(view, &query.unwrap_or_default()).await
@@ -97,10 +99,9 @@ impl Console {
             }
             View::Network => network::content(&*state.nodes().await),
             View::Events => events::content(&*state.events().await, query),
-            View::Swarms => swarms::content(&*state.swarms().await),
-            View::Lookup => lookup::content(&LookupQuery::default(), None),
             View::Settings => super::settings::content(&api::settings::report(context)),
-            View::Users => private_mode_off(),
+            // These have handlers of their own.
+            View::Torrents | View::Lookup | View::Users => html! {},
             View::Traces => {
                 let found = state.traces(query).await;
                 traces::list(query, found.as_deref().map_err(ToString::to_string))
@@ -114,8 +115,26 @@ async fn trace(State(console): State<Arc<Console>>, Segment(id): Segment) -> Res
     console.html(View::Traces, None, &traces::detail(&found))
 }
 
-async fn swarms(State(console): State<Arc<Console>>) -> Response {
-    console.html(View::Swarms, None, &console.content(View::Swarms, "").await)
+async fn torrents(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    query: Result<Query<TorrentsQuery>, QueryRejection>,
+) -> Response {
+    let state = &console.state;
+    let query = query.map(|Query(query)| query).unwrap_or_default();
+    let viewer = match api::torrents::viewer(state, &headers, &query) {
+        Ok(viewer) => viewer,
+        // The browser then asks for the token.
+        Err(error) => return error.response("/console/"),
+    };
+    let asked = TorrentsQuery { daily: true, limit: Some(torrents::PAGE_SIZE), ..query.clone() };
+    let found = crate::torrents::page(&state.context, asked, viewer).await;
+    let webtorrent = if state.context.webtorrent.is_some() { Some(state.swarms().await) } else { None };
+    let content = html! {
+        (torrents::content(&query, found.as_ref().map_err(ToString::to_string), crate::torrents::today(&state.context)))
+        @if let Some(summary) = webtorrent.as_ref().and_then(|it| it.webtorrent.as_ref()) { (torrents::webtorrent(summary)) }
+    };
+    console.html(View::Torrents, None, &content)
 }
 
 async fn lookup(
@@ -139,13 +158,9 @@ async fn lookup(
 async fn users(State(console): State<Arc<Console>>, uri: Uri) -> Response {
     let content = match console.state.context.users.as_ref() {
         Some(users) => users.console_page(&uri).await,
-        None => private_mode_off(),
+        None => html! { h1 { "Users" } p { "Private mode is off." } },
     };
     console.html(View::Users, None, &content)
-}
-
-fn private_mode_off() -> Markup {
-    html! { h1 { "Users" } p { "Private mode is off." } }
 }
 
 /// Streams a view's content as server-sent events.

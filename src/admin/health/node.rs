@@ -89,10 +89,12 @@ pub(super) fn check(context: &Context, is_starved: bool, raised: &mut Raised<'_>
     let lists = context.http.access.lists();
     if lists.missing().is_some() {
         // What it has of them says nothing about the operator's intent.
-    } else if lists.ignores_allow_list() {
+    } else if lists.ignores_allow_list() && context.current().row(tidings_config::ACL_MODE).is_none() {
         raised.own(
             Kind::AllowList,
-            format!("{me} ignores allowed-torrents, because the acl.mode in force is not \"allow\""),
+            format!(
+                "{me} serves torrents outside allowed-torrents too, because the acl.mode in force is not \"allow\""
+            ),
         );
     } else if lists.allows_nothing() && lists.files.allows_nothing() && context.settings.acl.torrents_file.is_some() {
         raised.own(Kind::AllowList, format!("{me} serves no torrent, because acl.torrents_file has no entries"));

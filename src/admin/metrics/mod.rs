@@ -173,6 +173,8 @@ fn http_connections(out: &mut Exposition, counts: &HttpMetrics, limit: usize) {
 
 fn swarms(out: &mut Exposition, context: &Context) {
     out.single(&metric::DOWNLOADS, context.router.downloads() as f64);
+    out.single(&metric::DOWNLOADS_MISSED, context.tables.downloads.counter.missed() as f64);
+    out.single(&metric::TORRENTS_WITHOUT_SEEDER, context.lost_seeders.load(Relaxed) as f64);
     let totals = totals(&context.router.owners().load());
     let by_family = FAMILIES.iter().map(|&family| (family.label(), totals[family as usize]));
     out.by_label(&metric::SWARMS, by_family.clone().map(|(family, totals)| ([family], totals.swarms as f64)));

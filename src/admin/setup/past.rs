@@ -205,6 +205,7 @@ mod tests {
     #[test]
     fn list_changes_of_the_last_hour_are_summed() {
         let change = |minute: u64, action| AclChange {
+            hashes: Vec::new(),
             time_unix_millis: minute * MINUTE,
             action,
             entries: 2,

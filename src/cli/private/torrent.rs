@@ -10,6 +10,7 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, counted};
 
 use super::{Common, FactorArgs, factors, read_lines};
+use crate::admin::Note;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -50,8 +51,8 @@ pub(super) enum Action {
 }
 
 /// Resolves an info hash, a magnet link or the path of a torrent file that is to be registered.
-fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
-    let Torrent { info_hash, hybrid_info_hash, is_private, .. } = Torrent::resolve(torrent)?;
+fn resolve(torrent: &str) -> Result<Torrent, Failure> {
+    let resolved @ Torrent { info_hash, hybrid_info_hash, is_private, .. } = Torrent::resolve(torrent)?;
     if is_private == Some(false) {
         return Err(Failure::Settings(anyhow!(
             "{torrent} lacks the private flag, so clients would share its peers with strangers by DHT and PEX. Make it \
@@ -59,8 +60,7 @@ fn resolve(torrent: &str) -> Result<TorrentSpec, Failure> {
             [Some(info_hash), hybrid_info_hash].iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" ")
         )));
     }
-    let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.to_string());
-    Ok(TorrentSpec { info_hash: info_hash.to_string(), hybrid_info_hash, ..TorrentSpec::default() })
+    Ok(resolved)
 }
 
 impl Action {
@@ -72,14 +72,18 @@ impl Action {
                 Err(Failure::Settings(anyhow!("--id applies to a single torrent")))
             }
             Self::Add { torrents, id, factors: FactorArgs { upload_factor, download_factor } } => {
-                let spec = |torrent: &String| {
-                    Ok(TorrentSpec { id, upload_factor, download_factor, reinstate: true, ..resolve(torrent)? })
+                let torrents = torrents.iter().map(|torrent| resolve(torrent)).collect::<Result<Vec<_>, _>>()?;
+                let spec = |torrent: &Torrent| TorrentSpec {
+                    info_hash: torrent.info_hash.to_string(),
+                    hybrid_info_hash: torrent.hybrid_info_hash.map(|hash| hash.to_string()),
+                    id,
+                    upload_factor,
+                    download_factor,
+                    reinstate: true,
                 };
-                common.post_all(
-                    "torrents",
-                    &torrents.iter().map(spec).collect::<Result<Vec<_>, Failure>>()?,
-                    &mut saved,
-                )?;
+                common.post_all("torrents", &torrents.iter().map(spec).collect::<Vec<_>>(), &mut saved)?;
+                let note = Note { by: "operator".into(), reason: "registered".into() };
+                crate::torrents::describe(&common.node, &torrents, &note)?;
                 common.show(&saved, |saved| table(saved))
             }
             Self::List => {

@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
-//! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user]
+//! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user] · [client]
 //! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 ignored · event in the next three bits · 128 needs follow
-//! needs    = 1 has downloaded · 2 takes both families
+//! needs    = 1 has downloaded · 2 takes both families · 4 client follows
+//! client   = hash of a seeder's peer ID (u32)                                               from version 4 on
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
 //! list     = length (u16) · peers
@@ -24,9 +25,12 @@ const USER: u8 = 4;
 const NEEDS: u8 = 128;
 const HAS_DOWNLOADED: u8 = 1;
 const BOTH_FAMILIES: u8 = 2;
+const CLIENT: u8 = 4;
 const AWAITS_SEEDER: u8 = 64;
 const OTHER_FAMILY: u8 = 128;
 
+/// The first protocol version in which an announce may have a client.
+pub const CLIENT_VERSION: u16 = 4;
 /// Size of an IPv4 announce without a user.
 pub const MIN_ANNOUNCE_BYTES: usize = 38;
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
@@ -75,7 +79,8 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     let key_v4 = V4::key(announce.peer);
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
     out.push(peer_flags | (announce.event as u8) << 4 | NEEDS);
-    out.push(flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES));
+    let needs = flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES);
+    out.push(needs | flag(announce.client != 0, CLIENT));
     out.extend_from_slice(&time.to_bits().to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
@@ -87,6 +92,9 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     }
     if let Some(user) = user {
         out.extend_from_slice(&user.to_bytes());
+    }
+    if announce.client != 0 {
+        out.extend_from_slice(&announce.client.to_be_bytes());
     }
 }
 
@@ -119,6 +127,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
             event,
             seeder: flags & SEEDER != 0,
             has_downloaded: needs & HAS_DOWNLOADED != 0,
+            client: if needs & CLIENT == 0 { 0 } else { u32::from_be_bytes(*take(&mut bytes)?) },
             num_want,
             takes_both_families: needs & BOTH_FAMILIES != 0,
         };
@@ -231,6 +240,7 @@ mod tests {
                 event,
                 seeder,
                 has_downloaded,
+                client: num_want.into(),
                 num_want,
                 takes_both_families,
             })
@@ -282,6 +292,7 @@ mod tests {
             event: Event::None,
             seeder: false,
             has_downloaded: false,
+            client: 0,
             num_want: 50,
             takes_both_families: false,
         };

@@ -121,12 +121,6 @@ impl Authorizer for Private {
         parse_certificate(der)
     }
 
-    /// The count is that of the last checkpoint.
-    fn completions(&self, info_hash: &InfoHash) -> u32 {
-        let torrents = self.directory.torrents.snapshot();
-        torrents.index().get(&info_hash.0.into()).map_or(0, |torrent| self.accounting.completions(torrent.id))
-    }
-
     fn fill(&self) -> f32 {
         self.accounting.fill()
     }

@@ -11,7 +11,7 @@ use tidings_telemetry::outcome::Reason;
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{ErrorType, RequestTrace, Wait};
 use tidings_tracker::access::Refusal;
-use tidings_tracker::gate::{Authorizer, Exchange, Permit, Served};
+use tidings_tracker::gate::{Exchange, Permit, Served};
 use tidings_tracker::router::Router;
 
 use super::Private;
@@ -132,7 +132,7 @@ impl UserPermit {
             None => {}
         }
         match effect {
-            Effect::Join | Effect::Leave => served.completed = private.completions(&announce.info_hash),
+            Effect::Join | Effect::Leave => {}
             Effect::Withhold(warning) => {
                 served.warning = Some(warning);
                 served.shortfall = Some(Reason::Moderation);

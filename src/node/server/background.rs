@@ -45,6 +45,7 @@ pub(crate) fn spawn_heap(workers: &Workers, core: &Core, private: Option<Arc<dyn
 pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, cluster: Option<&Cluster>) {
     workers.spawn("load-meter", Arc::downgrade(context), admin::measure);
     workers.spawn("health", context.clone(), admin::health::monitor);
+    workers.spawn("seeders", context.clone(), admin::watch_seeders);
     workers.spawn("outliers", context.clone(), admin::health::outliers::compare);
     let keys = cluster.and_then(|cluster| cluster.keys.clone());
     workers.spawn("inspection", (context.clone(), keys), |(context, keys)| inspection::run(context, keys));

@@ -186,6 +186,8 @@ impl Node {
             outcomes: core.common.outcomes.clone(),
             pseudonyms: client_keys.in_traces,
             peer_search: tokio::sync::Mutex::default(),
+            torrent_listing: Arc::default(),
+            lost_seeders: 0.into(),
             load: admin::LoadMeter::default(),
             health: admin::health::Health::default(),
             setup,

@@ -19,7 +19,7 @@ use std::hint::select_unpredictable;
 use memchr::{memchr, memchr2};
 use percent_encoding::percent_decode;
 
-use crate::{Event, InfoHash, TrackerMessage};
+use crate::{Event, InfoHash, TrackerMessage, client_hash};
 
 /// An announce over HTTP. Addresses that a client claims to have (`ip`, `ipv4`, `ipv6`) are ignored: trusting them
 /// would let clients direct peers at a victim.
@@ -35,6 +35,8 @@ pub struct AnnounceQuery {
     pub seeder: bool,
     /// `downloaded` is a number other than zero.
     pub has_downloaded: bool,
+    /// The [`client_hash`] of a seeder; zero for a leecher. Without a valid `peer_id`, the port stands in.
+    pub client: u32,
     /// Number of peers requested; `None` for the tracker's default.
     pub num_want: Option<u32>,
     /// Peers as one string (the default since BEP 23) instead of a list of dictionaries.
@@ -75,6 +77,7 @@ impl AnnounceQuery {
     /// Fails if `info_hash` is missing or invalid. Other invalid values fall back to their defaults.
     pub fn parse(query: &[u8]) -> Result<Self, QueryError> {
         let mut info_hash = None;
+        let mut peer_id = None;
         let mut port = None;
         let mut event = None;
         let mut left = None;
@@ -84,6 +87,7 @@ impl AnnounceQuery {
         for (key, value) in pairs(query) {
             let slot = match &*key {
                 b"info_hash" => &mut info_hash,
+                b"peer_id" => &mut peer_id,
                 b"port" => &mut port,
                 b"event" => &mut event,
                 b"left" => &mut left,
@@ -94,11 +98,15 @@ impl AnnounceQuery {
             };
             *slot = Some(value);
         }
+        let seeder = left.and_then(number) == Some(0);
+        let port = port.and_then(number).and_then(|port| u16::try_from(port).ok()).unwrap_or(0);
+        let client = || peer_id.and_then(parse_20_bytes).map_or(port.into(), |id| client_hash(&id));
         Ok(Self {
             info_hash: parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?,
-            port: port.and_then(number).and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+            port,
             event: event.map_or(Event::None, parse_event),
-            seeder: left.and_then(number) == Some(0),
+            seeder,
+            client: if seeder { client() } else { 0 },
             has_downloaded: downloaded.and_then(number).is_some_and(|bytes| bytes != 0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
             compact: compact.and_then(number) != Some(0),

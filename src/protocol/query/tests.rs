@@ -26,6 +26,7 @@ fn parses_transmission_query() {
         num_want: Some(80),
         compact: true,
         has_downloaded: false,
+        client: 0,
     };
     assert_eq!(AnnounceQuery::parse(query), Ok(expected));
 }
@@ -136,7 +137,8 @@ fn trap_31_accepts_alternative_separators() {
         format!("secret?{peer}&{HASH}&port=6881&left=0&event=started;uploaded=0"),
         format!("{HASH}&port=6881&left=0&event=started&trackerid=a;b?c"),
     ] {
-        assert_eq!(AnnounceQuery::parse(query.as_bytes()), Ok(expected), "{query}");
+        let client = if query.contains(peer) { crate::client_hash(b"-TR4060-0123456789ab") } else { 6881 };
+        assert_eq!(AnnounceQuery::parse(query.as_bytes()), Ok(AnnounceQuery { client, ..expected }), "{query}");
     }
     let scrape = ScrapeQuery::parse(format!("key=1?{HASH}?{HASH}").as_bytes(), 74).unwrap();
     assert_eq!(scrape.info_hashes, [InfoHash([b'a'; 20]); 2]);
@@ -147,7 +149,12 @@ fn trap_30_raw_values_may_contain_separators() {
     // Each value is exactly 20 bytes, including the apparent separators and keys.
     for raw in ["-qB4650-?;;left=7;ab", "-qB4650-;port=1?left", "-qB4650-01234;left=7", ";left=7?left=7;left="] {
         let query = format!("peer_id={raw}&{HASH}&port=6881&left=0");
-        assert_eq!(AnnounceQuery::parse(query.as_bytes()), announce("&left=0"), "{raw}");
+        let client = crate::client_hash(raw.as_bytes().try_into().unwrap());
+        assert_eq!(
+            AnnounceQuery::parse(query.as_bytes()),
+            Ok(AnnounceQuery { client, ..announce("&left=0").unwrap() }),
+            "{raw}"
+        );
         let query = format!("info_hash={raw}&port=6881&left=0");
         let expected =
             AnnounceQuery { info_hash: InfoHash(raw.as_bytes().try_into().unwrap()), ..announce("&left=0").unwrap() };

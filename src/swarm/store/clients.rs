@@ -19,10 +19,10 @@ pub(crate) const MAX_MATCHED: usize = 32;
 const MAX_MATCHED_OF_USERS: usize = 500;
 
 impl<F: AddressFamily> Store<F> {
-    /// Whether there is a swarm with this key, if only of tombstones, or a kept count.
+    /// Whether there is a swarm with this key, if only of tombstones.
     #[inline]
     pub fn contains(&self, key: &SwarmKey) -> bool {
-        self.get(key).is_some() || self.kept_count(key.hash, &key.info_hash).is_some()
+        self.get(key).is_some()
     }
 
     /// Counts the clients of a torrent in this store and in `other`, which has the other address family.
@@ -35,9 +35,7 @@ impl<F: AddressFamily> Store<F> {
         let theirs = other.get(key);
         let our_counts = ours.map(Swarm::counts).unwrap_or_default();
         let their_counts = theirs.map(Swarm::counts).unwrap_or_default();
-        let mut at_least = our_counts.max_each(&their_counts);
-        let kept = self.kept_count(key.hash, &key.info_hash).max(other.kept_count(key.hash, &key.info_hash));
-        at_least.completed = at_least.completed.max(kept.unwrap_or(0));
+        let at_least = our_counts.max_each(&their_counts);
         let sizes = [our_counts, their_counts].map(|counts| counts.seeders as usize + counts.leechers as usize);
         let (Some(ours), Some(theirs)) = (ours, theirs) else { return at_least };
         if sizes.contains(&0) {

@@ -47,7 +47,7 @@ impl<F: AddressFamily> Store<F> {
         };
         match age {
             Some(age) => self.oldest[at] = now.minus(age),
-            None => self.retire(at),
+            None => self.remove(at),
         }
     }
 

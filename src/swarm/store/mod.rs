@@ -6,7 +6,7 @@ mod clients;
 mod expiry;
 mod explain;
 mod filter;
-mod kept_counts;
+mod listing;
 mod partitions;
 mod replicated;
 mod replies;
@@ -28,17 +28,17 @@ use tidings_protocol::{Announce, Counts, Event, InfoHash};
 pub(crate) use self::allowances::MAX_USER_RECORDS;
 use self::allowances::NewPeer;
 use self::claims::Claims;
+pub use self::claims::ConfirmedClaim;
 #[cfg(test)]
 pub(crate) use self::clients::MAX_MATCHED;
 use self::expiry::SweepCursor;
 use self::filter::Filtering;
 pub use self::filter::PeerFilter;
-use self::kept_counts::KeptCounts;
-pub use self::kept_counts::Listing;
+pub use self::listing::Listing;
 use super::PartitionCount;
 use super::digest::Digest;
 use super::hash::KeyedHash;
-use super::index::{Index, MAX_POSITIONS};
+use super::index::Index;
 use super::peers::Peers;
 use super::quota::{Quota, Totals};
 use super::record::{AddressFamily, Record, Second};
@@ -87,6 +87,8 @@ pub struct AppliedAnnounce<F: AddressFamily> {
     pub refused_by: Option<Limit>,
     /// How far the client has come, judging by the announce and the peer's earlier record.
     pub stage: Stage,
+    /// The announce reports a download, and the store leaves it to the [`Listing`] to count it.
+    pub is_listed_download: bool,
     role: Role,
     /// Whether the swarm had a record with this key.
     was_known: bool,
@@ -113,7 +115,9 @@ pub struct Store<F: AddressFamily> {
     totals: Totals,
     sweep: SweepCursor,
     filtering: Filtering,
-    kept: KeptCounts,
+    listing: Option<Arc<dyn Listing>>,
+    /// The swarms below this position have yet to be checked against the listing.
+    unchecked: usize,
     claims: Claims<F>,
     /// The completed counts that have changed since [`Store::take_download_changes`], with their values at that time.
     earlier_counts: HashMap<InfoHash, u32>,
@@ -140,7 +144,8 @@ impl<F: AddressFamily> Store<F> {
             totals: Totals::default(),
             sweep: SweepCursor::default(),
             filtering: Filtering::default(),
-            kept: KeptCounts::default(),
+            listing: None,
+            unchecked: 0,
             claims: Claims::default(),
             earlier_counts: HashMap::default(),
             keeps_all_stops: false,
@@ -186,7 +191,7 @@ impl<F: AddressFamily> Store<F> {
     }
 
     pub fn totals(&self) -> Totals {
-        Totals { swarms: self.swarms.len(), kept_counts: self.kept.counts.len(), ..self.totals }
+        Totals { swarms: self.swarms.len(), ..self.totals }
     }
 
     /// Loads a swarm into the CPU cache. Call it for a whole batch first, so that the cache misses overlap.
@@ -244,6 +249,7 @@ impl<F: AddressFamily> Store<F> {
                 superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
                 refused_by,
                 stage,
+                is_listed_download: false,
                 role,
                 was_known: known.is_some(),
                 at,
@@ -252,10 +258,8 @@ impl<F: AddressFamily> Store<F> {
         }
         let counted = unexpired.is_some_and(|old| old.stamp.counted());
         // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
-        let completes = announce.seeder
-            && !counted
-            && alive.is_some_and(|old| old.stamp.announced_role() != Role::Seeder)
-            && !self.has_user_completed(at, key);
+        let has_finished = announce.seeder && alive.is_some_and(|old| old.stamp.announced_role() != Role::Seeder);
+        let completes = has_finished && !counted && !self.has_user_completed(at, key);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
@@ -265,10 +269,17 @@ impl<F: AddressFamily> Store<F> {
         };
         let record = Record { stamp, seen: now, key };
         let at = self.put(hash, announce.info_hash, at, known, record);
-        if completes {
+        let is_listed = has_finished && self.is_listed(&announce.info_hash);
+        if is_listed {
+            self.hand_over_count(announce.info_hash, Some(at), 0);
+        } else if completes {
             self.update_completed(hash, at, |completed| completed.saturating_add(1));
         }
+        // A client that starts as a seeder may have reported its download to another node, under its earlier peer ID.
+        let is_new_session = announce.event == Event::Started && !announce.has_downloaded;
         AppliedAnnounce {
+            // Several clients may use one address in turn, which only the listing can tell apart.
+            is_listed_download: is_listed && if F::LAYOUT.has_user() { completes } else { !is_new_session },
             counts: self.counts_at(at),
             change: if unchanged.is_some() { None } else { Some(record) },
             stamp: Some(stamp),
@@ -284,10 +295,7 @@ impl<F: AddressFamily> Store<F> {
 
     /// Returns a torrent's counts in this family, or zeros for an unknown one. Clients get [`Store::count_clients`].
     pub fn counts(&self, hash: u64, info_hash: &InfoHash) -> Counts {
-        match self.find(hash, info_hash) {
-            Some(at) => self.counts_at(at),
-            None => Counts { completed: self.kept_count(hash, info_hash).unwrap_or(0), ..Counts::default() },
-        }
+        self.find(hash, info_hash).map(|at| self.counts_at(at)).unwrap_or_default()
     }
 
     /// Returns a swarm's records, including tombstones and expired records that have not been swept.
@@ -315,18 +323,12 @@ impl<F: AddressFamily> Store<F> {
         Some((swarm.info_hash, swarm.counts(), swarm.peers.records()))
     }
 
-    /// Returns up to `limit` info hashes of swarms and kept counts from below the cursor `end`, and the next cursor. Start
+    /// Returns up to `limit` info hashes of swarms from below the cursor `end`, and the next cursor. Start
     /// with `usize::MAX`, and stop at 0. Like [`Store::swarm`], this may repeat a torrent.
     pub fn list(&self, end: usize, limit: usize) -> (Vec<InfoHash>, usize) {
-        // The cursors up to `MAX_POSITIONS` belong to the kept counts.
-        if end > MAX_POSITIONS {
-            let end = (end - MAX_POSITIONS).min(self.swarms.len());
-            let start = end.saturating_sub(limit);
-            return ((start..end).map(|at| self.swarms[at].info_hash).collect(), MAX_POSITIONS + start);
-        }
-        let end = end.min(self.kept.counts.len());
+        let end = end.min(self.swarms.len());
         let start = end.saturating_sub(limit);
-        ((start..end).map(|at| self.kept.counts[at].0).collect(), start)
+        ((start..end).map(|at| self.swarms[at].info_hash).collect(), start)
     }
 
     /// Removes all records, counts them as expired and releases their quota. Returns their number.
@@ -335,7 +337,7 @@ impl<F: AddressFamily> Store<F> {
         let records = leechers + partial_seeds + seeders + stopped;
         for at in (0..self.swarms.len()).rev() {
             while !self.release_records(self.hash(&self.swarms[at].info_hash), at) {}
-            self.retire(at);
+            self.remove(at);
         }
         self.sweep = SweepCursor::default();
         self.totals.expired += records as u64;
@@ -346,10 +348,9 @@ impl<F: AddressFamily> Store<F> {
     #[cfg(any(test, feature = "test-util"))]
     pub fn heap_bytes(&self) -> usize {
         let swarms: usize = self.swarms.iter().map(|swarm| swarm.peers.heap_bytes()).sum();
-        let indexes: usize = self.indexes.iter().chain(&self.kept.indexes).map(Index::heap_bytes).sum();
+        let indexes: usize = self.indexes.iter().map(Index::heap_bytes).sum();
         swarms
             + indexes
-            + self.kept.counts.len() * size_of::<(InfoHash, u32)>()
             + size_of_val(&*self.indexes)
             + self.swarms.len() * (size_of::<Swarm<F>>() + size_of::<Second>())
     }
@@ -424,16 +425,7 @@ impl<F: AddressFamily> Store<F> {
         let swarms = &self.swarms;
         let hash_key = &self.hash;
         self.indexes[partition].insert(hash, at, |at| hash_key.info_hash(&swarms[at].info_hash));
-        let kept = self.take_kept(hash, &info_hash);
-        self.update_completed(hash, at, |_| kept);
         at
-    }
-
-    /// Removes an empty swarm, but keeps its count if the torrent is listed.
-    fn retire(&mut self, at: usize) {
-        let Swarm { info_hash, completed, .. } = self.swarms[at];
-        self.remove(at);
-        self.merge_completed(&info_hash, completed);
     }
 
     /// Removes an empty swarm.

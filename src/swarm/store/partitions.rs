@@ -13,14 +13,9 @@ use crate::{Digest, Partition};
 const MAX_DROPPED_PER_STEP: usize = 8192;
 
 impl<F: AddressFamily> Store<F> {
-    /// Returns the number of swarms and kept counts in a partition.
+    /// Returns the number of swarms in a partition.
     pub fn partition_len(&self, partition: Partition) -> usize {
-        self.indexes.get(partition.index()).map_or(0, Index::len) + self.kept_len(partition)
-    }
-
-    /// Returns the number of listed torrents in a partition that have a completed count, but no swarm.
-    pub fn kept_len(&self, partition: Partition) -> usize {
-        self.kept.indexes.get(partition.index()).map_or(0, Index::len)
+        self.indexes.get(partition.index()).map_or(0, Index::len)
     }
 
     /// Returns the digest of a partition, or `None` unless digests are [enabled](Store::enable_digests).
@@ -46,10 +41,6 @@ impl<F: AddressFamily> Store<F> {
             let hash_of = |at: usize| self.hash.info_hash(&self.swarms[at].info_hash);
             index.range(range, stripes, &hash_of, &mut |at, hash| swarms.push((hash, self.swarms[at].info_hash)));
         }
-        if let Some(index) = self.kept.indexes.get(partition.index()) {
-            let hash_of = |at: usize| self.hash.info_hash(&self.kept.counts[at].0);
-            index.range(range, stripes, &hash_of, &mut |at, hash| swarms.push((hash, self.kept.counts[at].0)));
-        }
         swarms.sort_unstable_by_key(|(hash, info_hash)| (scan_order(*hash), *info_hash));
         swarms
     }
@@ -62,7 +53,7 @@ impl<F: AddressFamily> Store<F> {
 
     /// Returns a swarm's completed count and records.
     pub fn swarm_of(&self, hash: u64, info_hash: &InfoHash) -> Option<(u32, &[Record<F>])> {
-        let Some(at) = self.find(hash, info_hash) else { return Some((self.kept_count(hash, info_hash)?, &[])) };
+        let at = self.find(hash, info_hash)?;
         Some((self.swarms[at].completed, self.swarms[at].peers.records()))
     }
 
@@ -87,14 +78,6 @@ impl<F: AddressFamily> Store<F> {
                 }
                 self.remove(at);
             }
-        }
-        let mut positions = Vec::new();
-        if let Some(index) = self.kept.indexes.get(partition.index()) {
-            index.any_positions(budget.max(1), &mut positions);
-        }
-        let kept: Vec<InfoHash> = positions.into_iter().map(|at| self.kept.counts[at].0).collect();
-        for info_hash in kept {
-            self.take_kept(self.hash(&info_hash), &info_hash);
         }
         self.partition_len(partition) == 0
     }

@@ -12,9 +12,7 @@
 //!
 //! A copy's count must not be newer than its records, or the deltas of the missing records would be counted again. One
 //! overcount is unavoidable: a node that lost a flagged record, to a limit or to earlier expiry, counts the peer again
-//! when it next receives it. The count of a listed torrent would keep such errors for good, so a delta increments it only
-//! if the receiver has seen the peer downloading, or has the same announce without the flag. Other completions arrive
-//! with the next copy.
+//! when it next receives it. A listed torrent would keep such errors for good, so its [`super::Listing`] counts it instead.
 
 use tidings_protocol::InfoHash;
 
@@ -62,10 +60,11 @@ impl<F: AddressFamily> Store<F> {
             return;
         }
         let hash = self.hash.info_hash(info_hash);
-        if let Some(at) = self.find(hash, info_hash) {
+        let at = self.find(hash, info_hash);
+        if self.is_listed(info_hash) {
+            self.hand_over_count(*info_hash, at, completed);
+        } else if let Some(at) = at {
             self.update_completed(hash, at, |held| held.max(completed));
-        } else if self.is_listed(info_hash) {
-            self.keep(hash, *info_hash, completed);
         }
     }
 
@@ -94,9 +93,7 @@ impl<F: AddressFamily> Store<F> {
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {
             self.oldest[at] = winner.seen;
         }
-        // A claim is counted after its record was first replicated.
-        let precedes = |live: Record<F>| live.stamp.is_downloading() || live.stamp.time() == record.stamp.time();
-        if completes && (live.is_some_and(precedes) || !self.is_listed(&info_hash)) {
+        if completes && !self.is_listed(&info_hash) {
             self.update_completed(hash, at, |completed| completed.saturating_add(1));
         }
         Merged { kept: true, changed }

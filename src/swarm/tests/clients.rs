@@ -65,6 +65,7 @@ fn apply<F: AddressFamily>(store: &mut Store<F>, client: u32, port: u16, role: R
         seeder: role == Role::Seeder,
         num_want: 0,
         has_downloaded: false,
+        client: 0,
         takes_both_families: false,
     };
     // Users have several clients, and share their peer IDs with other users.

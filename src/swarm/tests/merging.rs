@@ -222,6 +222,7 @@ fn announce_with_the_time_of_its_record_changes_nothing() {
                 seeder,
                 num_want: 0,
                 has_downloaded: false,
+                client: 0,
                 takes_both_families: false,
             };
             owner.announce(keyed_hash().info_hash(&announce.info_hash), &announce, key::<V4>(1), Second::new(0), time)

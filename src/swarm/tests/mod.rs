@@ -7,7 +7,7 @@ mod explain;
 mod fairness;
 mod filter;
 mod hosts;
-mod kept_counts;
+mod listing;
 mod merging;
 mod model;
 mod reachable;
@@ -71,6 +71,7 @@ fn announce(swarm: u32, peer: PeerAddr, event: Event, seeder: bool) -> Announce 
         event,
         seeder,
         has_downloaded,
+        client: 0,
         num_want: 0,
         takes_both_families: false,
     }

@@ -80,7 +80,7 @@ proptest! {
             }
             let node = &mut nodes[at];
             let announce = Announce {
-                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0, has_downloaded: false, takes_both_families: false };
+                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0, has_downloaded: false, client: 0, takes_both_families: false };
             let hash = keyed_hash().info_hash(&announce.info_hash);
             let time = node.clock.tick(wall * 1_000);
             let outcome = node.store.announce(hash, &announce, key::<V4>(7), node.now(), time);
@@ -163,6 +163,7 @@ fn renewals_replicate_after_clock_rollback() {
         seeder: false,
         num_want: 0,
         has_downloaded: false,
+        client: 0,
         takes_both_families: false,
     };
     let mut replicated = 0;
@@ -261,13 +262,13 @@ fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool
         seeder: event != Event::Started,
         num_want: 0,
         has_downloaded: false,
+        client: 0,
         takes_both_families: false,
     };
     let hash = keyed_hash().info_hash(&info_hash);
     let outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
     if is_replica && event == Event::Completed {
-        node.store.claim_completion(info_hash, &outcome, node.now());
-        return node.store.settle_claims(true, node.now()).pop().map(|(_, record)| record);
+        node.store.claim_completion(&announce, &outcome, node.now());
     }
     outcome.change
 }
@@ -287,10 +288,15 @@ fn announces_that_reach_two_holders_count_once() {
             owner.store.merge_delta(info_hash(0), *record, owner.now());
         }
         from_owner.extend(hedged.iter().filter_map(|(event, millis)| forwarded(&mut owner, *event, *millis, false)));
-        for (node, deltas) in [(&mut owner, &from_replica[..]), (&mut replica, &from_owner)] {
-            for record in deltas {
-                node.store.merge_delta(info_hash(0), *record, node.now());
-            }
+        let mut from_replica = Vec::from(from_replica);
+        for record in from_owner {
+            replica.store.merge_delta(info_hash(0), record, replica.now());
+            from_replica.extend(replica.store.settle_claims(true, replica.now()).iter().map(|claim| claim.record));
+        }
+        for record in from_replica {
+            owner.store.merge_delta(info_hash(0), record, owner.now());
+        }
+        for node in [owner, replica] {
             assert_eq!(node.counts(0), Counts { completed: 1, ..Counts::default() }, "{delivered} delivered");
         }
     }

@@ -1,4 +1,4 @@
-//! The networks and users whose peers this node hides, and the torrents whose counts it keeps.
+//! The networks and users whose peers this node hides.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,8 +18,6 @@ pub struct BanList {
     file: Networks,
     table: NetworkIndex,
     exempt: Networks,
-    /// The access lists, if only listed torrents are served.
-    pub(crate) listing: Option<Arc<AccessLists>>,
     /// Sorted IDs.
     users: Arc<[u32]>,
     /// Counts the changes that have added a user who may have peers.
@@ -33,7 +31,7 @@ impl Bans {
         self.0.load()
     }
 
-    /// Copies the blocked networks and the allow list from `lists`.
+    /// Copies the blocked networks from `lists`.
     pub(super) fn update_lists(&self, lists: &ArcSwap<AccessLists>) {
         self.0.rcu(|old| {
             // Loaded for each attempt, so that the last of two concurrent updates has the latest lists.
@@ -42,14 +40,13 @@ impl Bans {
             let table = &lists.replicated.blocked;
             let exempt = &lists.rules.exempt;
             let is_same = *file == old.file && *table == old.table && (*exempt == old.exempt || old.is_empty());
-            if is_same && !lists.is_closed() && old.listing.is_none() {
+            if is_same {
                 return Arc::clone(old);
             }
             Arc::new(BanList {
                 file: file.clone(),
                 table: table.clone(),
                 exempt: exempt.clone(),
-                listing: lists.is_closed().then(|| Arc::clone(&lists)),
                 ..BanList::clone(old)
             })
         });

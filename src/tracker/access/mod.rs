@@ -7,6 +7,7 @@ mod bans;
 mod client_stats;
 mod emergency;
 pub mod grammar;
+mod hybrids;
 mod info_hashes;
 mod interval;
 mod networks;
@@ -49,13 +50,15 @@ use tidings_common::clock::Uptime;
 use tidings_common::faults;
 use tidings_config::{AccessMode, Settings};
 use tidings_protocol::{Host, InfoHash, LocalNetworks, health_check};
-use tidings_swarm::Listing;
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tokio::sync::watch;
 pub use torrents::TorrentList;
 
 /// Maximum number of entries in a local file.
 const MAX_FILE_ENTRIES: usize = 100_000_000;
+
+pub use self::hybrids::Hybrids;
+use self::info_hashes::InfoHashes;
 
 /// Access rules and rate limiter state, shared by all threads.
 pub struct Access {
@@ -87,6 +90,8 @@ pub struct FileLists {
 pub struct AccessLists {
     pub files: Arc<FileLists>,
     replicated: Arc<ReplicatedLists>,
+    /// The hashes that are denied because the other hash of their hybrid torrent is.
+    denied_partners: Arc<InfoHashes>,
     pub rules: Arc<Rules>,
 }
 
@@ -138,9 +143,37 @@ impl AccessLists {
         !self.denies(info_hash) && (!self.is_closed() || self.allows(info_hash) || health_check::is_reserved(info_hash))
     }
 
+    /// Whether a deny list has this hash, or the other one of its hybrid torrent.
     #[inline]
-    fn denies(&self, info_hash: &InfoHash) -> bool {
+    pub fn denies(&self, info_hash: &InfoHash) -> bool {
+        self.denies_hash(info_hash) || (!self.denied_partners.is_empty() && self.denied_partners.contains(info_hash))
+    }
+
+    #[inline]
+    fn denies_hash(&self, info_hash: &InfoHash) -> bool {
         self.replicated.denied.contains(info_hash) || self.files.torrents.denies(info_hash)
+    }
+
+    fn with_denied_partners(self) -> Self {
+        let pairs = self.hybrids().pairs().flat_map(|(v1, v2)| [(v1, v2), (v2, v1)]);
+        let partners = pairs.filter(|(hash, _)| self.denies_hash(hash)).map(|(_, partner)| partner).collect();
+        Self { denied_partners: Arc::new(partners), ..self }
+    }
+
+    pub fn hybrids(&self) -> &Hybrids {
+        &self.replicated.hybrids
+    }
+
+    /// Returns the hashes on the allow lists, in no order.
+    pub fn allowed(&self) -> impl Iterator<Item = InfoHash> {
+        let file = if let TorrentList::Allow(hashes) = &self.files.torrents { Some(hashes) } else { None };
+        self.replicated.allowed.iter().chain(file.into_iter().flat_map(InfoHashes::iter))
+    }
+
+    /// Returns the hashes on the deny lists, in no order.
+    pub fn denied(&self) -> impl Iterator<Item = InfoHash> {
+        let file = if let TorrentList::Deny(hashes) = &self.files.torrents { Some(hashes) } else { None };
+        self.replicated.denied.iter().chain(file.into_iter().flat_map(InfoHashes::iter))
     }
 
     /// Whether a torrent is on an allow list, whatever the mode is.
@@ -185,6 +218,8 @@ impl AccessLists {
             Some("it is in denied-torrents")
         } else if !self.denies(info_hash) {
             Some("acl.mode is \"allow\", and it is neither in acl.torrents_file nor in allowed-torrents")
+        } else if !self.denies_hash(info_hash) {
+            Some("it is a hybrid torrent, whose other hash is denied")
         } else {
             Some("it is in acl.torrents_file")
         }
@@ -219,20 +254,11 @@ impl AccessLists {
     }
 }
 
-impl Listing for AccessLists {
-    fn keeps_count(&self, info_hash: &InfoHash) -> bool {
-        // A list without entries is more likely to be late or lost than to be meant.
-        let is_listed = self.allows(info_hash);
-        (is_listed || self.allows_nothing() || !self.replicated.is_current) && !health_check::is_probe(info_hash)
-    }
-}
-
 impl Access {
     /// `seed` must be random and secret: an attacker who knows it can craft collisions with other clients' rate limits.
     pub fn new(files: FileLists, settings: &Settings, seed: u64, emergency: Arc<Emergency>) -> Self {
         let Settings { announce, rate_limit, .. } = settings;
-        let lists =
-            AccessLists { files: Arc::new(files), replicated: Arc::default(), rules: Arc::new(Rules::new(settings)) };
+        let lists = AccessLists { files: Arc::new(files), rules: Arc::new(Rules::new(settings)), ..Default::default() };
         Self {
             lists: ArcSwap::from_pointee(lists),
             changed: watch::Sender::new(()),
@@ -285,7 +311,8 @@ impl Access {
     /// Replaces the file-based lists for subsequent requests.
     pub fn replace(&self, files: FileLists) {
         let files = Arc::new(files);
-        self.lists.rcu(|lists| AccessLists { files: files.clone(), ..AccessLists::clone(lists) });
+        self.lists
+            .rcu(|lists| AccessLists { files: files.clone(), ..AccessLists::clone(lists) }.with_denied_partners());
         self.publish_change();
     }
 
@@ -294,7 +321,7 @@ impl Access {
         self.lists.rcu(|lists| {
             let mut lists = AccessLists::clone(lists);
             update(Arc::make_mut(&mut lists.replicated));
-            lists
+            lists.with_denied_partners()
         });
         self.publish_change();
     }
@@ -303,13 +330,6 @@ impl Access {
     pub fn set_missing(&self, missing: Option<&MissingLists>) {
         if self.lists().missing() != missing {
             self.update_replicated(|lists| lists.missing = missing.cloned());
-        }
-    }
-
-    /// Notes whether the allow list has every entry that another node may have. No count is discarded until it does.
-    pub fn set_current(&self, is_current: bool) {
-        if self.lists().replicated.is_current != is_current {
-            self.update_replicated(|lists| lists.is_current = is_current);
         }
     }
 

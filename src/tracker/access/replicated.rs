@@ -8,6 +8,7 @@ use itertools::Itertools;
 use serde_bytes::ByteArray;
 use tidings_protocol::InfoHash;
 
+use super::Hybrids;
 use super::info_hashes::InfoHashes;
 use crate::lifecycle::MissingLists;
 use crate::metadata::{Index, RowMap};
@@ -33,8 +34,7 @@ pub(crate) struct ReplicatedLists {
     pub clients: RowMap<String, ()>,
     /// Set while the node lacks the lists of its cluster, so that these may lack any entry.
     pub missing: Option<MissingLists>,
-    /// Whether no other node can have entries of `allowed` that this one lacks.
-    pub is_current: bool,
+    pub hybrids: Hybrids,
 }
 
 impl ReplicatedLists {
@@ -192,6 +192,14 @@ impl LayeredHashes {
             }
         }
         false
+    }
+
+    /// Iterates in no order, and may repeat a hash.
+    pub fn iter(&self) -> impl Iterator<Item = InfoHash> {
+        self.layers.iter().enumerate().flat_map(|(at, layer)| {
+            let above = &self.layers[at + 1..];
+            layer.added.iter().filter(|hash| !above.iter().any(|layer| layer.removed.contains(hash)))
+        })
     }
 
     fn add(&mut self, hashes: Vec<InfoHash>) {

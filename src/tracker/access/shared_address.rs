@@ -298,6 +298,7 @@ mod tests {
                     event: Event::Started,
                     seeder: false,
                     has_downloaded: false,
+                    client: 0,
                     num_want: 0,
                     takes_both_families: false,
                 };

@@ -38,9 +38,6 @@ pub trait Authorizer: Send + Sync {
     /// Reads a client certificate in DER, after the TLS handshake has verified it. Returns `None` if it is malformed.
     fn parse_certificate(&self, der: &[u8]) -> Option<ClientCertificate>;
 
-    /// Returns the number of users who have completed a torrent. Unlike the count of its swarm, that outlives the peers.
-    fn completions(&self, info_hash: &InfoHash) -> u32;
-
     /// Returns how full the authorizer's queues are, from 0 to 1. Rate limits tighten as they fill.
     fn fill(&self) -> f32;
 
@@ -105,8 +102,6 @@ pub struct Served {
     pub reply: Option<AnnounceReply>,
     pub tracker_id: Option<String>,
     pub warning: Option<TrackerMessage>,
-    /// The least completed count to report, whatever the swarm remembers.
-    pub completed: u32,
     /// Why the announce has had less effect than its success suggests.
     pub shortfall: Option<Reason>,
 }

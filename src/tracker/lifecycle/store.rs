@@ -119,8 +119,8 @@ pub struct Unconfirmed(pub Data);
 impl fmt::Display for Unconfirmed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
-            Data::Peers => "the peers and download counts",
-            Data::Lists => "the access lists and other tables",
+            Data::Peers => "the peers",
+            Data::Lists => "the access lists, download counts and other tables",
             Data::Ledger => "the users and totals",
         })
     }

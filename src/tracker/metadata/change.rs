@@ -16,6 +16,9 @@ pub(super) const MAX_CHANGE_BYTES: usize = 5 << 19;
 /// Maximum combined length of author and reason. The admin API has tighter limits.
 pub(super) const MAX_AUDIT_BYTES: usize = 2048;
 
+/// Maximum number of keys that the header of a change names.
+pub(super) const MAX_NAMED_KEYS: usize = 10;
+
 /// No clock reaches this, and counting on from it cannot overflow.
 pub(super) const MAX_STAMP: u64 = 1 << 62;
 
@@ -49,6 +52,13 @@ pub struct Audit {
     pub reason: String,
 }
 
+impl Audit {
+    /// Describes a change that no operator has made.
+    pub(crate) fn automatic(reason: &str) -> Self {
+        Self { author: "cluster".into(), reason: reason.into() }
+    }
+}
+
 /// The operation that produced a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum ChangeKind {
@@ -68,6 +78,9 @@ pub struct ChangeHeader {
     pub audit: Audit,
     /// Number of puts and deletes originally written.
     pub rows: usize,
+    /// Up to [`MAX_NAMED_KEYS`] of the keys that it has changed, if the schema names any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub named: Vec<String>,
     /// The writer's clock, in milliseconds since the Unix epoch.
     pub(super) time: u64,
 }
@@ -160,6 +173,24 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, MetadataError> {
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MetadataError> {
     tidings_cluster::rpc::decode(bytes).map_err(|_| MetadataError::Malformed)
+}
+
+/// Divides rows into parts that each fit into a change.
+pub(super) fn split_rows<T: Serialize>(rows: Vec<T>) -> Vec<Vec<T>> {
+    let mut parts: Vec<Vec<T>> = Vec::new();
+    let mut bytes = 0;
+    for row in rows {
+        let size = encode(&row).map_or(0, |encoded| encoded.len());
+        bytes += size;
+        match parts.last_mut().filter(|part| part.len() < MAX_CHANGE_ROWS && bytes <= MAX_CHANGE_BYTES / 2) {
+            Some(part) => part.push(row),
+            None => {
+                parts.push(vec![row]);
+                bytes = size;
+            }
+        }
+    }
+    parts
 }
 
 /// A platform-independent hash. It needs no key, because only authenticated nodes and operators write rows.

@@ -1,6 +1,9 @@
 //! The default table index.
 
+use std::collections::HashSet;
 use std::sync::Arc;
+
+use itertools::{EitherOrBoth, Itertools};
 
 use super::schema::Index;
 
@@ -48,6 +51,24 @@ impl<K: Clone + Ord, V: Clone> RowMap<K, V> {
     pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = &(K, V)> {
         let first = self.separators.partition_point(&is_before);
         self.chunks[first..].iter().flat_map(move |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..])
+    }
+
+    /// Yields the keys whose rows differ from those of `earlier` in order, each with whether this map has it. It reads
+    /// none of the chunks that both share.
+    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a K, bool)>
+    where
+        V: PartialEq,
+    {
+        let own_rows = |map: &'a Self, other: &Self| {
+            let shared: HashSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
+            map.chunks.iter().filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk))).flat_map(|chunk| chunk.iter())
+        };
+        let pairs = own_rows(self, earlier).merge_join_by(own_rows(earlier, self), |a, b| a.0.cmp(&b.0));
+        pairs.filter_map(|pair| match pair {
+            EitherOrBoth::Both(new, old) => (new.1 != old.1).then_some((&new.0, true)),
+            EitherOrBoth::Left(new) => Some((&new.0, true)),
+            EitherOrBoth::Right(old) => Some((&old.0, false)),
+        })
     }
 
     /// Returns the row with the greatest key that is less than or equal to `key`.

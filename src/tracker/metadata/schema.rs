@@ -8,6 +8,8 @@ use super::change::{ChangeHeader, ChangeKind};
 /// A key and its value.
 pub(crate) type Row<S> = (<S as Schema>::Key, <S as Schema>::Value);
 
+type FindKeys<S> = fn(&<S as Schema>::Index, &[<S as Schema>::Key]) -> Vec<<S as Schema>::Key>;
+
 /// The name, types and limits of a table.
 pub trait Schema: Sized + 'static {
     /// Identifies the table on disk and between nodes.
@@ -18,6 +20,10 @@ pub trait Schema: Sized + 'static {
     const WITHDRAWAL: Option<ChangeKind> = None;
     /// Whether the table takes writes even after [`Metadata::close`](super::Metadata::close).
     const STAYS_OPEN: bool = false;
+    /// Finds the rows that others have made obsolete, among those related to the sorted keys that have just been written.
+    ///
+    /// They are dropped without a tombstone, so a row must stay obsolete for good. The result must be sorted.
+    const OBSOLETE: Option<FindKeys<Self>> = None;
 
     /// Equal keys must serialize to equal bytes, because replicas compare checksums.
     type Key: Clone + Ord + Serialize + DeserializeOwned + Send + Sync;
@@ -36,6 +42,11 @@ pub trait Schema: Sized + 'static {
     /// This lets a ban or revocation outlive a concurrent edit. It must return `None` or an equal value if `last` was
     /// derived from `other`, and repeated merging must end with the same value in any order.
     fn merge(_last: &Self::Value, _other: &Self::Value) -> Option<Self::Value> {
+        None
+    }
+
+    /// Returns the text by which the history and the log may name a key.
+    fn name_key(_key: &Self::Key) -> Option<String> {
         None
     }
 

@@ -78,8 +78,16 @@ impl Node {
     ) -> Option<Vec<u8>> {
         let info_hash = info_hash(swarm);
         let peer = peer(v6, number);
-        let announce =
-            Announce { info_hash, peer, event, seeder, num_want: 0, has_downloaded: false, takes_both_families: false };
+        let announce = Announce {
+            info_hash,
+            peer,
+            event,
+            seeder,
+            num_want: 0,
+            has_downloaded: false,
+            client: 0,
+            takes_both_families: false,
+        };
         let time = self.clock.tick(self.now.wall_millis);
         let hash = self.hash.info_hash(&info_hash);
         let second = self.second();

@@ -139,7 +139,9 @@ impl Router {
             }
         }
         // Sorting millions of hashes would stall the announces of this thread.
+        let downloads = self.owners.downloads.get().cloned();
         let sorted = run_blocking(move || {
+            info_hashes.extend(downloads.iter().flat_map(|downloads| downloads.torrents()));
             info_hashes.sort_unstable();
             // A torrent is seen in each family, and again if its swarm has moved during the walk.
             info_hashes.dedup();

@@ -10,7 +10,7 @@ use tidings_cluster::rpc::{TrackerReply, TrackerRequest};
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_config::Replicate;
 use tidings_protocol::{Counts, InfoHash, Source};
-use tidings_swarm::SwarmKey;
+use tidings_swarm::{Partition, SwarmKey};
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, allowance};
@@ -221,13 +221,18 @@ async fn scrape_node(link: &Link, swarms: &[ScrapeItem], timeout: Duration) -> O
 }
 
 impl Router {
-    /// Returns the sum of the completed counts in the partitions that this node owns. Those of a region add up to the total.
+    /// Whether this node is the first in its region to serve a partition.
+    pub fn owns(&self, partition: Partition) -> bool {
+        self.routes().is_none_or(|routes| matches!(routes.next(partition, &[]), Route::Here(_)))
+    }
+
+    /// Returns this node's share of all downloads. The shares of a region add up to the total.
     pub fn downloads(&self) -> u64 {
-        let routes = self.routes();
-        let mut total = 0;
+        // Every node has the counts of all listed torrents, so one has to report them.
+        let mut total = self.owners.downloads.get().filter(|_| self.owns(Partition(0))).map_or(0, |it| it.sum());
         for owner in self.owners.load().iter() {
             for (partition, downloads) in owner.status().downloads.lock().iter() {
-                if routes.as_ref().is_none_or(|routes| matches!(routes.next(*partition, &[]), Route::Here(_))) {
+                if self.owns(*partition) {
                     total += downloads.unsigned_abs();
                 }
             }

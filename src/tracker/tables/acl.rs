@@ -35,6 +35,10 @@ macro_rules! acl_schema {
                 key.is_canonical()
             }
 
+            fn name_key(key: &$key) -> Option<String> {
+                AclName::$name.has_torrents().then(|| key.to_text())
+            }
+
             fn log_change(header: &ChangeHeader) {
                 log_change(AclName::$name, header);
             }
@@ -256,21 +260,72 @@ impl<S: Schema<Key: Entry, Value = ()>> Acl for AclTable<S> {
     }
 }
 
-/// The ACL tables, in the order of [`AclName::ALL`].
-pub struct Acls([Box<dyn Acl>; 4]);
+/// The ACL tables.
+pub struct Acls {
+    denied: AclTable<DeniedTorrents>,
+    allowed: AclTable<AllowedTorrents>,
+    networks: AclTable<BlockedNetworks>,
+    clients: AclTable<BlockedClients>,
+}
 
 impl Acls {
     pub(super) fn open(metadata: &mut Metadata, access: &Arc<Access>) -> Result<Self, MetadataError> {
-        Ok(Self([
-            open::<DeniedTorrents>(AclName::DeniedTorrents, metadata, access, |lists| &mut lists.denied)?,
-            open::<AllowedTorrents>(AclName::AllowedTorrents, metadata, access, |lists| &mut lists.allowed)?,
-            open::<BlockedNetworks>(AclName::BlockedNetworks, metadata, access, |lists| &mut lists.blocked)?,
-            open::<BlockedClients>(AclName::BlockedClients, metadata, access, |lists| &mut lists.clients)?,
-        ]))
+        Ok(Self {
+            denied: open(AclName::DeniedTorrents, metadata, access, |lists| &mut lists.denied)?,
+            allowed: open(AclName::AllowedTorrents, metadata, access, |lists| &mut lists.allowed)?,
+            networks: open(AclName::BlockedNetworks, metadata, access, |lists| &mut lists.blocked)?,
+            clients: open(AclName::BlockedClients, metadata, access, |lists| &mut lists.clients)?,
+        })
     }
 
     pub fn get(&self, name: AclName) -> &dyn Acl {
-        &*self.0[name as usize]
+        match name {
+            AclName::DeniedTorrents => &self.denied,
+            AclName::AllowedTorrents => &self.allowed,
+            AclName::BlockedNetworks => &self.networks,
+            AclName::BlockedClients => &self.clients,
+        }
+    }
+
+    /// Returns the changes that have put `hashes` into `denied-torrents`. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the list is unreadable.
+    pub fn denials(&self, hashes: impl Iterator<Item = InfoHash>) -> Result<Origins, MetadataError> {
+        self.denied.origins(hashes)
+    }
+
+    /// Like [`Self::denials`], for `allowed-torrents`.
+    ///
+    /// # Errors
+    /// If the list is unreadable.
+    pub fn listings(&self, hashes: impl Iterator<Item = InfoHash>) -> Result<Origins, MetadataError> {
+        self.allowed.origins(hashes)
+    }
+}
+
+/// The changes that have made some entries of a list of torrents.
+#[derive(Default)]
+pub struct Origins {
+    /// Sorted.
+    keys: Vec<ByteArray<20>>,
+    changes: Vec<Option<Arc<ChangeHeader>>>,
+}
+
+impl Origins {
+    pub fn get(&self, hash: InfoHash) -> Option<&Arc<ChangeHeader>> {
+        self.changes[self.keys.binary_search(&ByteArray::new(hash.0)).ok()?].as_ref()
+    }
+}
+
+impl<S: Schema<Key = ByteArray<20>>> AclTable<S> {
+    fn origins(&self, hashes: impl Iterator<Item = InfoHash>) -> Result<Origins, MetadataError> {
+        let snapshot = self.table.snapshot();
+        let keys = hashes.map(|hash| ByteArray::new(hash.0));
+        let mut keys: Vec<_> = keys.filter(|key| snapshot.index().get(key).is_some()).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(Origins { changes: self.table.origins(&keys)?, keys })
     }
 }
 
@@ -280,11 +335,11 @@ fn open<S: Schema<Key: Entry, Value = ()>>(
     metadata: &mut Metadata,
     access: &Arc<Access>,
     field: fn(&mut ReplicatedLists) -> &mut S::Index,
-) -> Result<Box<dyn Acl>, MetadataError> {
+) -> Result<AclTable<S>, MetadataError> {
     let access = access.clone();
     let table = metadata
         .open_table::<S>(move |snapshot| access.update_replicated(|lists| *field(lists) = snapshot.index().clone()))?;
-    Ok(Box::new(AclTable { name, table }))
+    Ok(AclTable { name, table })
 }
 
 fn audit_record(header: &ChangeHeader) -> AclChange {
@@ -294,10 +349,18 @@ fn audit_record(header: &ChangeHeader) -> AclChange {
         ChangeKind::Replace { .. } => AclAction::Replace,
     };
     let Audit { author, reason } = header.audit.clone();
-    AclChange { time_unix_millis: header.wall_millis(), action, entries: header.rows, author, reason }
+    AclChange {
+        time_unix_millis: header.wall_millis(),
+        action,
+        entries: header.rows,
+        hashes: header.named.clone(),
+        author,
+        reason,
+    }
 }
 
 fn log_change(list: AclName, header: &ChangeHeader) {
-    let AclChange { action, entries, author, reason, .. } = audit_record(header);
-    tracing::info!(event = "acl_changed", %list, ?action, entries, author, reason, "access list changed");
+    let AclChange { action, entries, hashes, author, reason, .. } = audit_record(header);
+    let hashes = Some(hashes.join(" ")).filter(|hashes| !hashes.is_empty());
+    tracing::info!(event = "acl_changed", %list, ?action, entries, hashes, author, reason, "access list changed");
 }

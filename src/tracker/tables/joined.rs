@@ -34,7 +34,8 @@ impl Tables {
     /// If a table is unreadable.
     pub fn export_lists(&self) -> Result<Vec<u8>, MetadataError> {
         let mut bytes = Vec::new();
-        let tables = AclName::ALL.into_iter().map(AclName::as_str).chain([super::settings::TABLE]);
+        let tables =
+            AclName::ALL.into_iter().map(AclName::as_str).chain([super::settings::TABLE, super::torrents::TABLE]);
         for table in tables.filter(|_| self.metadata.is_complete()) {
             let mut cursor = Some(TableCursor::of(table));
             while let Some(at) = cursor {

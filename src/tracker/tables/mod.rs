@@ -2,6 +2,7 @@
 
 pub mod acl;
 mod certificate;
+pub mod downloads;
 mod emergency;
 mod joined;
 mod plans;
@@ -9,22 +10,26 @@ pub mod roster;
 pub mod settings;
 #[cfg(test)]
 mod tests;
+pub mod torrents;
 
 use std::sync::Arc;
 
 use tidings_api::AclName;
 use tidings_common::clock::Clock;
+use tidings_protocol::Torrent;
 
 use self::acl::Acls;
 pub use self::certificate::CertificateSchema;
+use self::downloads::Downloads;
 pub use self::emergency::{EmergencyStatus, EmergencyTable, MAX_EMERGENCY};
 pub use self::joined::store_joined_lists;
 pub use self::plans::PlanError;
 pub(crate) use self::plans::PlanTable;
 use self::roster::Roster;
 use self::settings::SettingsTable;
+use self::torrents::Torrents;
 use crate::access::Access;
-use crate::metadata::{Metadata, MetadataError, Table};
+use crate::metadata::{Audit, Metadata, MetadataError, Table};
 
 /// The replicated tables that every node has.
 pub struct Tables {
@@ -35,6 +40,8 @@ pub struct Tables {
     pub plans: PlanTable,
     pub roster: Roster,
     pub settings: Arc<SettingsTable>,
+    pub torrents: Torrents,
+    pub downloads: Arc<Downloads>,
 }
 
 impl Tables {
@@ -68,8 +75,26 @@ impl Tables {
             plans: PlanTable::open(&mut metadata, clock.clone())?,
             roster: Roster::open(&mut metadata)?,
             settings: Arc::new(SettingsTable::open(&mut metadata, access.clone(), clock.clone())?),
+            torrents: Torrents::open(&mut metadata, access.clone())?,
+            downloads: Arc::new(Downloads::open(&mut metadata, access.clone(), clock.clone())?),
             metadata: Arc::new(metadata),
         })
+    }
+
+    /// Stores what the files or links of `torrents` say. A hybrid gets the greater count of its hashes. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If a table is full, or cannot be written.
+    pub fn describe(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
+        let counter = &self.downloads.counter;
+        let greater = |torrent: &Torrent| torrent.info_hashes().filter_map(|hash| counter.get(&hash)).max();
+        let before: Vec<_> = torrents.iter().map(greater).collect();
+        self.torrents.describe(torrents, audit)?;
+        self.downloads.refresh();
+        // Of two counts that were set, the later one holds by itself.
+        let fallen = torrents.iter().zip(before).filter(|(torrent, before)| greater(torrent) < *before);
+        let fallen: Vec<_> = fallen.filter_map(|(torrent, before)| Some((torrent.info_hash, before?))).collect();
+        if fallen.is_empty() { Ok(()) } else { self.downloads.set(&fallen, audit) }
     }
 
     /// Whether any access list has ever had an entry on this node, or a setting has been stored.
@@ -79,7 +104,10 @@ impl Tables {
 
     /// Whether the tables have never had a row that the nodes would not write again by themselves.
     pub fn is_blank(&self) -> bool {
-        self.metadata.written_tables().all(|name| [roster::TABLE, settings::TABLE].contains(&name))
+        self.metadata
+            .written_tables()
+            .all(|name| [roster::TABLE, settings::TABLE, torrents::SEEDED_TABLE].contains(&name))
+            && !self.downloads.counter.has_unwritten()
             && self.settings.is_blank()
     }
 }

@@ -13,6 +13,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use tidings_api::{Answer, Holder, LookupReport, SubjectKind, Verdict};
 use tidings_protocol::{Counts, InfoHash, Torrent};
+use tidings_tracker::metadata::MetadataError;
 use tidings_tracker::outcomes::Subject;
 
 pub(crate) use self::local::LocalLookup;
@@ -24,6 +25,7 @@ use crate::fanout::{LookupRequest, ReportRequest, Reports};
 use crate::features::SwarmStatus;
 use crate::response::{ok, problem};
 use crate::state::{AdminState, SharedState};
+use crate::torrents::entry_change;
 
 const MAX_TRACES: usize = 10;
 
@@ -176,6 +178,8 @@ pub(crate) async fn find(
         kind,
         subject: name,
         torrent: paired.map(|info_hash| info_hash.to_string()),
+        name: None,
+        denial: None,
         pseudonym: None,
         busiest_pseudonym: None,
         verdicts: merge_verdicts(&parts),
@@ -205,6 +209,12 @@ pub(crate) async fn find(
         report.notes.push(format!("{block}, but {exemption}"));
     }
     if let Some(info_hash) = torrent {
+        let is_denied = access.lists().denies(&info_hash);
+        let details = context.tables.torrents.details(info_hash).filter(|_| request.has_token || !is_denied);
+        report.name = details.and_then(|details| Some(details.name.as_deref()?.to_owned()));
+        if request.has_token && is_denied {
+            add_denial(&mut report, context, info_hash).await;
+        }
         add_holders(&mut report, context, &info_hash, &parts);
         answers::merge(&mut report, &parts);
         add_webrtc_swarm(&mut report, context, info_hash).await;
@@ -245,6 +255,19 @@ fn merge_verdicts(parts: &[(String, LocalLookup)]) -> Vec<Verdict> {
         }
     }
     merged
+}
+
+async fn add_denial(report: &mut LookupReport, context: &Context, info_hash: InfoHash) {
+    let hashes: Vec<_> = context.http.access.lists().hybrids().both(info_hash).collect();
+    let tables = context.tables.clone();
+    let find = move || {
+        let denials = tables.acls.denials(hashes.iter().copied())?;
+        Ok::<_, MetadataError>(hashes.iter().find_map(|hash| denials.get(*hash)).map(|change| entry_change(change)))
+    };
+    match context.tables.metadata.volume().run(find).await {
+        Ok(denial) => report.denial = denial,
+        Err(error) => report.notes.push(format!("cannot read who has denied it: {error}")),
+    }
 }
 
 fn add_holders(report: &mut LookupReport, context: &Context, info_hash: &InfoHash, parts: &[(String, LocalLookup)]) {

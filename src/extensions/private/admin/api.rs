@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::Extension;
+use axum::extract::State;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
@@ -18,10 +19,11 @@ use tidings_admin::api::{
 use tidings_admin::response::ok;
 use tidings_api::{
     AccountInfo, AccountPage, FactorsRequest, IssuedToken, MAX_PRIVATE_BATCH, Revocation, RotationRequest, SavedUser,
-    SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentsRequest, Totals, UserInfo, UserPage,
-    UsersRequest,
+    SiteFactors, TokenKey, TokenRequest, TorrentInfo, TorrentPage, TorrentSpec, TorrentsRequest, Totals, UserInfo,
+    UserPage, UsersRequest,
 };
 use tidings_protocol::InfoHash;
+use tidings_tracker::metadata::Audit;
 use tidings_tracker::metadata::Index;
 use tidings_tracker::workers::run_blocking;
 use tokio::time::{Instant, sleep};
@@ -251,8 +253,23 @@ pub(super) async fn list_torrents(Enabled(private): Enabled, query: PageResult) 
 /// Register or update torrents.
 #[utoipa::path(post, path = "/api/v1/private/torrents", params(Bearer), request_body = TorrentsRequest,
     responses((status = OK, body = Vec<TorrentInfo>), AuthResponses, BodyResponses, Errors))]
-pub(super) async fn save_torrents(Enabled(private): Enabled, LimitedBody(body): LimitedBody) -> Response {
-    blocking(move || Ok(private.save_torrents(parse_object::<TorrentsRequest>(&body)?.torrents)?)).await
+pub(super) async fn save_torrents(
+    Enabled(private): Enabled,
+    state: State<Arc<AdminState>>,
+    LimitedBody(body): LimitedBody,
+) -> Response {
+    blocking(move || {
+        let specs = parse_object::<TorrentsRequest>(&body)?.torrents;
+        let hybrid = |spec: &TorrentSpec| {
+            let hybrid_info_hash = Some(spec.hybrid_info_hash.as_ref()?.parse().ok()?);
+            Some(tidings_protocol::Torrent { hybrid_info_hash, ..tidings_protocol::Torrent::parse(&spec.info_hash)? })
+        };
+        let hybrids: Vec<_> = specs.iter().filter_map(hybrid).collect();
+        let saved = private.save_torrents(specs)?;
+        state.tables().describe(&hybrids, &Audit { author: "operator".into(), reason: "registered".into() })?;
+        Ok(saved)
+    })
+    .await
 }
 
 /// Unregister a torrent. The totals are kept.

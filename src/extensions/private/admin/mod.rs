@@ -84,6 +84,20 @@ impl Users for Private {
         self.torrent_verdict(info_hash).into_iter().chain(slot).collect()
     }
 
+    fn torrents(&self) -> Vec<(InfoHash, u32)> {
+        let torrents = self.directory.torrents.snapshot();
+        torrents
+            .index()
+            .iter()
+            .filter(|(_, torrent)| torrent.exists())
+            .map(|(key, torrent)| (InfoHash(**key), self.accounting.completions(torrent.id)))
+            .collect()
+    }
+
+    fn is_registered(&self, info_hash: &InfoHash) -> bool {
+        self.directory.torrents.snapshot().index().get(&info_hash.0.into()).is_some_and(|torrent| torrent.exists())
+    }
+
     async fn console_page(&self, uri: &Uri) -> Markup {
         let Query(query) = Query::try_from_uri(uri).unwrap_or_default();
         console::content(self, &query).await

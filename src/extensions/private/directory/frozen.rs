@@ -101,8 +101,9 @@ fn fill_directory(directory: &Directory) {
 }
 
 fn fill(tables: &Tables, directory: &Directory) {
-    // The settings have a sample of their own, because version 1 has none.
-    let Tables { metadata, acls, emergency, certificate, plans, roster, settings: _ } = tables;
+    // The other tables have samples of their own, because version 1 has none.
+    let Tables { metadata, acls, emergency, certificate, plans, roster, settings: _, torrents: _, downloads: _ } =
+        tables;
     for list in AclName::ALL {
         let entries = match list {
             AclName::DeniedTorrents | AclName::AllowedTorrents => ["aa", "bb", "cc"].map(|byte| byte.repeat(20)),
@@ -158,9 +159,9 @@ fn tables_are_written_and_read_as_released() {
 /// Covers the variants and optional fields that no row of the sample has.
 #[test]
 fn schemas_are_as_released() {
+    Format::new("tables", NEWEST).assert_unchanged("change-header.txt", frozen::Schema::<ChangeHeader>::trace().text);
     let format = Format::new("tables", VERSION);
     for (name, text) in [
-        ("change-header", frozen::Schema::<ChangeHeader>::trace().text),
         ("expectation", frozen::Schema::<Expectation>::trace().text),
         ("group", frozen::Schema::<Group>::trace().text),
         ("progress", frozen::Schema::<Progress>::trace().text),

@@ -28,6 +28,7 @@ use tidings_tracker::lifecycle::{Approach, Policy, SharedLifecycle, Start, Store
 use tidings_tracker::metadata::Metadata;
 use tidings_tracker::partition::{AnnounceSink, OwnerThread, SupervisorMessage};
 use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::downloads::Downloads;
 use tidings_tracker::workers::{WorkerRegistry, Workers};
 
 use self::driver::Driver;
@@ -132,6 +133,7 @@ impl Restoring {
         let (tables, files) = StartupRetry::new(settings.node.startup_timeout).attempt(open_tables).await?;
         let tables = Arc::new(tables);
         tables::resume(&tables, &settings).await;
+        core.router.owners().downloads.get_or_init(|| tables.downloads.counter.clone());
 
         // The first serving thread is active under any load.
         let webtorrent = features.webtorrent.zip(threads.first()).map(|(start, thread)| {
@@ -173,6 +175,9 @@ impl Restoring {
         let core = &member.core;
         let tables = &member.tables;
         let workers = &member.workers;
+        // The counts that the snapshot has given up must be on disk before it is next written. The worker tries again.
+        let _ = tables.downloads.flush().await;
+        workers.spawn("downloads", tables.downloads.clone(), Downloads::run);
         let mut approach = Approach::None;
         let mut scout = None;
         if let Some(parts) = cluster {

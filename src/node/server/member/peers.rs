@@ -1,6 +1,5 @@
-//! The partitions, with their peers and download counts, as a store of the lifecycle.
+//! The partitions, with their peers, as a store of the lifecycle.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -13,7 +12,6 @@ use tidings_telemetry::trace::names;
 use tidings_tracker::lifecycle::{Data, Handover, Report, Round, SharedLifecycle, Source, State, Store, Unconfirmed};
 use tidings_tracker::partition::{MANAGER_TICK_INTERVAL, ManagerMessage, Remainder};
 use tidings_tracker::router::SharedRoutes;
-use tidings_tracker::tables::settings::SettingsTable;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
@@ -33,7 +31,6 @@ pub(super) struct Peers {
     view: ClusterView,
     manager: ActorRef<ManagerMessage>,
     routes: SharedRoutes,
-    settings: Arc<SettingsTable>,
     lifecycle: SharedLifecycle,
     /// The number of records that no node has confirmed, once the last round has ended.
     pub unconfirmed: AtomicU64,
@@ -45,7 +42,6 @@ impl Peers {
             view: cluster.view.clone(),
             manager: cluster.manager.clone(),
             routes: cluster.routes.clone(),
-            settings: member.tables.settings.clone(),
             lifecycle: member.lifecycle.clone(),
             unconfirmed: AtomicU64::new(0),
         }
@@ -95,15 +91,14 @@ impl Peers {
         Instant::now() + limit
     }
 
-    /// Whether no other node could ever take the records: residency rules all out, or an open tracker ends with this one.
+    /// Whether no other node could ever take the records: residency rules all out, or the cluster ends with this one.
     fn has_no_heir(&self) -> bool {
         let status = self.view.status.now.load();
         let table = &self.routes.load().table;
         let members = status.members.iter().filter(|member| member.state != MemberState::Left);
         let nodes = members.filter_map(|member| table.index_of(&member.id.as_str().into()));
         let others: Vec<_> = nodes.filter(|node| *node != table.me()).collect();
-        let keeps_counts = self.settings.current().settings.is_closed();
-        others.iter().all(|node| table.crosses_residency_boundary(*node)) && !(others.is_empty() && keeps_counts)
+        others.iter().all(|node| table.crosses_residency_boundary(*node))
     }
 }
 

@@ -5,32 +5,31 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use itertools::Itertools;
+use parking_lot::Mutex;
 use tidings_admin::ClusterView;
-use tidings_api::{AclName, MemberState};
+use tidings_api::MemberState;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::ConnectFailure;
 use tidings_cluster::membership::Gossip;
+use tidings_common::format;
 use tidings_common::identity::Mode;
 use tidings_common::task::BoxFuture;
-use tidings_common::{faults, format};
 use tidings_config::{ACL_MODE, Settings};
 use tidings_tracker::access::Access;
-use tidings_tracker::lifecycle::{
-    Company, Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed,
-};
+use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
 use tidings_tracker::router::Router;
-use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::downloads::{self, Contact};
 use tidings_tracker::tables::roster::Expectation;
+use tidings_tracker::tables::{Tables, torrents};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Member;
 use crate::data_dir::mode_settings;
 
+const WRITE_TIME: Duration = Duration::from_secs(1);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct TableCopy {
@@ -43,8 +42,8 @@ pub(super) struct TableCopy {
     router: Router,
     /// `None` on a standalone node.
     cluster: Option<(ClusterView, Arc<dyn Gossip>)>,
-    /// Whether a node has confirmed the tables since they were closed.
-    is_confirmed: AtomicBool,
+    /// Set once a node has confirmed the tables since they were closed, to the writes of downloads that they had.
+    confirmed: Mutex<Option<u64>>,
 }
 
 /// Trusts the tables if they were complete when the node last ran, and adds the lists that it got when it joined.
@@ -86,7 +85,7 @@ impl TableCopy {
             access: member.access.clone(),
             router: member.core.router.clone(),
             cluster: member.cluster.as_ref().map(|cluster| (cluster.view.clone(), cluster.gossip.clone())),
-            is_confirmed: AtomicBool::new(false),
+            confirmed: Mutex::new(None),
         }
     }
 
@@ -124,18 +123,22 @@ impl TableCopy {
         }
     }
 
-    /// Whether no other node can have entries of the allow list that this one lacks.
-    fn is_current(&self, status: &Status) -> bool {
-        let Some((view, _)) = &self.cluster else { return true };
-        let has_compared = view.tables.has_synced() || status.company == Company::Alone;
-        let expected = self.tables.roster.expected(&self.me).into_iter();
-        let is_current = has_compared && view.tables.is_current(AclName::AllowedTorrents.as_str(), expected);
-        status.missing_lists.is_none() && (is_current || faults::TRUST_STALE_LIST.is_on())
+    fn contact(&self) -> Contact {
+        let has_merged =
+            |view: &ClusterView| view.tables.has_merged(downloads::TABLE, self.known_nodes(view).into_iter());
+        let has_merged = self.cluster.as_ref().is_none_or(|(view, _)| has_merged(view));
+        if has_merged && self.tables.metadata.is_complete() { Contact::Complete } else { Contact::Partial }
+    }
+
+    /// Writes the latest downloads, and returns whether that has worked by the `deadline`.
+    async fn flush_downloads(&self, deadline: Instant) -> bool {
+        let downloads = &self.tables.downloads;
+        !downloads.counter.has_unwritten() || matches!(timeout_at(deadline, downloads.flush()).await, Ok(Ok(())))
     }
 
     /// Whether an empty node would lose anything by taking itself for a new cluster.
     fn has_data(&self) -> bool {
-        self.tables.metadata.is_complete() && (!self.tables.is_blank() || self.router.owners().has_peers_or_counts())
+        self.tables.metadata.is_complete() && (!self.tables.is_blank() || self.router.owners().has_peers())
     }
 
     async fn complete(&self) {
@@ -169,6 +172,14 @@ impl TableCopy {
             }
             sleep(CONFIRMATION_INTERVAL).await;
         }
+    }
+
+    /// Whether a successor has every table that must outlast this node. One of the previous release lacks some.
+    fn has_heir(&self) -> bool {
+        let Some((view, _)) = &self.cluster else { return false };
+        let needed =
+            || self.tables.metadata.written_tables().filter(|it| [downloads::TABLE, torrents::TABLE].contains(it));
+        self.successors(view).iter().any(|node| !needed().any(|table| view.tables.lacks_table(node, table)))
     }
 
     /// Returns the other nodes that are running and staying, and that may yet answer.
@@ -233,9 +244,7 @@ impl Store for TableCopy {
             if !metadata.is_complete() && !metadata.is_damaged() && (status.is_founding || has_copied_all) {
                 self.complete().await;
             }
-            if self.access.lists().is_closed() {
-                self.access.set_current(self.is_current(status));
-            }
+            self.tables.downloads.set_contact(self.contact());
             if let Some((view, gossip)) = &self.cluster {
                 gossip.set_has_lists(self.tables.has_lists());
                 view.links.set_has_data(self.has_data());
@@ -248,22 +257,33 @@ impl Store for TableCopy {
     fn hand_over(&self, handover: Handover) -> BoxFuture<'_, Result<(), Unconfirmed>> {
         Box::pin(async move {
             let metadata = self.tables.metadata.clone();
+            // Even a node that waits for no other has to keep its counts.
+            let is_written = self.flush_downloads(handover.deadline.max(Instant::now() + WRITE_TIME)).await;
+            let writes = self.tables.downloads.writes();
             let is_confirmed = match handover.round {
-                Round::Trial => self.tables.is_blank() || self.is_confirmed_by(handover.deadline).await,
+                Round::Trial => {
+                    self.tables.is_blank() || (self.has_heir() && self.is_confirmed_by(handover.deadline).await)
+                }
                 Round::First => {
                     let close = self.tables.metadata.volume().run(move || metadata.close());
                     let is_closed = timeout_at(handover.deadline, close).await.is_ok();
                     let is_confirmed =
                         self.tables.is_blank() || (is_closed && self.is_confirmed_by(handover.deadline).await);
-                    self.is_confirmed.store(is_confirmed, Relaxed);
+                    *self.confirmed.lock() = is_confirmed.then_some(writes);
                     if !is_confirmed && !handover.returns_with_disk() && self.cluster.is_some() {
                         report_unconfirmed(handover.has_disk);
                     }
                     is_confirmed
                 }
-                Round::Last => self.is_confirmed.load(Relaxed),
+                // Downloads are counted until the frontends stop.
+                Round::Last => {
+                    let confirmed = *self.confirmed.lock();
+                    confirmed == Some(writes)
+                        || (confirmed.is_some()
+                            && (self.tables.is_blank() || self.is_confirmed_by(handover.deadline).await))
+                }
             };
-            is_confirmed.then_some(()).ok_or(Unconfirmed(Data::Lists))
+            (is_written && is_confirmed).then_some(()).ok_or(Unconfirmed(Data::Lists))
         })
     }
 

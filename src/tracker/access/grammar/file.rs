@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
 use tidings_common::text::{Line, Lines};
+use tidings_protocol::Torrent;
 
 use super::{Grammar, Parser, Remark, Severity, is_separator, skip_separators, split_word};
 
@@ -45,6 +46,8 @@ pub struct List<E> {
     pub warnings: Vec<String>,
     /// Describes the first lines that may mean something else than what `entries` has of them.
     pub ambiguous: Vec<String>,
+    /// See [`Grammar::into_described`].
+    pub described: Vec<Torrent>,
 }
 
 /// Reads a list of up to `limit` entries, which may be compressed with gzip. `key` names the file in errors.
@@ -119,7 +122,7 @@ pub fn read_list<G: Grammar>(path: &Path, key: &'static str, limit: usize) -> Re
         return Err(ListError::Lines([invalid, ambiguous].concat()));
     }
     condense(&mut entries, path, limit)?;
-    Ok(List { entries, warnings, ambiguous })
+    Ok(List { entries, warnings, ambiguous, described: parser.into_described() })
 }
 
 fn open(path: &Path) -> io::Result<Box<dyn Read>> {

@@ -11,6 +11,7 @@ mod tests;
 mod torrents;
 
 use csv_core::ReadFieldResult;
+use tidings_protocol::Torrent;
 
 pub use self::clients::{ClientGrammar, quote_client};
 pub use self::file::{List, ListError, read_list};
@@ -35,6 +36,11 @@ pub trait Grammar: Default {
     /// # Errors
     /// If the line needs the writer's attention. The [`Severity`] says what was appended.
     fn parse(&mut self, line: &str, entries: &mut Vec<Self::Entry>) -> Result<(), Remark>;
+
+    /// Returns the torrents of which the lines have said more than a hash.
+    fn into_described(self) -> Vec<Torrent> {
+        Vec::new()
+    }
 }
 
 /// What is wrong with a line.
@@ -95,6 +101,11 @@ impl<G: Grammar> Parser<G> {
             }
         }
         Ok(warning)
+    }
+
+    /// See [`Grammar::into_described`].
+    pub fn into_described(self) -> Vec<Torrent> {
+        self.grammar.into_described()
     }
 
     fn parse_line(&mut self, line: &str, entries: &mut Vec<G::Entry>) -> Result<(), Remark> {

@@ -1,5 +1,6 @@
 //! Info hashes and magnet links, with names before them in columns of their own, or after them.
 
+use tidings_api::MAX_DESCRIBED_TORRENTS;
 use tidings_protocol::{InfoHash, Torrent};
 
 use super::{COLUMN_END, Grammar, Remark, Severity, is_delimiter, skip_separators, split_word};
@@ -14,7 +15,9 @@ const MAX_NAME_DIGITS: usize = 32;
 
 /// The grammar of the lists of torrents.
 #[derive(Default)]
-pub struct TorrentGrammar;
+pub struct TorrentGrammar {
+    described: Vec<Torrent>,
+}
 
 impl Grammar for TorrentGrammar {
     type Entry = InfoHash;
@@ -27,7 +30,7 @@ impl Grammar for TorrentGrammar {
         }
         let start = entries.len();
         let mut rest = skip_separators(line);
-        while !read_entry(&mut rest, entries) {
+        while !self.read_entry(&mut rest, entries) {
             let (column, after) = rest.split_at(rest.find(|it| is_delimiter(it) || it == '#').unwrap_or(rest.len()));
             if has_other_hash(column, &[]) || is_link(column) {
                 return Err(Remark(Severity::Invalid, EXPECTED));
@@ -37,35 +40,49 @@ impl Grammar for TorrentGrammar {
                 return Err(Remark(Severity::NoEntry, EXPECTED));
             }
         }
-        while !rest.is_empty() && (is_link(rest) || is_hash_like(split_word(rest).0)) && read_entry(&mut rest, entries)
-        {
-        }
+        while !rest.is_empty()
+            && (is_link(rest) || is_hash_like(split_word(rest).0))
+            && self.read_entry(&mut rest, entries)
+        {}
         let names = rest.split('#').next().unwrap_or_default();
         let own = &entries[start..entries.len().min(start + 2)];
         if has_other_hash(names, own) { Err(AMONG_NAMES) } else { Ok(()) }
     }
+
+    fn into_described(self) -> Vec<Torrent> {
+        self.described
+    }
 }
 
-/// If `rest` starts with an entry, appends its hashes and advances to the next word.
-fn read_entry(rest: &mut &str, entries: &mut Vec<InfoHash>) -> bool {
-    let last_topic = if is_link(rest) { last_topic(rest) } else { 0 };
-    let (entry, after) = rest.split_at(last_topic + split_word(&rest[last_topic..]).0.len());
-    let is_entry = Torrent::parse_all(entry, entries);
-    if is_entry {
-        *rest = skip_separators(after);
+impl TorrentGrammar {
+    /// If `rest` starts with an entry, appends its hashes and advances to the next word.
+    fn read_entry(&mut self, rest: &mut &str, entries: &mut Vec<InfoHash>) -> bool {
+        let last_topic = if is_link(rest) { last_topic(rest) } else { 0 };
+        let (entry, after) = rest.split_at(last_topic + split_word(&rest[last_topic..]).0.len());
+        let is_entry = Torrent::parse_all(entry, entries);
+        if is_entry {
+            if is_link(rest) && self.described.len() < MAX_DESCRIBED_TORRENTS {
+                self.described.extend(Torrent::parse(link(rest)).filter(Torrent::has_details));
+            }
+            *rest = skip_separators(after);
+        }
+        is_entry
     }
-    is_entry
 }
 
 fn is_link(text: &str) -> bool {
     text.as_bytes().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"magnet:"))
 }
 
+/// Returns the link at the start of `text`.
+fn link(text: &str) -> &str {
+    let ends = |(at, it): &(usize, char)| it.is_whitespace() || *it == COLUMN_END || *at > 0 && is_link(&text[*at..]);
+    &text[..text.char_indices().find(ends).map_or(text.len(), |(at, _)| at)]
+}
+
 /// Returns the position of the last hash of the link at the start of `text`. A comma before it belongs to the link's name.
 fn last_topic(text: &str) -> usize {
-    let ends = |(at, it): &(usize, char)| it.is_whitespace() || *it == COLUMN_END || *at > 0 && is_link(&text[*at..]);
-    let end = text.char_indices().find(ends).map_or(text.len(), |(at, _)| at);
-    text[..end].rfind("=urn").unwrap_or(0)
+    link(text).rfind("=urn").unwrap_or(0)
 }
 
 /// Whether a word is a hash, or would be one but for its length. A name in mixed case can also be valid base32.

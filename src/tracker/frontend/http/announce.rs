@@ -62,6 +62,7 @@ impl HttpAnnounce {
             event: parsed.event,
             seeder: parsed.seeder,
             has_downloaded: parsed.has_downloaded,
+            client: parsed.client,
             num_want,
             takes_both_families: true,
         });
@@ -75,9 +76,8 @@ impl HttpAnnounce {
         let HttpContext { options, router, access, random, .. } = context;
         let served = exchange.serve(router, announce).await?;
         let kind = served.reply_kind();
-        let mut reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
+        let reply = served.reply.unwrap_or_else(|| AnnounceReply::empty(announce.peer.family()));
         let is_stale = reply.source == Source::Stale;
-        reply.counts.completed = reply.counts.completed.max(served.completed);
 
         let intervals = access.emergency().intervals(exchange.received());
         let interval = intervals.choose_traced(kind, random(), &mut exchange.trace);

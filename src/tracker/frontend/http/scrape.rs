@@ -50,12 +50,7 @@ async fn some(
     // Counting a large private swarm takes time, and the reply names a torrent only once.
     info_hashes.sort_unstable();
     info_hashes.dedup();
-    let mut counts = exchange.scrape(&context.router, &info_hashes).await?;
-    if let Some(authorizer) = &context.authorizer {
-        for (info_hash, counts) in info_hashes.iter().zip(&mut counts) {
-            counts.completed = counts.completed.max(authorizer.completions(info_hash));
-        }
-    }
+    let counts = exchange.scrape(&context.router, &info_hashes).await?;
     let mut swarms = info_hashes.into_iter().zip(counts).collect();
     let mut out = Vec::new();
     bencode::write_scrape(&mut out, &mut swarms);

@@ -9,7 +9,9 @@ use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::answered_by::{WHICH_ADDRESS, WHICH_NODE};
 use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
-use tidings_protocol::{Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, health_check, proxy_protocol, spp};
+use tidings_protocol::{
+    Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, client_hash, health_check, proxy_protocol, spp,
+};
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
 
@@ -174,7 +176,7 @@ impl<'a> Handler<'a> {
         let request = match udp::parse_request(datagram) {
             Ok(Request::Announce(announce)) => outcomes::Request::announce(
                 Caller::udp(ip),
-                self.normalize(&announce, ip),
+                self.normalize(&announce, datagram, ip),
                 BatchTimes::at(self.received),
             ),
             _ => outcomes::Request::other(Action::Connect, Caller::udp(ip), self.received),
@@ -200,7 +202,7 @@ impl<'a> Handler<'a> {
         countdown: &mut Countdown,
     ) -> Disposition {
         let transaction_id = request.transaction_id;
-        let announce = self.normalize(request, ip);
+        let announce = self.normalize(request, datagram, ip);
         match self.gate.admit_batched(&self.sender(request, ip), &announce, RawAnnounce::Udp { datagram }, countdown) {
             Ok(trace) => Disposition::Batch(BatchedAnnounce { transaction_id, announce, trace }),
             Err(refusal) => error(Action::Announce, refusal, transaction_id, datagram.len()),
@@ -211,7 +213,7 @@ impl<'a> Handler<'a> {
     #[inline(never)]
     fn announce(&self, request: &udp::Announce<'_>, datagram: &[u8], ip: IpAddr) -> Disposition {
         let transaction_id = request.transaction_id;
-        let announce = self.normalize(request, ip);
+        let announce = self.normalize(request, datagram, ip);
         let url: Vec<u8> = request.options.url_data().flatten().copied().collect();
         let (path, query) = split_url(&url);
         let credential = Credential::in_url(path, query, Channel::Cleartext);
@@ -226,7 +228,7 @@ impl<'a> Handler<'a> {
 
     /// Applies the external address and the default and maximum number of peers.
     #[inline]
-    fn normalize(&self, request: &udp::Announce<'_>, ip: IpAddr) -> Announce {
+    fn normalize(&self, request: &udp::Announce<'_>, datagram: &[u8], ip: IpAddr) -> Announce {
         let context = self.context;
         let peer = context.external.peer(ip, request.port);
         let peers_that_fit = udp::max_peers(peer.family(), self.max_reply_bytes);
@@ -242,6 +244,7 @@ impl<'a> Handler<'a> {
             event: request.event,
             seeder: request.is_seeder(),
             has_downloaded: request.downloaded != 0,
+            client: udp::announced_peer_id(datagram).filter(|_| request.is_seeder()).map_or(0, |id| client_hash(&id)),
             num_want: num_want.min(max_peers),
             takes_both_families: false,
         })

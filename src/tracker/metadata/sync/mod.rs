@@ -238,6 +238,11 @@ impl MetadataService {
         })
     }
 
+    /// Whether `node` has sent its digests, and has no such table.
+    pub fn lacks_table(&self, node: &NodeId, table: &str) -> bool {
+        self.remotes.lock().get(node).is_some_and(|remote| !remote.digests.contains_key(table))
+    }
+
     /// Compares the copy of `table` on `node` with this one's.
     pub fn progress(&self, node: &NodeId, table: &str) -> Progress {
         let now = self.metadata.shared.clock.uptime();
@@ -258,6 +263,17 @@ impl MetadataService {
         remotes.retain(|_, remote| now.duration_since(remote.heard_at) < SILENCE);
         expected.all(|node| remotes.contains_key(&node))
             && remotes.values().all(|remote| remote.digests.get(table) == Some(&own))
+    }
+
+    /// Whether this node has the changes to `table` of all `expected` nodes, apart from those of the last seconds.
+    pub fn has_merged(&self, table: &str, mut expected: impl Iterator<Item = NodeId>) -> bool {
+        let now = self.metadata.shared.clock.uptime();
+        let remotes = self.remotes.lock();
+        let is_merged = |remote: &RemoteState| {
+            let is_behind = remote.behind_since.get(table).is_some_and(|since| now >= *since + TOLERATED_DIFFERENCE);
+            now < remote.heard_at + SILENCE && remote.synced.contains(table) && !is_behind
+        };
+        expected.all(|node| remotes.get(&node).is_some_and(is_merged))
     }
 
     /// Returns the comparison with each node that is sending its digests.

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use self::repair::Loss;
 pub(super) use self::replica::{ChangePage, Replica, Scope};
 use super::change::{
-    Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS, Version, VersionVector, keep_first_per_key, sort_by,
-    stable_hash,
+    Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS, MAX_NAMED_KEYS, Version, VersionVector,
+    keep_first_per_key, sort_by, split_rows, stable_hash,
 };
 use super::schema::{Index, Row, Schema};
 use super::store::{TableState, WriteBatch};
@@ -183,7 +183,30 @@ impl<S: Schema> TableSnapshot<S> {
             }
         }
         self.index.delete(deletes);
+        let Some(find_obsolete) = S::OBSOLETE else { return self.index.put(puts) };
+        let written: Vec<S::Key> = puts.iter().map(|(key, _)| key.clone()).collect();
         self.index.put(puts);
+        let obsolete = find_obsolete(&self.index, &written);
+        for key in &obsolete {
+            self.log.row_hashes ^= self.index.get(key).map_or(0, |value| stable_hash(&(key, value)));
+        }
+        self.log.live_rows -= obsolete.len();
+        self.index.delete(obsolete);
+    }
+
+    /// Names the first keys that a change adds or removes, or else those that it repeats.
+    fn name_keys(&self, Change { header, puts, deletes }: &Change<S>) -> Vec<String> {
+        let is_whole = header.truncates_before() == Some(header.version);
+        let before = if is_whole { self.index.page(None, puts.len() + MAX_NAMED_KEYS) } else { Vec::new() };
+        let put = || puts.iter().map(|(key, _)| key);
+        let dropped =
+            before.iter().map(|(key, _)| key).filter(|key| puts.binary_search_by_key(key, |it| &it.0).is_err());
+        let added = put().filter(|key| self.index.get(key).is_none());
+        let mut keys: Vec<_> = dropped.chain(deletes).chain(added).take(MAX_NAMED_KEYS).collect();
+        if keys.is_empty() && !is_whole {
+            keys.extend(put().take(MAX_NAMED_KEYS));
+        }
+        keys.into_iter().filter_map(S::name_key).collect()
     }
 
     /// Sorts a mutation, strips the parts that are to be skipped, and predicts its result.
@@ -301,6 +324,47 @@ impl<S: Schema> Table<S> {
         Ok(summary)
     }
 
+    /// Puts the rows that `derive` returns for the current ones, with no other write in between. They may take several
+    /// changes.
+    pub(crate) fn update(&self, audit: &Audit, derive: impl FnOnce(&S::Index) -> Vec<Row<S>>) -> Result<()> {
+        let mut writer = self.lock()?;
+        let current = self.snapshot();
+        let mut rows = derive(&current.index);
+        keep_first_per_key(&mut rows);
+        rows.retain(|(key, value)| current.index.get(key) != Some(value));
+        let inserted = rows.iter().filter(|(key, _)| current.index.get(key).is_none()).count();
+        if inserted > 0 && current.row_count() + inserted > S::MAX_ROWS {
+            return Err(MetadataError::TableFull { table: S::NAME, max: S::MAX_ROWS });
+        }
+        drop(current);
+        for puts in split_rows(rows) {
+            let header = self.header(self.next_version(), ChangeKind::Put, audit.clone(), puts.len());
+            self.append(&mut writer, Change { header, puts, deletes: Vec::new() })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the header of the last change that has put each of the sorted `keys`. It reads the stored log, so the rows
+    /// need no memory for that. Blocks on disk I/O.
+    pub(crate) fn origins(&self, keys: &[S::Key]) -> Result<Vec<Option<Arc<ChangeHeader>>>> {
+        let _writer = self.writer.lock();
+        let mut origins = vec![None; keys.len()];
+        let mut missing = keys.len();
+        let versions: Vec<_> = self.shared.store.lock()?.versions(S::NAME, Version::default()).collect();
+        for version in versions.into_iter().rev() {
+            if missing == 0 {
+                break;
+            }
+            let Change { header, puts, .. } = Change::<S>::decode(&self.read(version)?)?;
+            let header = Arc::new(header);
+            for at in puts.iter().filter_map(|(key, _)| keys.binary_search(key).ok()) {
+                missing -= usize::from(origins[at].is_none());
+                origins[at].get_or_insert_with(|| header.clone());
+            }
+        }
+        Ok(origins)
+    }
+
     /// Writes one part of a replacement that is too large for a single change.
     ///
     /// `token` is `None` for the first part, and the returned token for the others. The table holds both old and new
@@ -405,14 +469,15 @@ impl<S: Schema> Table<S> {
     }
 
     fn header(&self, version: Version, kind: ChangeKind, audit: Audit, rows: usize) -> ChangeHeader {
-        ChangeHeader { version, kind, audit, rows, time: self.shared.clock.now().wall_millis }
+        ChangeHeader { version, kind, audit, rows, named: Vec::new(), time: self.shared.clock.now().wall_millis }
     }
 
-    fn append(&self, writer: &mut WriterState, change: Change<S>) -> Result<()> {
+    fn append(&self, writer: &mut WriterState, mut change: Change<S>) -> Result<()> {
         if self.shared.is_closed.load(Relaxed) && !S::STAYS_OPEN {
             return Err(MetadataError::Closed);
         }
         change.validate()?;
+        change.header.named = self.snapshot().name_keys(&change);
         let seen = vec![change.header.version];
         self.commit(writer, vec![change], seen)
     }

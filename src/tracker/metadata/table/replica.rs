@@ -12,7 +12,7 @@ use tidings_common::volume::Volume;
 
 use super::{HISTORY_LEN, LogSummary, Result, Table};
 use crate::metadata::change::{
-    Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_STAMP, Version, VersionVector, sort_by, stable_hash,
+    Audit, Change, ChangeKind, MAX_CHANGE_BYTES, MAX_STAMP, Version, VersionVector, sort_by, split_rows, stable_hash,
 };
 use crate::metadata::schema::{Index, Row, Schema};
 use crate::metadata::store::WriteBatch;
@@ -25,8 +25,6 @@ const MAX_COMPACTION_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const MAX_WRITERS: usize = 65_536;
 /// Maximum number of changes in a page. Small in tests, so that they exercise pagination.
 const MAX_PAGE_ITEMS: usize = if cfg!(test) { 3 } else { 8192 };
-/// Maximum number of merged rows in one change, which keeps it below the size limit.
-const MAX_MERGED_ROWS: usize = 1024;
 
 /// Encoded changes in version order, and the state of the replica that sent them.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -181,18 +179,18 @@ impl<S: Schema> Replica for Table<S> {
             (Scope::New, None) => self.overridden_withdrawals(&changes, source)?,
             _ => Default::default(),
         };
-        let mut write = |kind, puts: &[Row<S>], deletes: &[S::Key]| {
+        let mut write = |kind, puts: Vec<Row<S>>, deletes: Vec<S::Key>| {
             version.stamp += 1;
-            let audit = Audit { author: "cluster".into(), reason: "concurrent writes".into() };
+            let audit = Audit::automatic("concurrent writes");
             let header = self.header(version, kind, audit, puts.len() + deletes.len());
-            changes.push(Change { header, puts: puts.to_vec(), deletes: deletes.to_vec() });
+            changes.push(Change { header, puts, deletes });
             seen.push(version);
         };
-        for puts in merged_rows.chunks(MAX_MERGED_ROWS).chain(repeated_puts.chunks(MAX_MERGED_ROWS)) {
-            write(ChangeKind::Put, puts, &[]);
+        for puts in split_rows(merged_rows).into_iter().chain(split_rows(repeated_puts)) {
+            write(ChangeKind::Put, puts, Vec::new());
         }
-        for deletes in repeated_deletes.chunks(MAX_MERGED_ROWS) {
-            write(ChangeKind::Delete, &[], deletes);
+        for deletes in split_rows(repeated_deletes) {
+            write(ChangeKind::Delete, Vec::new(), deletes);
         }
         self.commit(&mut writer, changes, seen)
     }
@@ -232,7 +230,8 @@ impl<S: Schema> Replica for Table<S> {
         let needed = log.live_rows + log.tombstones;
         let is_overdue = self.shared.clock.uptime().duration_since(log.compacted_at) >= MAX_COMPACTION_INTERVAL;
         // Compaction holds all keys in memory, which a few deletions in a large table do not justify.
-        let is_worthwhile = log.stored_rows > needed + needed / 16;
+        // Obsolete rows may be data that must not be kept.
+        let is_worthwhile = log.stored_rows > needed + if S::OBSOLETE.is_some() { 0 } else { needed / 16 };
         log.stored_rows >= needed + needed.max(MIN_GARBAGE_ROWS) || (is_overdue && is_worthwhile)
     }
 
@@ -247,7 +246,8 @@ impl<S: Schema> Replica for Table<S> {
             let version = change.header.version;
             let len_before = change.len();
             change.deletes.retain(|key| newer_keys.insert(key.clone()));
-            change.puts.retain(|(key, _)| newer_keys.insert(key.clone()));
+            let is_obsolete = |key: &S::Key| S::OBSOLETE.is_some() && next.index.get(key).is_none();
+            change.puts.retain(|(key, _)| !is_obsolete(key) && newer_keys.insert(key.clone()));
             // Even when empty, a replacement discards older changes.
             if change.len() == 0 && next.log.changes >= HISTORY_LEN && change.header.truncates_before().is_none() {
                 batch.remove.insert(version);

@@ -181,7 +181,8 @@ impl Remote for FakeLink<'_> {
 
 fn remote_put(stamp: u64, puts: Vec<(u32, u32)>) -> Change<Numbers> {
     let version = Version { stamp, writer: 99 };
-    let header = ChangeHeader { version, kind: ChangeKind::Put, audit: audit(), rows: puts.len(), time: 0 };
+    let header =
+        ChangeHeader { version, kind: ChangeKind::Put, audit: audit(), rows: puts.len(), named: Vec::new(), time: 0 };
     Change { header, puts, deletes: Vec::new() }
 }
 

@@ -227,17 +227,11 @@ async fn push(job: &PullJob, window: Window) -> Result<u64, PullError> {
     }
 }
 
-/// Counts the records in and around `window`, or else the kept counts; `None` if their owner is unavailable.
+/// Counts the records in and around `window`; `None` if their owner is unavailable.
 async fn count_records(owners: &Owners, partition: Partition, window: Window) -> Option<u64> {
-    let count = owners.visit(partition, move |partitions, _| {
-        match digest::checksum(partitions, partition, window, false).count() {
-            0 if window.from < window.to => {
-                map_stores!(partitions, |store| store.kept_len(partition) as u64).iter().sum()
-            }
-            records => records.into(),
-        }
-    });
-    count.await
+    owners
+        .visit(partition, move |partitions, _| digest::checksum(partitions, partition, window, false).count().into())
+        .await
 }
 
 /// Drops the records of a partition in steps, until an unconfirmed one arrives.

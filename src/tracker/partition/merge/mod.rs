@@ -139,15 +139,7 @@ impl<'a> Merger<'a> {
     /// Merges a swarm's completed count, and logs it together with the `changed` records.
     fn merge_count<F: StoredFamily>(&mut self, info_hash: &InfoHash, completed: u32, changed: &[Record<F>]) {
         let before = self.completed_for_log::<F>(info_hash);
-        let store = F::store_mut(self.partitions);
-        store.merge_completed(info_hash, completed);
-        let hash = store.hash(info_hash);
-        if let Some((_, [])) = store.swarm_of(hash, info_hash)
-            && let Some(unconfirmed) = &self.partitions.unconfirmed
-        {
-            // No record marks this count.
-            unconfirmed.add(hash, Stamp::from_bits(0));
-        }
+        F::store_mut(self.partitions).merge_completed(info_hash, completed);
         if let Some(held) = self.completed_for_log::<F>(info_hash)
             && (Some(held) > before || !changed.is_empty())
         {

@@ -15,8 +15,8 @@ use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, health_check};
 use tidings_swarm::{
-    AppliedAnnounce, HlcTime, KeyedHash, Layout, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
-    SwarmKey,
+    AppliedAnnounce, ConfirmedClaim, HlcTime, KeyedHash, Layout, Limit, PartitionCount, Quota, Record, Reply,
+    Requester, Role, Second, SwarmKey,
 };
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
@@ -40,6 +40,7 @@ use crate::partition::announce_clock::{TOLERATED_WAIT, backdate};
 use crate::partition::replication::{CrossRegion, RecordChange, Replication, TracedChange};
 use crate::partition::unconfirmed::Unconfirmed;
 use crate::partition::{AnnounceClock, AnnounceSink, ExportedAnnounce, StoredFamily, map_stores, with_layout};
+use crate::tables::downloads::Counter;
 
 /// Configuration and services shared by all owners of a node.
 pub struct OwnerContext {
@@ -179,6 +180,7 @@ impl OwnerState {
         common: Arc<OwnerContext>,
         status: Arc<OwnerStatus>,
         unconfirmed: Arc<Unconfirmed>,
+        downloads: Option<Arc<Counter>>,
         seed: u64,
     ) -> Box<Self> {
         let peer_ttl = common.emergency.peer_ttl(common.clock.uptime());
@@ -194,6 +196,9 @@ impl OwnerState {
         }
         if common.replicate != Replicate::Full {
             map_stores!(&mut partitions, |store| store.keep_in_region());
+        }
+        if let Some(counter) = downloads {
+            partitions.count_with(counter);
         }
         let sweep = Sweep::new(common.clock.uptime());
         Box::new(Self {
@@ -232,6 +237,7 @@ impl OwnerState {
             self.has_lost_region = replication.has_lost_region();
         }
         self.partitions.follow(&self.common.emergency, now.uptime);
+        self.partitions.follow_listing();
         self.sweep.tick(&mut self.partitions, now);
         let is_filtered = hiding::advance(&mut self.partitions);
         self.status.torrents.store(self.torrents.get(&self.partitions, now.uptime), Relaxed);
@@ -249,9 +255,12 @@ impl OwnerState {
     fn settle_claims<F: StoredFamily>(&mut self, now: Now) {
         let store = F::store_mut(&mut self.partitions);
         let Some(replication) = self.common.replication.as_ref().filter(|_| store.has_claims()) else { return };
-        for (info_hash, record) in
+        for ConfirmedClaim { info_hash, record, listed_client } in
             store.settle_claims(replication.has_lost_contact(), Second::new(now.uptime.as_secs()))
         {
+            if let Some(client) = listed_client {
+                self.partitions.count_download(info_hash, client);
+            }
             let hash = self.common.hash.info_hash(&info_hash);
             let completed = F::store(&self.partitions).counts(hash, &info_hash).completed;
             self.publish(SwarmKey { hash, info_hash }, record, completed, now);
@@ -390,7 +399,14 @@ impl OwnerState {
         let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
         // In a cluster, the start of the download may have reached only another node.
         if announce.event == Event::Completed && self.common.replication.is_some() {
-            F::store_mut(&mut self.partitions).claim_completion(announce.info_hash, &outcome, second);
+            F::store_mut(&mut self.partitions).claim_completion(announce, &outcome, second);
+        }
+        if outcome.is_listed_download {
+            self.partitions.count_download(announce.info_hash, announce.client);
+        }
+        if announce.seeder && announce.event != Event::None && F::store(&self.partitions).is_listed(&announce.info_hash)
+        {
+            self.status.seeded.lock().insert(announce.info_hash);
         }
         if faults::COUNT_HEDGES_TWICE.is_on() && announce.event == Event::Completed && outcome.change.is_none() {
             F::store_mut(&mut self.partitions).merge_completed(&announce.info_hash, outcome.counts.completed + 1);
@@ -399,7 +415,11 @@ impl OwnerState {
         let changed = outcome.change.is_some() || has_displaced;
         // The only swarm of a torrent has just been counted.
         let has_other_family = self.partitions.has_other_family(F::LAYOUT, &request.key());
-        let counts = if has_other_family { self.partitions.counts(&request.key()) } else { outcome.counts };
+        let mut counts = if has_other_family { self.partitions.swarm_counts(&request.key()) } else { outcome.counts };
+        // A reply by UDP has no download count.
+        if !matches!(request.reply_to, AnnounceReplyTo::Udp(_)) {
+            counts = self.partitions.with_downloads(&announce.info_hash, counts);
+        }
         let role = Role::of(announce);
         let requester = (role != Role::Stopped).then(|| Requester {
             peer: announce.peer,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -22,6 +22,7 @@ use super::partitions::Partitions;
 use super::query::Query;
 use crate::partition::merge::MergeTotals;
 use crate::partition::unconfirmed::Unconfirmed;
+use crate::tables::downloads::Counter;
 
 /// Timeout for [`Owners::ask`].
 const VISIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,6 +52,8 @@ pub struct OwnerStatus {
     pub hidden_seeder: Mutex<Option<HiddenSeeder>>,
     /// The sum of the completed counts in each partition, as of the owner's last tick.
     pub(crate) downloads: Mutex<BTreeMap<Partition, i64>>,
+    /// The listed torrents for which a seeder has started, finished or stopped since this was last emptied.
+    pub seeded: Mutex<foldhash::HashSet<InfoHash>>,
     /// Held during [`Owners::visit`], so that an announce waits behind at most one step of background work per owner.
     visiting: tokio::sync::Mutex<()>,
 }
@@ -178,6 +181,8 @@ pub struct Owners {
     /// Records received from other nodes since node startup.
     pub merged: Arc<MergeTotals>,
     pub(crate) unconfirmed: Arc<Unconfirmed>,
+    /// Counts the downloads of listed torrents. It must be set before the owners start.
+    pub downloads: OnceLock<Arc<Counter>>,
 }
 
 impl Owners {
@@ -191,6 +196,7 @@ impl Owners {
             threads: AtomicUsize::new(0),
             shed: AtomicU64::new(0),
             merged: Arc::default(),
+            downloads: OnceLock::new(),
             unconfirmed: Arc::new(Unconfirmed::new(partitions)),
         }
     }
@@ -277,9 +283,9 @@ impl Owners {
         self.load().iter().map(|handle| handle.status.records()).sum()
     }
 
-    /// Whether any owner had a live peer or a kept count at its last tick.
-    pub fn has_peers_or_counts(&self) -> bool {
-        let is_used = |it: &Totals| it.leechers + it.partial_seeds + it.seeders + it.kept_counts > 0;
+    /// Whether any owner had a live peer at its last tick.
+    pub fn has_peers(&self) -> bool {
+        let is_used = |it: &Totals| it.leechers + it.partial_seeds + it.seeders > 0;
         self.load().iter().any(|handle| handle.status.totals.lock().iter().any(is_used))
     }
 

@@ -1,8 +1,8 @@
-//! Hides the peers of blocked networks and banned users in an owner's stores, and tells them which torrents are listed.
+//! Hides the peers of blocked networks and banned users in an owner's stores.
 
 use std::sync::Arc;
 
-use tidings_swarm::{Listing, PeerFilter};
+use tidings_swarm::PeerFilter;
 
 use super::partitions::Partitions;
 use crate::access::{BanList, Bans};
@@ -26,14 +26,12 @@ impl Hiding {
         self.0 = Arc::clone(&list);
         let filter = (!list.is_empty()).then(|| self.0.clone() as Arc<dyn PeerFilter>);
         map_stores!(partitions, |store| store.set_filter(filter.clone()));
-        let listing = list.listing.clone().map(|lists| lists as Arc<dyn Listing>);
-        map_stores!(partitions, |store| store.set_listing(listing.clone()));
     }
 }
 
-/// Applies the list to some more of the peers and counts from before it changed. Returns whether all are done.
+/// Applies the lists to some more of the peers and counts from before they changed. Returns whether all are done.
 pub(super) fn advance(partitions: &mut Partitions) -> bool {
     let done =
-        map_stores!(partitions, |store| store.refilter(RECORDS_PER_TICK) && store.drop_unlisted(RECORDS_PER_TICK));
+        map_stores!(partitions, |store| store.refilter(RECORDS_PER_TICK) && store.hand_over_counts(RECORDS_PER_TICK));
     !done.contains(&false)
 }

@@ -8,12 +8,14 @@ use tidings_swarm::{
     Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, Quota, Reply, Requester, Sampler, Second,
     Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
 };
+use tokio::sync::watch;
 
 use crate::access::Emergency;
 use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
 use crate::partition::unconfirmed::Unconfirmed;
 use crate::partition::{AnyRecord, StoredFamily, map_stores, with_layout};
+use crate::tables::downloads::Counter;
 
 /// The stores and pending deltas of one owner.
 pub struct Partitions {
@@ -31,6 +33,8 @@ pub struct Partitions {
     pub(crate) log: ChangeLog,
     /// Told of every write. Only a node of a cluster has it.
     pub(crate) unconfirmed: Option<Arc<Unconfirmed>>,
+    /// Counts the downloads of listed torrents, and tells when these may have changed.
+    pub(super) downloads: Option<(Arc<Counter>, watch::Receiver<()>)>,
     /// Top swarms by announce rate.
     pub busiest: Busiest<InfoHash>,
     /// Chooses the announces that `busiest` counts.
@@ -50,6 +54,7 @@ impl Partitions {
             changes: Changes::default(),
             log: ChangeLog::default(),
             unconfirmed: None,
+            downloads: None,
             busiest: Busiest::default(),
             sampler: Sampler::default(),
             hlc: Hlc::default(),
@@ -60,6 +65,34 @@ impl Partitions {
     pub(crate) fn follow(&mut self, emergency: &Emergency, uptime: Uptime) {
         map_stores!(self, |store| store.set_ttl(emergency.peer_ttl(uptime)));
         map_stores!(self, |store| store.set_intervals(emergency.peer_intervals(uptime)));
+    }
+
+    /// Has the stores leave the counts of listed torrents to `counter`.
+    pub(super) fn count_with(&mut self, counter: Arc<Counter>) {
+        let changes = counter.list_changes();
+        map_stores!(self, |store| store.set_listing(counter.clone()));
+        self.downloads = Some((counter, changes));
+    }
+
+    /// Has the stores check their swarms again if the lists have changed.
+    pub(super) fn follow_listing(&mut self) {
+        if let Some((counter, _)) = self.downloads.take_if(|(_, changes)| changes.has_changed().unwrap_or(false)) {
+            self.count_with(counter);
+        }
+    }
+
+    /// Counts the download of a listed torrent by the client with this hash.
+    pub(super) fn count_download(&self, info_hash: InfoHash, client: u32) {
+        if let Some((counter, _)) = &self.downloads {
+            counter.add(info_hash, client);
+        }
+    }
+
+    /// Adds the downloads of a listed torrent to the counts of its swarms.
+    #[inline]
+    pub(super) fn with_downloads(&self, info_hash: &InfoHash, counts: Counts) -> Counts {
+        let listed = self.downloads.as_ref().and_then(|(downloads, _)| downloads.get(info_hash));
+        Counts { completed: counts.completed.max(listed.unwrap_or(0)), ..counts }
     }
 
     /// Fills an empty `reply` for `requester`, from one address family or from `both_families`.
@@ -122,6 +155,11 @@ impl Partitions {
     /// Counts the clients of a torrent. Every announce, scrape and report gets its counts here, whichever address family
     /// or protocol asks.
     pub fn counts(&self, key: &SwarmKey) -> Counts {
+        self.with_downloads(&key.info_hash, self.swarm_counts(key))
+    }
+
+    /// Like [`Self::counts`], without the downloads of a listed torrent.
+    pub(super) fn swarm_counts(&self, key: &SwarmKey) -> Counts {
         let mut counts = self.v4.count_clients(&self.v6, key);
         counts.add(&self.user_v4.count_clients(&self.user_v6, key));
         counts

@@ -72,7 +72,7 @@ impl TestOwner {
         let common = context(clock.clone());
         let status = Arc::new(OwnerStatus::default());
         let unconfirmed = Arc::new(crate::partition::unconfirmed::Unconfirmed::new(common.partitions));
-        let phase = OwnerPhase::Serving(OwnerState::new(common.clone(), status.clone(), unconfirmed, 1));
+        let phase = OwnerPhase::Serving(OwnerState::new(common.clone(), status.clone(), unconfirmed, None, 1));
         let (actor, _) = Owner::spawn(None, Owner(OwnerThread::current()), phase).await.unwrap();
         let handle = OwnerHandle::new(actor.clone(), status.clone(), limit);
         Self { actor, handle, status, hash: common.hash, clock, outcomes: common.outcomes.clone() }
@@ -97,6 +97,7 @@ impl TestOwner {
             seeder: false,
             num_want: 50,
             has_downloaded: false,
+            client: 0,
             takes_both_families: false,
         };
         let (reply, receiver) = oneshot::channel();

@@ -71,7 +71,7 @@ impl DataDir {
     }
 
     /// Labels the snapshots, and deletes them if they are known to have another label: their peers must not reach another
-    /// cluster's clients. A lost or damaged label proves nothing, and they may have the only copy of the completed counts.
+    /// cluster's clients. A lost or damaged label proves nothing.
     ///
     /// # Errors
     /// Fails if the label is not readable, or the directory is not writable.

@@ -158,7 +158,7 @@ fn expired([v4, v6]: [Totals; 2]) -> u64 {
 
 /// Estimates the size of a base in bytes.
 fn compacted_size([v4, v6]: [Totals; 2]) -> u64 {
-    23 * (v4.swarms + v6.swarms + v4.kept_counts + v6.kept_counts) as u64 + 16 * records(v4) + 28 * records(v6)
+    23 * (v4.swarms + v6.swarms) as u64 + 16 * records(v4) + 28 * records(v6)
 }
 
 #[cfg(test)]

@@ -134,6 +134,7 @@ fn announce() -> Announce {
         seeder: false,
         num_want: 50,
         has_downloaded: false,
+        client: 0,
         takes_both_families: false,
     }
 }

@@ -1,0 +1,125 @@
+//! `/api/v1/torrents`: the operator's own and denied torrents, their details and their download counts.
+
+use axum::extract::Query;
+use axum::extract::rejection::QueryRejection;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use tidings_api::{
+    Copies, TorrentChange, TorrentChanges, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery, TorrentsResponse,
+    check_note,
+};
+use tidings_protocol::{InfoHash, Torrent};
+use tidings_swarm::Listing;
+use tidings_tracker::metadata::Audit;
+use tidings_tracker::tables::downloads;
+
+use super::{ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
+use crate::auth::AuthError;
+use crate::context::Context;
+use crate::members;
+use crate::state::{AdminState, SharedState};
+use crate::torrents::{self, Viewer};
+
+/// List the torrents that are or were listed. With the token, also the denied ones, and authors and reasons.
+#[utoipa::path(
+    get,
+    path = "/api/v1/torrents",
+    params(
+        ("search" = Option<String>, Query, description = "Words of a name or reason, the start of a hash, or a magnet link"),
+        ("state" = inline(Option<TorrentState>), Query, description = "Only torrents in this state"),
+        ("unseeded" = Option<bool>, Query, description = "Only listed torrents without a seeder"),
+        ("since" = Option<String>, Query, description = "Count the downloads within a time such as 7d, or since a UTC date"),
+        ("daily" = Option<bool>, Query, description = "Add the daily counts"),
+        ("sort" = inline(Option<TorrentOrder>), Query, description = "The order; default name"),
+        ("reverse" = Option<bool>, Query, description = "Reverse the order"),
+        ("offset" = Option<u32>, Query, description = "Skip so many torrents"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 100000, description = "Maximum results; default 1000"),
+    ),
+    responses(
+        (status = OK, body = TorrentsPage),
+        AuthResponses,
+        (status = BAD_REQUEST, description = "Invalid query"),
+        (status = SERVICE_UNAVAILABLE, description = "The node lacks the lists, or an owner is unavailable"),
+    )
+)]
+pub(super) async fn list_torrents(
+    state: SharedState,
+    headers: HeaderMap,
+    query: Result<Query<TorrentsQuery>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|error| ApiError::TorrentsQuery(error.body_text()))?;
+    let page = match viewer(&state, &headers, &query) {
+        Ok(viewer) => torrents::page(&state.context, query, viewer).await?,
+        Err(error) => return Ok(error.response("/api/v1/").into_response()),
+    };
+    Ok(blocking(move || Ok(page)).await)
+}
+
+/// Fails if a request asks for the denied torrents without the admin token.
+pub(crate) fn viewer(state: &AdminState, headers: &HeaderMap, query: &TorrentsQuery) -> Result<Viewer, AuthError> {
+    match state.auth.check_token(headers) {
+        Ok(()) => Ok(Viewer::Admin),
+        Err(error) if query.state == Some(TorrentState::Denied) => Err(error),
+        Err(_) => Ok(Viewer::Reader),
+    }
+}
+
+/// Store the details of torrents, or set their download counts, on all nodes.
+#[utoipa::path(
+    post,
+    path = "/api/v1/torrents",
+    params(Bearer),
+    request_body = TorrentChanges,
+    responses(
+        (status = OK, body = TorrentsResponse),
+        AuthResponses,
+        BodyResponses,
+        (status = CONFLICT, description = "The table is full, or a count is for a torrent that is not listed"),
+        (status = SERVICE_UNAVAILABLE, description = "Storage error, or the node lacks the lists"),
+    )
+)]
+pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
+    blocking(move || {
+        let context = &state.context;
+        let TorrentChanges { torrents, author, reason } = parse_object(&body)?;
+        check_note(&author, &reason)?;
+        super::check_durable(context)?;
+        let mut described = Vec::new();
+        let mut counts = Vec::new();
+        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, downloads } in torrents {
+            let info_hash = info_hash.parse()?;
+            let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.parse()).transpose()?;
+            described.push(Torrent { info_hash, hybrid_info_hash, is_private: from_file.then_some(false), name, size });
+            if let Some(count) = downloads {
+                check_listed(context, info_hash)?;
+                counts.push((info_hash, count));
+            }
+        }
+        let audit = Audit { author, reason };
+        context.tables.describe(&described, &audit)?;
+        if !counts.is_empty() {
+            context.tables.downloads.set(&counts, &audit)?;
+        }
+        Ok(TorrentsResponse { torrents: described.len() })
+    })
+    .await
+}
+
+/// A count for a mistyped hash would stay for good.
+fn check_listed(context: &Context, info_hash: InfoHash) -> Result<(), ApiError> {
+    super::acl::check_complete(context)?;
+    let is_registered = context.users.as_ref().is_some_and(|users| users.is_registered(&info_hash));
+    let is_listed = context.tables.downloads.counter.is_listed(&info_hash);
+    if is_listed || is_registered { Ok(()) } else { Err(ApiError::Unlisted(info_hash)) }
+}
+
+/// Compare the other members' copies of the download counts with this node's.
+#[utoipa::path(
+    get,
+    path = "/api/v1/torrents/copies",
+    params(Bearer),
+    responses((status = OK, body = Copies), AuthResponses)
+)]
+pub(super) async fn get_torrents_copies(_: Authorized, state: SharedState) -> Response {
+    blocking(move || Ok(members::copies(&state.context, downloads::TABLE))).await
+}

@@ -1,0 +1,312 @@
+//! Lists the torrents that the operator has listed or denied, with their details and counts.
+
+mod seeders;
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::try_join_all;
+use itertools::Itertools;
+use tidings_api::{
+    DailyDownloads, EntryChange, KEPT_DAYS, MAX_TORRENTS_PAGE, NO_REASON, TorrentOrder, TorrentReport, TorrentState,
+    TorrentsPage, TorrentsQuery,
+};
+use tidings_protocol::{Counts, InfoHash, Torrent};
+use tidings_swarm::Listing as _;
+use tidings_tracker::access::{AccessLists, Hybrids};
+use tidings_tracker::metadata::{ChangeHeader, MetadataError};
+use tidings_tracker::tables::downloads::{Day, day_of};
+use tidings_tracker::tables::torrents::Details;
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::spawn_blocking;
+
+pub use self::seeders::watch_seeders;
+use crate::api::ApiError;
+use crate::context::Context;
+
+const DEFAULT_LIMIT: usize = 1000;
+/// Digits of a hash that a search needs.
+const MIN_HASH_PREFIX: usize = 4;
+const DAY_SECONDS: u64 = 86_400;
+/// Hashes in one scrape, which takes an owner a few dozen microseconds.
+const SCRAPE_SIZE: usize = 256;
+/// Scrapes at once, so that distant holders cost one round trip for all of them.
+const CONCURRENT_SCRAPES: usize = 16;
+
+/// What a request may see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Viewer {
+    /// Neither denied torrents, nor authors and reasons.
+    Reader,
+    Admin,
+}
+
+/// A torrent on its way into a page. It is small, because a list can have millions.
+struct Entry {
+    /// The v1 hash of a hybrid torrent.
+    hash: InfoHash,
+    state: TorrentState,
+    details: Option<Arc<Details>>,
+    change: Option<Arc<ChangeHeader>>,
+    seeders: u32,
+    leechers: u32,
+}
+
+/// A query, and what its answer is read from.
+struct Listing {
+    context: Arc<Context>,
+    lists: Arc<AccessLists>,
+    query: TorrentsQuery,
+    viewer: Viewer,
+    since: Option<Day>,
+    /// Held until the last step has ended, even if the request is gone by then.
+    _turn: OwnedMutexGuard<()>,
+}
+
+/// Returns a page of the torrents that match a query.
+pub(crate) async fn page(
+    context: &Arc<Context>,
+    query: TorrentsQuery,
+    viewer: Viewer,
+) -> Result<TorrentsPage, ApiError> {
+    let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
+    if !(1..=MAX_TORRENTS_PAGE).contains(&limit) {
+        return Err(ApiError::TorrentsQuery(format!("limit must be 1 to {MAX_TORRENTS_PAGE}")));
+    }
+    let since = first_day(&query.since, today(context))?;
+    crate::api::acl::check_complete(context)?;
+    let _turn = context.torrent_listing.clone().lock_owned().await;
+    let lists = context.http.access.all_lists();
+    let listing = Arc::new(Listing { context: context.clone(), lists, query, viewer, since, _turn });
+    let query = &listing.query;
+    let mut entries = listing.run(Listing::matches).await??;
+    let needs_all_peers = query.unseeded || matches!(query.sort, TorrentOrder::Seeders | TorrentOrder::Leechers);
+    if needs_all_peers {
+        listing.count_peers(&mut entries).await?;
+    }
+    let (matches, mut entries) = listing.run(move |listing| listing.select(entries, limit)).await?;
+    if !needs_all_peers {
+        listing.count_peers(&mut entries).await?;
+    }
+    let next = Some(query.offset.saturating_add(limit)).filter(|next| *next < matches);
+    let report = move |listing: &Listing| {
+        if listing.query.search.trim().is_empty() {
+            listing.add_changes(&mut entries)?;
+        }
+        Ok::<_, MetadataError>(entries.iter().map(|entry| listing.report(entry)).collect())
+    };
+    let torrents = listing.run(report).await??;
+    Ok(TorrentsPage { torrents, matches, next, since: since.map(date) })
+}
+
+impl Listing {
+    /// Runs a step whose cost grows with the lists.
+    async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let listing = self.clone();
+        spawn_blocking(move || step(&listing)).await.map_err(|_| ApiError::Stopping)
+    }
+
+    /// Returns the torrents that the viewer may see and that match the search, in the order of their hashes.
+    fn matches(&self) -> Result<Vec<Entry>, MetadataError> {
+        let Self { context, lists, query, viewer, .. } = self;
+        let hybrids = lists.hybrids();
+        let listed = listed(context, lists);
+        let denied = lists.denied().filter(|_| *viewer == Viewer::Admin);
+        let others =
+            context.tables.downloads.counter.torrents().into_iter().chain(denied).map(|hash| hybrids.main(hash));
+        let all = listed.into_iter().map(|hash| (hash, TorrentState::Listed));
+        let all = all.merge(others.sorted_unstable().map(|hash| (hash, TorrentState::Removed)));
+        let mut entries = Vec::new();
+        for (hash, state) in all.dedup_by(|a, b| a.0 == b.0) {
+            let state = if lists.denies(&hash) { TorrentState::Denied } else { state };
+            let is_visible = state != TorrentState::Denied || *viewer == Viewer::Admin;
+            let is_wanted =
+                query.state.is_none_or(|it| it == state) && (!query.unseeded || state == TorrentState::Listed);
+            if is_visible && is_wanted {
+                let details = context.tables.torrents.details(hash);
+                entries.push(Entry { hash, state, details, change: None, seeders: 0, leechers: 0 });
+            }
+        }
+        let search = query.search.trim();
+        if let Some(torrent) = Torrent::parse(search) {
+            entries.retain(|entry| entry.hash == hybrids.main(torrent.info_hash));
+        }
+        if !search.is_empty() {
+            self.add_changes(&mut entries)?;
+        }
+        if !search.is_empty() && Torrent::parse(search).is_none() {
+            let text = search.to_lowercase();
+            entries.retain(|entry| entry.mentions(&text, hybrids));
+        }
+        Ok(entries)
+    }
+
+    fn add_changes(&self, entries: &mut [Entry]) -> Result<(), MetadataError> {
+        if self.viewer == Viewer::Reader {
+            return Ok(());
+        }
+        let hybrids = self.lists.hybrids();
+        let hashes = |state| entries.iter().filter(move |it| it.state == state).flat_map(|it| hybrids.both(it.hash));
+        let denials = self.context.tables.acls.denials(hashes(TorrentState::Denied))?;
+        let listings = self.context.tables.acls.listings(hashes(TorrentState::Listed))?;
+        for entry in entries {
+            let origins = if entry.state == TorrentState::Denied { &denials } else { &listings };
+            entry.change = hybrids.both(entry.hash).find_map(|hash| origins.get(hash)).cloned();
+        }
+        Ok(())
+    }
+
+    async fn count_peers(&self, entries: &mut [Entry]) -> Result<(), ApiError> {
+        for entries in entries.chunks_mut(SCRAPE_SIZE * CONCURRENT_SCRAPES) {
+            let hashes: Vec<_> = entries.iter().map(|entry| entry.hash).collect();
+            for (entry, counts) in entries.iter_mut().zip(scrape(&self.context, self.lists.hybrids(), &hashes).await?) {
+                entry.seeders = counts.seeders;
+                entry.leechers = counts.leechers;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of matches, and those of the page.
+    fn select(&self, mut entries: Vec<Entry>, limit: usize) -> (usize, Vec<Entry>) {
+        entries.retain(|entry| !self.query.unseeded || entry.seeders == 0);
+        // The sorts are stable, so names and then hashes break ties.
+        entries.sort_by_cached_key(|entry| (entry.name().is_none(), entry.name().map(str::to_lowercase)));
+        match self.query.sort {
+            TorrentOrder::Name => {}
+            TorrentOrder::Size => entries.sort_by_cached_key(|entry| Reverse(entry.size())),
+            TorrentOrder::Seeders => entries.sort_by_key(|entry| Reverse(entry.seeders)),
+            TorrentOrder::Leechers => entries.sort_by_key(|entry| Reverse(entry.leechers)),
+            TorrentOrder::Downloads => entries.sort_by_cached_key(|entry| Reverse(self.downloads(entry.hash))),
+            TorrentOrder::State => entries.sort_by_key(|entry| entry.state),
+        }
+        if self.query.reverse {
+            entries.reverse();
+        }
+        (entries.len(), entries.into_iter().skip(self.query.offset).take(limit).collect())
+    }
+
+    fn downloads(&self, hash: InfoHash) -> u32 {
+        let downloads = &self.context.tables.downloads;
+        let Some(total) = downloads.counter.get(&hash) else { return 0 };
+        let Some(since) = self.since else { return total };
+        downloads
+            .days(hash)
+            .iter()
+            .filter(|(day, _)| *day >= since)
+            .fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+
+    fn report(&self, entry: &Entry) -> TorrentReport {
+        let daily = |(day, downloads)| DailyDownloads { date: date(day), downloads };
+        TorrentReport {
+            name: entry.name().map(str::to_owned),
+            info_hash: entry.hash.to_string(),
+            hybrid_info_hash: self.lists.hybrids().v2_of(&entry.hash).map(|hash| hash.to_string()),
+            size: entry.size(),
+            seeders: entry.seeders,
+            leechers: entry.leechers,
+            downloads: self.downloads(entry.hash),
+            total_downloads: self.context.tables.downloads.counter.get(&entry.hash).unwrap_or(0),
+            state: entry.state,
+            change: entry.change.as_deref().map(entry_change),
+            days: self
+                .query
+                .daily
+                .then(|| self.context.tables.downloads.days(entry.hash).into_iter().map(daily).collect()),
+        }
+    }
+}
+
+impl Entry {
+    fn name(&self) -> Option<&str> {
+        self.details.as_ref()?.name.as_deref()
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.details.as_ref()?.size
+    }
+
+    /// `text` must be in lower case. A hash has to begin with it, or else any short number would match many.
+    fn mentions(&self, text: &str, hybrids: &Hybrids) -> bool {
+        let reason = self.change.as_ref().map(|change| change.audit.reason.as_str()).filter(|it| *it != NO_REASON);
+        let has_all_words = |field: String| text.split_whitespace().all(|word| field.contains(word));
+        let is_prefix = text.len() >= MIN_HASH_PREFIX && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        self.name().into_iter().chain(reason).map(str::to_lowercase).any(has_all_words)
+            || (is_prefix && hybrids.both(self.hash).any(|hash| hash.to_string().starts_with(text)))
+    }
+}
+
+/// Returns the torrents that are on an allow list or registered, sorted. A hybrid torrent has its v1 hash.
+///
+/// It also raises the counts of registered torrents to those of the ledger, which may be older than the table.
+fn listed(context: &Context, lists: &AccessLists) -> Vec<InfoHash> {
+    let mut hashes: Vec<_> = lists.allowed().collect();
+    for (hash, completions) in context.users.iter().flat_map(|users| users.torrents()) {
+        context.tables.downloads.counter.adopt(hash, completions);
+        hashes.push(hash);
+    }
+    hashes.into_iter().map(|hash| lists.hybrids().main(hash)).sorted_unstable().dedup().collect()
+}
+
+/// Returns the counts of torrents. A hybrid torrent gets the greater of each, because many clients join both swarms.
+async fn scrape(context: &Context, hybrids: &Hybrids, torrents: &[InfoHash]) -> Result<Vec<Counts>, ApiError> {
+    let hashes = torrents.iter().enumerate().flat_map(|(at, hash)| hybrids.both(*hash).map(move |hash| (at, hash)));
+    let (positions, hashes): (Vec<usize>, Vec<InfoHash>) = hashes.unzip();
+    let scraped = try_join_all(hashes.chunks(SCRAPE_SIZE).map(|hashes| context.router.scrape(hashes))).await?;
+    let mut counts = vec![Counts::default(); torrents.len()];
+    for (at, swarm) in positions.into_iter().zip(scraped.into_iter().flatten()) {
+        counts[at] = counts[at].max_each(&swarm);
+    }
+    Ok(counts)
+}
+
+pub(crate) fn entry_change(header: &ChangeHeader) -> EntryChange {
+    let audit = header.audit.clone();
+    EntryChange { time_unix_millis: header.wall_millis(), author: audit.author, reason: audit.reason }
+}
+
+pub(crate) fn today(context: &Context) -> Day {
+    day_of(context.clock.now().wall_millis)
+}
+
+/// Formats a day as `2027-01-31`.
+pub(crate) fn date(day: Day) -> String {
+    let midnight = UNIX_EPOCH + Duration::from_secs(u64::from(day) * DAY_SECONDS);
+    humantime::format_rfc3339_seconds(midnight).to_string().replace("T00:00:00Z", "")
+}
+
+/// Returns the first day of a period that is given by a date or by its length. `7d` is today and the six days before.
+fn first_day(since: &str, today: Day) -> Result<Option<Day>, ApiError> {
+    let invalid = |cause: &str| ApiError::TorrentsQuery(format!("since {cause}"));
+    let day = match (humantime::parse_rfc3339(&format!("{since}T00:00:00Z")), humantime::parse_duration(since)) {
+        _ if since.is_empty() => return Ok(None),
+        (Ok(time), _) => time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY_SECONDS,
+        (_, Ok(length)) => (u64::from(today) + 1).saturating_sub(length.as_secs().div_ceil(DAY_SECONDS).max(1)),
+        _ => return Err(invalid("must be a time such as 7d, or a date such as 2027-01-31")),
+    };
+    let day = Day::try_from(day).ok().filter(|day| *day <= today && today - *day < KEPT_DAYS);
+    day.map(Some)
+        .ok_or_else(|| invalid(&format!("must be today or one of the days before, of which {KEPT_DAYS} are kept")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn period_is_a_length_or_a_date() {
+        let today = day_of(1_799_000_000_000);
+        let first = |since| first_day(since, today).map(|day| day.map(date)).ok();
+        assert_eq!(date(today), "2027-01-03");
+        assert_eq!(first(""), Some(None));
+        for (since, expected) in [("1h", "2027-01-03"), ("7d", "2026-12-28"), ("2026-06-01", "2026-06-01")] {
+            assert_eq!(first(since), Some(Some(expected.into())));
+        }
+        assert_eq!(["7", "401d", "2027-01-04", "2027-02-30", "9999-01-01"].map(first), [const { None }; 5]);
+    }
+}

@@ -1,0 +1,86 @@
+//! Counts the listed torrents that have had a seeder, and have none now.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tidings_protocol::InfoHash;
+use tidings_tracker::lifecycle::Phase;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{SCRAPE_SIZE, listed, scrape};
+use crate::api::ApiError;
+use crate::context::Context;
+
+const MIN_PAUSE: Duration = Duration::from_secs(10);
+/// Keeps the cost of a long list to about a thousandth of a core.
+const PAUSE_PER_TORRENT: Duration = Duration::from_micros(500);
+
+/// Keeps [`Context::lost_seeders`] up to date. Never returns.
+pub async fn watch_seeders(context: Arc<Context>) {
+    let started = context.clock.uptime();
+    // The torrents of which this process has seen a seeder.
+    let mut seen = HashSet::new();
+    let mut pause = MIN_PAUSE;
+    let mut lifecycle = context.lifecycle.subscribe();
+    loop {
+        if lifecycle.borrow().status().phase != Phase::Serving {
+            context.lost_seeders.store(0, Relaxed);
+            // The context has the sender, so it cannot be gone.
+            let _ = lifecycle.wait_for(|it| it.status().phase == Phase::Serving).await;
+        }
+        for owner in context.router.owners().load().iter() {
+            seen.extend(std::mem::take(&mut *owner.status().seeded.lock()));
+        }
+        // A node that has started without its peers knows of a seeder only once that has announced again.
+        let has_heard_all = context.clock.uptime() >= started + context.current().settings.announce.peer_ttl;
+        match check(&context, &mut seen, has_heard_all).await {
+            Ok(torrents) => pause = MIN_PAUSE.max(PAUSE_PER_TORRENT * torrents as u32),
+            Err(error) => tracing::debug!(event = "seeders_unchecked", %error, "cannot check the seeders"),
+        }
+        if has_heard_all {
+            seen = HashSet::new();
+        }
+        sleep(context.clock.until_tick(pause)).await;
+    }
+}
+
+/// Checks the torrents that this node owns, and returns their number.
+async fn check(context: &Arc<Context>, seen: &mut HashSet<InfoHash>, has_heard_all: bool) -> Result<usize, ApiError> {
+    let lists = context.http.access.all_lists();
+    let owned = {
+        let context = context.clone();
+        let lists = lists.clone();
+        move || {
+            let owners = context.router.owners();
+            let mut torrents = listed(&context, &lists);
+            torrents.retain(|hash| context.router.owns(owners.partition(owners.hash(hash))) && !lists.denies(hash));
+            torrents
+        }
+    };
+    let torrents = spawn_blocking(owned).await.map_err(|_| ApiError::Stopping)?;
+    let seeded = context.tables.torrents.seeded();
+    let mut lost = 0;
+    let mut new = Vec::new();
+    for hashes in torrents.chunks(SCRAPE_SIZE) {
+        for (&hash, counts) in hashes.iter().zip(scrape(context, lists.hybrids(), hashes).await?) {
+            if counts.seeders > 0 && !has_heard_all {
+                seen.insert(hash);
+            }
+            let is_seen = counts.seeders > 0 || lists.hybrids().both(hash).any(|hash| seen.contains(&hash));
+            let is_known = seeded.contains(&hash);
+            lost += u64::from(counts.seeders == 0 && (is_seen || (is_known && has_heard_all)));
+            if is_seen && !is_known {
+                new.push(hash);
+            }
+        }
+    }
+    context.lost_seeders.store(lost, Relaxed);
+    if !new.is_empty() {
+        let tables = context.tables.clone();
+        context.tables.metadata.volume().run(move || tables.torrents.add_seeded(&new)).await?;
+    }
+    Ok(torrents.len())
+}

@@ -1,0 +1,201 @@
+//! The torrents that the operator has listed or denied, and their download counts.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Maximum number of torrents in a [`TorrentsPage`].
+pub const MAX_TORRENTS_PAGE: usize = 100_000;
+/// Maximum number of torrents whose details are kept.
+pub const MAX_DESCRIBED_TORRENTS: usize = 2_000_000;
+/// A longer name is cut.
+pub const MAX_NAME_BYTES: usize = 255;
+/// Number of days, including today, for which daily counts are kept.
+pub const KEPT_DAYS: u16 = 400;
+
+/// The query of `GET /api/v1/torrents`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct TorrentsQuery {
+    /// Words of a name or a reason, or the start of a hash, in any case. A magnet link stands for its hash.
+    pub search: String,
+    /// Only torrents in this state.
+    pub state: Option<TorrentState>,
+    /// Only listed torrents that have no seeder.
+    pub unseeded: bool,
+    /// Counts only the downloads since a UTC date such as `2027-01-31`, or within a time such as `7d`.
+    pub since: String,
+    /// Adds the daily counts.
+    pub daily: bool,
+    /// The order.
+    pub sort: TorrentOrder,
+    /// Reverses the order.
+    pub reverse: bool,
+    /// Number of torrents to skip.
+    pub offset: usize,
+    /// Maximum number of torrents; 1,000 by default.
+    pub limit: Option<usize>,
+}
+
+/// What a list of torrents is sorted by. Numbers are in descending order.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Deserialize,
+    Serialize,
+    ToSchema,
+    strum::EnumString,
+    strum::IntoStaticStr,
+    strum::VariantNames,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum TorrentOrder {
+    /// The name, in any case. Torrents without one come last.
+    #[default]
+    Name,
+    /// The size.
+    Size,
+    /// The number of seeders.
+    Seeders,
+    /// The number of leechers.
+    Leechers,
+    /// The number of downloads.
+    Downloads,
+    /// The state.
+    State,
+}
+
+/// What the operator has decided about a torrent.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Deserialize,
+    Serialize,
+    ToSchema,
+    strum::EnumString,
+    strum::IntoStaticStr,
+    strum::VariantNames,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum TorrentState {
+    /// It is on an allow list, or a private tracker has registered it.
+    Listed,
+    /// It is no longer listed, and keeps its count.
+    Removed,
+    /// It is on a deny list.
+    Denied,
+}
+
+/// Response of `GET /api/v1/torrents`.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct TorrentsPage {
+    /// The requested part of the matching torrents.
+    pub torrents: Vec<TorrentReport>,
+    /// Number of matching torrents.
+    pub matches: usize,
+    /// The `offset` of the next page; null on the last.
+    pub next: Option<usize>,
+    /// The first UTC date whose downloads are counted; null without `since`.
+    pub since: Option<String>,
+}
+
+/// A torrent that is or was listed, or that is denied.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct TorrentReport {
+    /// Null if it was listed by its hash alone. It may have any characters.
+    pub name: Option<String>,
+    /// The v1 hash if it has one, and otherwise the truncated v2 hash.
+    pub info_hash: String,
+    /// The truncated v2 hash of a hybrid torrent.
+    pub hybrid_info_hash: Option<String>,
+    /// In bytes; null if it is unknown.
+    pub size: Option<u64>,
+    /// For a hybrid torrent, the greater number of its two swarms.
+    pub seeders: u32,
+    /// Likewise.
+    pub leechers: u32,
+    /// The downloads in the requested period, or else all.
+    pub downloads: u32,
+    /// All downloads.
+    pub total_downloads: u32,
+    /// What the operator has decided.
+    pub state: TorrentState,
+    /// The change of a cluster-wide list that has listed or denied it. Null without the admin token.
+    pub change: Option<EntryChange>,
+    /// All kept days that had downloads, in order. Only with `daily`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub days: Option<Vec<DailyDownloads>>,
+}
+
+/// The change that has made an entry of a list.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct EntryChange {
+    /// Time of the change.
+    pub time_unix_millis: u64,
+    /// Author given in the request.
+    pub author: String,
+    /// Reason given in the request.
+    pub reason: String,
+}
+
+/// The downloads of a torrent on one day.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct DailyDownloads {
+    /// In UTC, such as `2027-01-31`.
+    pub date: String,
+    /// At least one.
+    pub downloads: u32,
+}
+
+/// Body of `POST /api/v1/torrents`.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TorrentChanges {
+    /// The changes.
+    pub torrents: Vec<TorrentChange>,
+    /// Author of the change: 1 to 64 characters, without control characters.
+    #[schema(min_length = 1, max_length = 64, pattern = r"^[^\x00-\x1f\x7f-\x9f]+$")]
+    pub author: String,
+    /// Reason for the change: 1 to 256 characters, without control characters.
+    #[schema(min_length = 1, max_length = 256, pattern = r"^[^\x00-\x1f\x7f-\x9f]+$")]
+    pub reason: String,
+}
+
+/// New details of a torrent, or a new count. Absent fields stay as they are.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TorrentChange {
+    /// The v1 hash if it has one.
+    #[schema(pattern = "^[0-9A-Fa-f]{40}$")]
+    pub info_hash: String,
+    /// The truncated v2 hash of a hybrid torrent.
+    #[schema(pattern = "^[0-9A-Fa-f]{40}$")]
+    pub hybrid_info_hash: Option<String>,
+    /// It is cut to 255 bytes.
+    pub name: Option<String>,
+    /// In bytes.
+    pub size: Option<u64>,
+    /// Whether the details are those of the torrent file. They then replace all earlier ones, and only such details
+    /// replace them.
+    #[serde(default)]
+    pub from_file: bool,
+    /// The total number of downloads. The torrent must be listed, or have a count.
+    pub downloads: Option<u32>,
+}
+
+/// Response of `POST /api/v1/torrents`.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct TorrentsResponse {
+    /// Number of torrents in the request.
+    pub torrents: usize,
+}

@@ -1,0 +1,155 @@
+//! `tidings torrents`: lists the operator's torrents with their counts, and sets counts.
+
+mod changes;
+mod output;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use strum::VariantNames;
+use tidings_api::{MAX_TORRENTS_PAGE, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery};
+use tidings_protocol::Torrent;
+use tidings_tools::failure::Failure;
+use tidings_tools::output::{counted, print, print_json, tell};
+
+pub(crate) use self::changes::describe;
+use crate::admin::{AdminArgs, Note};
+use crate::torrent_folder::is_torrent_file;
+
+/// Longer than the default, because a list can have millions of entries.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A torrent can have 400 daily counts.
+const DAILY_PAGE: usize = 2_000;
+
+const HELP: &str = "\
+Shows the torrents that are in allowed-torrents or acl.torrents_file, whatever acl.mode is, and those that a private
+tracker has registered. A removed torrent keeps its count. Denied torrents, authors and reasons need the API token.
+
+Examples:
+  tidings torrents
+  tidings torrents --since 7d --sort downloads --limit 10     the most downloaded of the last week
+  tidings torrents debian --daily                             the downloads on each day
+  tidings torrents --unseeded                                 those that nobody can download
+  tidings torrents 'notice 4712'                              those that were denied for this reason
+  tidings torrents --csv > torrents.csv
+  tidings torrents image.iso.torrent --set-downloads 1200     bring a count from a former tracker
+
+Exit codes: 0 success; 1 node unreachable; 2 invalid usage, settings or token; 3 a new count has not reached a member.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct Args {
+    /// Words of a name or a reason, the start of an info hash, a magnet link or a torrent file
+    search: Option<String>,
+    #[command(flatten)]
+    view: View,
+    /// Set the total count of the torrent that is given as its file, a magnet link or an info hash
+    #[arg(long, value_name = "COUNT", requires = "search", conflicts_with = "View", group = "change")]
+    set_downloads: Option<u32>,
+    /// Set the counts in a file, each line of which has an info hash and a count
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["View", "search"], group = "change")]
+    import_downloads: Option<PathBuf>,
+    #[command(flatten)]
+    note: Note,
+    #[command(flatten)]
+    node: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct View {
+    /// Count only the downloads within a time such as 7d, which includes today, or since a UTC date such as 2027-01-31
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Show the downloads of each day
+    #[arg(long)]
+    daily: bool,
+    /// Show only listed torrents that have no seeder
+    #[arg(long, conflicts_with = "state")]
+    unseeded: bool,
+    /// Show only torrents in this state
+    #[arg(long, value_parser = PossibleValuesParser::new(TorrentState::VARIANTS).try_map(|it| it.parse::<TorrentState>()))]
+    state: Option<TorrentState>,
+    /// Sort by this column, with the greatest numbers first [default: name]
+    #[arg(long, value_name = "COLUMN")]
+    #[arg(value_parser = PossibleValuesParser::new(TorrentOrder::VARIANTS).try_map(|it| it.parse::<TorrentOrder>()))]
+    sort: Option<TorrentOrder>,
+    /// Reverse the order
+    #[arg(long)]
+    reverse: bool,
+    /// Show at most so many torrents
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Print CSV, in which an apostrophe precedes any text that a spreadsheet would take for a formula or a number
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let search = self.search.unwrap_or_default();
+        let counts = match (self.set_downloads, &self.import_downloads) {
+            (Some(count), _) => vec![(Torrent::resolve(&search)?.info_hash, count)],
+            (None, Some(file)) => changes::read_counts(file).map_err(Failure::Settings)?,
+            (None, None) => return self.view.show(&self.node, search),
+        };
+        changes::set_counts(&self.node, &counts, &self.note)?;
+        print(&format!("Set the downloads of {}.\n", counted(counts.len(), "torrent", "torrents")))?;
+        crate::copies::confirm(&self.node, "torrents").map(drop)
+    }
+}
+
+impl View {
+    fn show(&self, node: &AdminArgs, mut search: String) -> Result<(), Failure> {
+        let path = Path::new(&search);
+        if is_torrent_file(path) {
+            search = Torrent::read(path)?.info_hash.to_string();
+        } else if path.is_absolute() && path.is_dir() {
+            return Err(Failure::Settings(anyhow!("{search} is a folder, whose torrents `tidings lookup` shows")));
+        }
+        let is_filtered = !search.is_empty() || self.unseeded || self.state.is_some();
+        let TorrentsPage { mut torrents, since, matches, .. } = self.fetch(node, search)?;
+        for days in torrents.iter_mut().filter_map(|torrent| torrent.days.as_mut()) {
+            days.retain(|day| Some(&day.date) >= since.as_ref());
+        }
+        if self.json {
+            print_json(&torrents)
+        } else if self.csv {
+            print(&if self.daily { output::daily_csv(&torrents) } else { output::csv(&torrents) })
+        } else if torrents.is_empty() {
+            let hint = "No torrent is listed. `tidings acl import allowed-torrents FOLDER` lists yours.";
+            tell(if is_filtered { "No torrent matches." } else { hint });
+            Ok(())
+        } else {
+            let table = if self.daily { output::daily_table(&torrents) } else { output::table(&torrents) };
+            print(&table)?;
+            if torrents.len() < matches {
+                tell(format!("These are the first {} of {matches} torrents.", torrents.len()));
+            }
+            Ok(())
+        }
+    }
+
+    /// Returns all pages as one.
+    fn fetch(&self, node: &AdminArgs, search: String) -> Result<TorrentsPage, Failure> {
+        let Self { state, unseeded, daily, reverse, .. } = *self;
+        let since = self.since.clone().unwrap_or_default();
+        let sort = self.sort.unwrap_or_default();
+        let mut query = TorrentsQuery { search, state, unseeded, since, daily, sort, reverse, offset: 0, limit: None };
+        let wanted = self.limit.map_or(usize::MAX, |limit| limit as usize);
+        let mut torrents = Vec::new();
+        loop {
+            query.limit = Some((wanted - torrents.len()).min(if daily { DAILY_PAGE } else { MAX_TORRENTS_PAGE }));
+            let mut page = node.call(async |client| client.clone().with_timeout(TIMEOUT).torrents(&query).await)?;
+            torrents.append(&mut page.torrents);
+            match page.next.filter(|_| torrents.len() < wanted) {
+                Some(next) => query.offset = next,
+                None => return Ok(TorrentsPage { torrents, ..page }),
+            }
+        }
+    }
+}

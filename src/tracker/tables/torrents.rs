@@ -1,0 +1,177 @@
+//! What the node knows about torrents beyond their hashes: what their sources say, and which have had a seeder.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+use tidings_api::{MAX_DESCRIBED_TORRENTS, MAX_NAME_BYTES, MAX_TORRENTS};
+use tidings_protocol::{InfoHash, Torrent};
+
+use crate::access::{Access, Hybrids, LayeredHashes};
+use crate::metadata::{Audit, Index, Metadata, MetadataError, RowMap, Schema, Table};
+
+/// The name of the table of details.
+pub const TABLE: &str = "torrent-details";
+pub(super) const SEEDED_TABLE: &str = "seeded-torrents";
+
+/// What a torrent file or a magnet link says.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Details {
+    pub name: Option<Box<str>>,
+    /// In bytes.
+    pub size: Option<u64>,
+    /// The second hash of a hybrid torrent.
+    v2: Option<ByteArray<20>>,
+    /// The hash of a file proves its details, whereas a link can say anything.
+    is_from_file: bool,
+}
+
+impl Details {
+    fn with(&self, torrent: &Torrent) -> Self {
+        let name = torrent.name.as_ref().map(|name| name[..name.floor_char_boundary(MAX_NAME_BYTES)].into());
+        let v2 = torrent.hybrid_info_hash.map(|hash| ByteArray::new(hash.0));
+        if torrent.is_from_file() {
+            Self { name, size: torrent.size, v2, is_from_file: true }
+        } else if self.is_from_file {
+            self.clone()
+        } else {
+            let name = name.or_else(|| self.name.clone());
+            Self { name, size: torrent.size.or(self.size), v2: v2.or(self.v2), is_from_file: false }
+        }
+    }
+}
+
+/// The details of torrents, by their v1 hash if they have one. They outlive the entries of the lists, as counts do.
+pub struct DetailSchema;
+
+impl Schema for DetailSchema {
+    const NAME: &'static str = TABLE;
+    const MAX_ROWS: usize = MAX_DESCRIBED_TORRENTS;
+
+    type Key = ByteArray<20>;
+    type Value = Arc<Details>;
+    type Index = DetailIndex;
+
+    fn is_valid(_: &Self::Key, details: &Arc<Details>) -> bool {
+        details.name.as_ref().is_none_or(|name| name.len() <= MAX_NAME_BYTES)
+    }
+
+    fn merge(last: &Arc<Details>, other: &Arc<Details>) -> Option<Arc<Details>> {
+        (other.is_from_file && !last.is_from_file).then(|| other.clone())
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct DetailIndex {
+    rows: RowMap<ByteArray<20>, Arc<Details>>,
+    hybrids: Hybrids,
+    /// Whether two rows have paired one hash differently.
+    has_conflict: bool,
+}
+
+impl DetailIndex {
+    /// Decides conflicts by the rows alone, so that all nodes agree whatever has arrived first.
+    fn resolve_conflicts(&mut self) {
+        if !std::mem::take(&mut self.has_conflict) {
+            return;
+        }
+        self.hybrids = Hybrids::default();
+        for (key, details) in self.rows.iter().sorted_by_key(|(_, details)| !details.is_from_file) {
+            self.has_conflict |= !self.hybrids.set(InfoHash(**key), details.v2.map(|v2| InfoHash(*v2)));
+        }
+    }
+}
+
+impl Index<ByteArray<20>, Arc<Details>> for DetailIndex {
+    fn get(&self, key: &ByteArray<20>) -> Option<&Arc<Details>> {
+        self.rows.get(key)
+    }
+
+    fn put(&mut self, rows: Vec<(ByteArray<20>, Arc<Details>)>) {
+        for (key, details) in &rows {
+            self.has_conflict |= !self.hybrids.set(InfoHash(**key), details.v2.map(|v2| InfoHash(*v2)));
+        }
+        self.rows.put(rows);
+        self.resolve_conflicts();
+    }
+
+    fn delete(&mut self, keys: Vec<ByteArray<20>>) {
+        for key in &keys {
+            self.hybrids.set(InfoHash(**key), None);
+        }
+        self.rows.delete(keys);
+    }
+
+    fn page(&self, after: Option<&ByteArray<20>>, limit: usize) -> Vec<(ByteArray<20>, Arc<Details>)> {
+        self.rows.page(after, limit)
+    }
+}
+
+/// The listed torrents that have had a seeder.
+pub struct SeededSchema;
+
+impl Schema for SeededSchema {
+    const NAME: &'static str = SEEDED_TABLE;
+    const MAX_ROWS: usize = MAX_TORRENTS;
+
+    type Key = ByteArray<20>;
+    type Value = ();
+    type Index = LayeredHashes;
+}
+
+/// The tables about torrents.
+pub struct Torrents {
+    details: Arc<Table<DetailSchema>>,
+    seeded: Arc<Table<SeededSchema>>,
+}
+
+impl Torrents {
+    pub(super) fn open(metadata: &mut Metadata, access: Arc<Access>) -> Result<Self, MetadataError> {
+        let details = metadata.open_table::<DetailSchema>(move |snapshot| {
+            let hybrids = &snapshot.index().hybrids;
+            if hybrids.changes_since(access.all_lists().hybrids()).next().is_some() {
+                access.update_replicated(|lists| lists.hybrids = hybrids.clone());
+            }
+        })?;
+        Ok(Self { details, seeded: metadata.open_table(|_| {})? })
+    }
+
+    /// Returns the details of the torrent that has this hash, if any are known.
+    pub fn details(&self, info_hash: InfoHash) -> Option<Arc<Details>> {
+        let snapshot = self.details.snapshot();
+        let DetailIndex { rows, hybrids, .. } = snapshot.index();
+        rows.get(&ByteArray::new(hybrids.main(info_hash).0)).cloned()
+    }
+
+    /// Stores what is new in the details of `torrents`. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the table is full, or cannot be written.
+    pub(super) fn describe(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
+        self.details.update(audit, |index| {
+            let mut rows = BTreeMap::<_, Arc<Details>>::new();
+            for torrent in torrents.iter().filter(|torrent| torrent.has_details()) {
+                let key = ByteArray::new(torrent.info_hash.0);
+                let known = rows.get(&key).or(index.get(&key)).cloned().unwrap_or_default();
+                rows.insert(key, Arc::new(known.with(torrent)));
+            }
+            rows.into_iter().collect()
+        })
+    }
+
+    /// Returns the torrents that have had a seeder.
+    pub fn seeded(&self) -> LayeredHashes {
+        self.seeded.snapshot().index().clone()
+    }
+
+    /// Adds to the torrents that have had a seeder. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the table cannot be written.
+    pub fn add_seeded(&self, hashes: &[InfoHash]) -> Result<(), MetadataError> {
+        self.seeded
+            .update(&Audit::automatic("seeded"), |_| hashes.iter().map(|hash| (ByteArray::new(hash.0), ())).collect())
+    }
+}
