@@ -4,6 +4,7 @@
 
 mod collector;
 mod private;
+mod torrents;
 mod traces;
 mod viewers;
 mod webtorrent;
@@ -41,6 +42,8 @@ enum Name {
     Private,
     /// CPU time and memory of WebTorrent, relative to aquatic_ws, which is installed if missing.
     Webtorrent,
+    /// Memory of long lists, and time to list 100,000 torrents with their counts.
+    Torrents,
 }
 
 fn main() -> Result<()> {
@@ -61,6 +64,7 @@ fn main() -> Result<()> {
         match name {
             Name::Traces => traces::run(rounds.unwrap_or(9)),
             Name::Private => private::run(),
+            Name::Torrents => torrents::run_all()?,
             Name::Webtorrent => webtorrent::run(rounds.unwrap_or(3)),
         }
     }

@@ -628,3 +628,13 @@ groups:
       summary: "{{ $labels.instance }} has lost announce events: {{ $labels.reason }}"
       description: "The stream is incomplete. Clients are not affected."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingseventsdropped"
+  - alert: TidingsSeederLost
+    expr: |-
+      max(tidings_torrents_without_seeder) > 0
+    for: 15m
+    labels:
+      severity: ticket
+    annotations:
+      summary: "A listed torrent has lost its last seeder"
+      description: "Nobody can finish its download. `tidings torrents --unseeded` names it."
+      runbook_url: "http://127.0.0.1:7070/runbook#tidingsseederlost"

@@ -54,12 +54,13 @@ impl Site {
     }
 }
 
-const CONFIDENTIAL: [&str; 7] = [
+const CONFIDENTIAL: [&str; 8] = [
     "/console/",
     "/console/users",
-    "/console/swarms",
+    "/console/torrents",
     "/console/live/events",
     "/api/v1/swarms",
+    "/api/v1/torrents",
     "/api/v1/traces",
     "/api/v1/events",
 ];

@@ -48,6 +48,7 @@ fn announce(node: &Node, peers: u16) {
                     seeder,
                     num_want: 0,
                     has_downloaded: false,
+                    client: 0,
                     takes_both_families: false,
                 };
                 node.announce(announce(Event::Started, false));

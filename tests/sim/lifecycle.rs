@@ -8,10 +8,11 @@ use tidings_common::faults::{self, Fault};
 use tidings_testkit::figures::choose;
 use tidings_testkit::sim::invariants::{availability, survival};
 use tidings_testkit::sim::node::REFUSED_LEAVES;
+use tidings_testkit::sim::operator::counts::{COUNTS_ARE_TRUE, COUNTS_SURVIVE};
 use tidings_testkit::sim::operator::private::{
     CLUSTERS_APART, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, Operation, RESTORED_WHOLE, SCRUBBED, STAYS_REVOKED, TORN_WRITES,
 };
-use tidings_testkit::sim::operator::public::{COUNTS_SURVIVE, JOINER_DENIES, LISTS_ARRIVE, LISTS_SURVIVE};
+use tidings_testkit::sim::operator::public::{JOINER_DENIES, LISTS_ARRIVE, LISTS_SURVIVE};
 use tidings_testkit::sim::operator::settings::{SAME_SETTINGS, STAYS_CLOSED};
 use tidings_testkit::sim::operator::{CONVERGED, GREEN_IS_RIGHT, LEAVES};
 use tidings_testkit::sim::plan::Plan;
@@ -26,7 +27,7 @@ fn operations_seed_sweep() {
     let mut expected = Vec::from(Operation::ALL.map(|(operation, _)| operation.into()));
     expected.extend([COUNTED_ONCE, STAYS_REVOKED, GREEN_IS_RIGHT, SCRUBBED, TORN_WRITES, LEAVES, REFUSED_LEAVES]);
     expected.extend([LISTS_SURVIVE, LISTS_ARRIVE, JOINER_DENIES, COUNTS_SURVIVE, survival::NAME]);
-    expected.extend([SAME_SETTINGS, STAYS_CLOSED]);
+    expected.extend([SAME_SETTINGS, STAYS_CLOSED, COUNTS_ARE_TRUE]);
     sweep(Plan::with_operator, choose(20, 1000), &expected);
 }
 
@@ -56,7 +57,8 @@ planted_bugs! {
     stop_with_the_last_list_is_detected: LEAVE_AT_ONCE, LISTS_SURVIVE, Operations, 3;
     ready_node_without_lists_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Operations, 6;
     endless_wait_for_lists_is_detected: WAIT_FOR_LISTS, availability::NAME, Operations, 0;
-    count_dropped_by_a_stale_list_is_detected: TRUST_STALE_LIST, COUNTS_SURVIVE, Operations, 2;
+    count_settled_during_a_cut_is_detected: SETTLE_ALONE, COUNTS_SURVIVE, Operations, 0;
+    download_counted_twice_is_detected: COUNT_EACH_REPORT, COUNTS_ARE_TRUE, Operations, 0;
     unconfirmed_leave_is_detected: LEAVE_UNCONFIRMED, LISTS_SURVIVE, Operations, 22;
     joiner_without_lists_is_detected: IGNORE_JOINED_LISTS, JOINER_DENIES, Operations, 0;
     change_that_needs_both_directions_is_detected: NEED_BOTH_DIRECTIONS, LISTS_ARRIVE, Operations, 0;
@@ -68,10 +70,10 @@ planted_bugs! {
     undone_revocation_is_detected: LAST_WRITE_WINS, STAYS_REVOKED, Years, 1;
     withdrawal_by_the_clock_is_detected: WITHDRAW_BY_CLOCK, STAYS_REVOKED, Years, 63;
     skipped_repetition_of_a_withdrawal_is_detected: SKIP_REPEATED_WITHDRAWALS, STAYS_REVOKED, Years, 7;
-    green_empty_node_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Years, 31;
+    green_empty_node_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Years, 0;
     foreign_node_is_detected: IGNORE_IDENTITY, CLUSTERS_APART, Years, 1;
     start_after_an_unfinished_restore_is_detected: FORGET_RESTORE, RESTORED_WHOLE, Years, 6;
-    unverified_read_is_detected: TRUST_DISK, GREEN_IS_RIGHT, Years, 31;
+    unverified_read_is_detected: TRUST_DISK, GREEN_IS_RIGHT, Years, 0;
     missing_scrub_is_detected: SKIP_SCRUB, SCRUBBED, Years, 6;
     missing_sync_is_detected: SKIP_SYNC, CRASH_IS_NO_DAMAGE, Years, 0;
     order_by_the_wall_clock_is_detected: ORDER_BY_WALL_CLOCK, COUNTED_ONCE, Years, 13;

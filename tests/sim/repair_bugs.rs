@@ -48,6 +48,7 @@ impl Node {
             seeder: false,
             num_want: 0,
             has_downloaded: false,
+            client: 0,
             takes_both_families: false,
         };
         let hash = partitions.v4.hash(&info_hash);

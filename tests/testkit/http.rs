@@ -298,7 +298,7 @@ pub fn announce_for(client: &str, tracker: SocketAddr, announce: &Announce) -> R
 /// The request target of an announce.
 pub fn announce_target(info_hash: &[u8; 20], port: u16, rest: &str) -> String {
     let hash = escaped(info_hash);
-    format!("/announce?info_hash={hash}&peer_id=-TR4060-0123456789ab&port={port}&left=1&compact=1{rest}")
+    format!("/announce?info_hash={hash}&peer_id=-TR4060-0123456{port:05}&port={port}&left=1&compact=1{rest}")
 }
 
 /// The IPv4 peers of an announce's reply.

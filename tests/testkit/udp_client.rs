@@ -42,7 +42,7 @@ pub struct Announce {
 pub fn leecher(port: u16) -> Announce {
     Announce {
         info_hash: HASH,
-        peer_id: *b"-TR4060-0123456789ab",
+        peer_id: format!("-TR4060-0123456{port:05}").as_bytes().try_into().unwrap(),
         downloaded: 0,
         left: 1,
         event: STARTED,

@@ -109,9 +109,9 @@ fn replacement_stores_and_reports_only_the_difference() {
 
     // The memory of removed entries stays a fraction of the list.
     for day in 1..8 {
-        import(50 * day..1000 + 50 * day, "");
+        import(500 * day..10_000 + 500 * day, "");
         let list = &json(mirror.run("acl show --json"))["lists"][1];
-        assert!(list["entries"] == 1000 && list["removed"].as_u64().unwrap() <= 125, "{list}");
+        assert!(list["entries"] == 10_000 && list["removed"].as_u64().unwrap() <= 1250, "{list}");
     }
 }
 

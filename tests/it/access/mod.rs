@@ -5,6 +5,7 @@ mod compaction;
 mod import;
 mod input;
 mod memory;
+mod torrents;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -43,6 +43,7 @@ fn responses_match_openapi_document() {
         let has_get = document["paths"][path].get("get").is_some();
         if path.starts_with("/api/v1/acl")
             || path == "/api/v1/settings/copies"
+            || path == "/api/v1/torrents/copies"
             || path == "/api/v1/backup"
             || path == "/api/v1/plans"
             || path == "/api/v1/clients/addresses"

@@ -11,7 +11,7 @@ use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
-use tidings_testkit::udp_client::{Client, leecher};
+use tidings_testkit::udp_client::{Announce, Client, HASH, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
 
 use super::debugger::Page;
@@ -21,7 +21,7 @@ const VIEWS: [(&str, &str); 6] = [
     ("", "Nodes up"),
     ("partitions", "owned, "),
     ("network", "By region"),
-    ("swarms", "Info hash"),
+    ("torrents", "Leechers"),
     ("events", "member_joined"),
     ("traces", "Failed"),
 ];
@@ -36,24 +36,48 @@ fn renders_all_views_without_external_requests() {
     let network = Network::Namespaces(Namespaces::new(&REGIONS));
     let mut cluster = Cluster::new(network, &["cluster.partitions=64", "cluster.rebalance_delay=1s"]);
     let nodes = choose(&["eu-1", "eu-2", "us-1"][..], &SIX_NODES);
-    cluster.start_nodes(nodes);
-    // Enough for a few to be sampled, so that there is a busiest swarm.
+    cluster.launch_nodes(nodes);
+    let name = format!("<img src=x onerror=alert(1)>{}", "a".repeat(80));
+    for (hash, name) in [(HASH, name.replace(' ', "+").replace('=', "%3D")), ([1; 20], "plain".into())] {
+        let link = format!("magnet:?xt=urn:btih:{}&dn={name}", hex::encode(hash));
+        cluster.try_run("us-1", &format!("acl add allowed-torrents {link}"), "").unwrap();
+    }
     cluster.network.enter("us", || {
         let client = Client::new(cluster.announce("us-1"));
-        for port in 1001..=1100 {
-            client.announce(&leecher(port));
+        for left in [1, 0] {
+            client.announce(&Announce { left, event: 0, ..leecher(1001) });
         }
     });
     let browser = Browser::new(&cluster);
     let shows_all = |view: &str, part: &str| {
         let page = wait_for(&format!("{view:?} loads"), || browser.dump_dom(view));
         assert!(page.contains("<h1>") && page.contains(part), "{view}: {page}");
-        let lists_nodes = !matches!(view, "swarms" | "traces");
+        let lists_nodes = !matches!(view, "torrents" | "traces");
         assert!(!lists_nodes || nodes.iter().all(|node| page.contains(node)), "{view}: {page}");
     };
     for (view, part) in VIEWS {
         shows_all(view, part);
     }
+
+    let mut page = Page::open(browser.command("100", &["--remote-debugging-pipe"]), &browser.url("torrents"));
+    page.use_phone();
+    let mut follow = |action: &str, expression: &str, expected: Value| {
+        page.evaluate(action);
+        wait_until(expression, || page.evaluate(expression) == expected);
+        let is_clean = "!document.querySelector('main img') && document.documentElement.scrollWidth <= innerWidth";
+        wait_until("the styles have loaded", || page.evaluate("document.readyState") == "complete");
+        assert_eq!(page.evaluate(is_clean), true, "after {action}");
+    };
+    let first = "document.querySelector('tbody th').textContent";
+    follow("", first, name.as_str().into());
+    follow("document.querySelector('thead a').click()", first, "plain".into());
+    follow(
+        "search.value = 'ONERROR'; search.form.submit()",
+        "document.querySelectorAll('.daily rect').length",
+        1.into(),
+    );
+    drop(page);
+    browser.check("the torrents");
 
     // The pages above were dumped right after loading. This one stays open to exercise live updates.
     let mut page = Page::open(browser.command("400", &["--remote-debugging-pipe"]), &browser.url(""));

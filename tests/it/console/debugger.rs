@@ -26,8 +26,17 @@ impl Page {
 
     /// Whether the current DOM contains `text`.
     pub fn has(&mut self, text: &str) -> bool {
-        let response = self.call("Runtime.evaluate", &json!({ "expression": "document.documentElement.outerHTML" }));
-        response["result"]["value"].as_str().is_some_and(|document| document.contains(text))
+        self.evaluate("document.documentElement.outerHTML").as_str().is_some_and(|document| document.contains(text))
+    }
+
+    /// Returns the value of a JavaScript expression, or null while the page is loading.
+    pub fn evaluate(&mut self, expression: &str) -> Value {
+        self.call("Runtime.evaluate", &json!({ "expression": expression }))["result"]["value"].take()
+    }
+
+    pub fn use_phone(&mut self) {
+        let metrics = json!({ "width": 360, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", &metrics);
     }
 
     /// Returns the result, or null if the call failed, as it can while the page is loading.

@@ -9,7 +9,7 @@ use tidings_testkit::wait::wait_until;
 
 use super::{NODES, cluster};
 
-const VIEWS: [&str; 7] = ["lookup", "", "partitions", "network", "swarms", "events", "traces"];
+const VIEWS: [&str; 7] = ["lookup", "", "partitions", "network", "torrents", "events", "traces"];
 
 #[test]
 #[ignore = "slow"]

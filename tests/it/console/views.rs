@@ -75,7 +75,7 @@ fn every_node_shows_the_whole_cluster() {
         json(&cluster, "us-1", "/api/v1/events")["missing"] == serde_json::json!(["eu-2"])
     });
     let mut figures = Figures::default();
-    for view in ["", "partitions", "network", "swarms", "events", "traces"] {
+    for view in ["", "partitions", "network", "torrents", "events", "traces"] {
         // Let the cached report expire.
         sleep(Duration::from_millis(600));
         let start = SystemClock::start();

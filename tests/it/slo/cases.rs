@@ -493,5 +493,11 @@ fn events() -> Vec<Case> {
                 &counter(&[(0, 20), (5, 20), (0, 80)]),
             )
             .fires(9, 15, 40, "ticket TidingsEventsDropped{instance=\"us-1\",job=\"tidings\",reason=\"spool_full\"}"),
+        Case::new("a torrent loses its seeder").with("tidings_torrents_without_seeder", "0x19 1x50 0x50").fires(
+            18,
+            25,
+            40,
+            "ticket TidingsSeederLost",
+        ),
     ]
 }

@@ -127,6 +127,9 @@ impl Fixture {
             _ => "",
         };
         let command = command.replace("tidings-edge resume", "tidings-edge resume --config ~/tidings-edge.toml");
+        let admin = format!("config set --dry-run --admin {} --token-file ~/admin-token", self.cluster.admin("eu-1"));
+        let command = command.replace("config set", &admin);
+        let command = command.replace("torrents --", &format!("torrents --admin {} --", self.cluster.admin("eu-1")));
         let command = command.replace("PID", &self.cluster.pid("eu-1").to_string());
         let mut shell = self.cluster.network.command(region, Path::new("bash"));
         shell.args(["-c", &format!("set -o pipefail; trap 'kill $(jobs -p) 2>/dev/null' EXIT; {prober}{command}")]);

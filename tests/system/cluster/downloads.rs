@@ -11,6 +11,7 @@ use tidings_testkit::udp_client::{Announce, COMPLETED, STARTED, leecher};
 use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::acl::run_acl;
+use crate::hosts::{Host, wait_for_cluster};
 
 const SETTINGS: [&str; 2] = ["acl.mode=allow", "announce.trusted_proxies=[\"10.77.0.0/16\"]"];
 const TORRENTS: u8 = 6;
@@ -66,12 +67,15 @@ fn seeder_that_says_completed_adds_no_download() {
     assert_eq!(nodes.map(|node| downloads(&cluster, node)), expected);
 }
 
-/// Starts each download on one side of a cut, and completes it on either side.
-fn announce_through_a_cut(cluster: &Cluster, sides: [&str; 2], duration: Duration) {
+/// Starts each download on one side of a cut, and completes it there, on both sides, or on the side that `other` picks.
+fn announce_through_a_cut(cluster: &Cluster, sides: [&str; 2], other: fn(usize) -> usize, duration: Duration) {
     for number in 0..60 {
         let steps = download([(number / 10) as u8; 20], 7000 + number as u16);
-        for (node, step) in [sides[number % 2], sides[number / 2 % 2]].into_iter().zip(steps) {
+        for (node, step) in [sides[number % 2], sides[other(number) % 2]].into_iter().zip(steps) {
             announce(cluster, node, &step);
+        }
+        for step in steps.iter().filter(|_| number % 3 == 0) {
+            announce(cluster, sides[(number + 1) % 2], step);
         }
         sleep(duration / 60);
     }
@@ -81,7 +85,7 @@ fn check_cut_between_regions(duration: Duration) {
     let nodes = ["eu-1", "us-1"];
     let cluster = start(&nodes, &[]);
     cluster.network.namespaces().isolate("us");
-    announce_through_a_cut(&cluster, nodes, duration);
+    announce_through_a_cut(&cluster, nodes, |number| number / 2, duration);
     cluster.network.namespaces().heal();
     assert_converges("downloads", [60.0; 2], || nodes.map(|node| downloads(&cluster, node)));
 }
@@ -105,7 +109,8 @@ fn downloads_count_through_a_split_of_a_region() {
     let cluster = start(&nodes, &["node.region=eu"]);
     let namespaces = cluster.network.namespaces();
     namespaces.isolate("ap");
-    announce_through_a_cut(&cluster, ["eu-1", "ap-1"], Duration::from_secs(choose(12, 30)));
+    // A node that does not hold a partition never gets the start of a download from the other side.
+    announce_through_a_cut(&cluster, ["eu-1", "ap-1"], |number| number, Duration::from_secs(choose(12, 30)));
     // The connections of a link return in any order. A third of the attempts of ap-1 fail, which spreads them out.
     let rule = "-A OUTPUT -p tcp --syn --dport 7072 -m statistic --mode nth --every 3 --packet 0 -j DROP";
     namespaces.iptables("ap", &rule.split(' ').collect::<Vec<_>>());
@@ -131,4 +136,49 @@ fn leecher_without_a_seeder_is_asked_back_soon_during_a_cut() {
     assert!(has_short_interval());
     cluster.network.namespaces().heal();
     wait_until("the interval is normal", || !has_short_interval());
+}
+
+#[test]
+#[ignore = "slow"]
+fn counts_survive_a_join_a_crash_and_a_restore_and_seeders_add_none() {
+    let network = Network::loopback();
+    let [mut eu, mut us, mut ap] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
+    let announce = |host: &Host<'_>, step: &Announce| assert!(http::get(host.addr(6969), &step.target()).is_served());
+    let count = |host: &Host<'_>, number| http::scrape(host.addr(6969), &[[number; 20]])[0][1];
+    let token = eu.init("");
+    ap.init("");
+    for (host, number) in [(&eu, 1), (&ap, 2)] {
+        host.succeed(&format!("acl add allowed-torrents {}", hex::encode([number; 20])));
+        for step in download([number; 20], 7000) {
+            announce(host, &step);
+        }
+    }
+    us.join(&token);
+    ap.succeed("torrents");
+    ap.kill();
+    std::fs::remove_dir_all(ap.path("etc")).unwrap();
+    std::fs::remove_dir_all(ap.path("data/authority")).unwrap();
+    ap.join(&format!("{token} --merge"));
+    wait_for_cluster(&[&eu, &us, &ap]);
+    assert_converges("downloads", [[1; 2]; 3], || [&eu, &us, &ap].map(|host| [1, 2].map(|it| count(host, it))));
+
+    ap.kill();
+    wait_until("ap-1 is down", || eu.members_up() == 2);
+    for port in 8000..8020 {
+        announce(&us, &Announce { downloaded: 1000, ..download([1; 20], port)[1] });
+    }
+    for step in download([1; 20], 7001) {
+        announce(&us, &step);
+    }
+    sleep(Duration::from_secs(3));
+    assert_eq!([count(&eu, 1), count(&us, 1)], [2; 2]);
+
+    let backup = us.path("backup");
+    eu.succeed(&format!("cluster backup {}", backup.display()));
+    us.kill();
+    eu.kill();
+    std::fs::remove_dir_all(eu.path("data")).unwrap();
+    eu.succeed(&format!("cluster restore {}", backup.display()));
+    eu.start();
+    assert_eq!([1, 2].map(|number| count(&eu, number)), [2, 1]);
 }

@@ -37,6 +37,13 @@ struct Rollout {
 impl Rollout {
     /// Starts the nodes with the release, which also creates their keys.
     fn start(cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
+        let rollout = Self::launch(cluster, nodes, figures);
+        wait_until_healthy(&rollout.cluster, nodes[0]);
+        rollout
+    }
+
+    /// Like [`Self::start`], with settings that may draw a warning.
+    fn launch(cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
         let mut cluster = cluster.routine();
         let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
         figures.note("release", previous.display());
@@ -49,7 +56,6 @@ impl Rollout {
         fs::remove_dir_all(&keys).unwrap();
         cluster.init_keys(&keys);
         cluster.launch_nodes(nodes);
-        wait_until_healthy(&cluster, nodes[0]);
         Self { cluster, nodes, next: binary().canonicalize().unwrap(), denied: Vec::new() }
     }
 
@@ -210,8 +216,59 @@ fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster()
             assert!(!status.success() && log.contains(cause), "{log}");
         }
     }
-    cluster.try_run("eu-1", "config set acl.mode=off", "").unwrap();
     cluster.binary.clone_from(&rollout.next);
     cluster.launch("us-1", &[]);
+    cluster.wait_ready();
+    cluster.try_run("eu-1", "config set acl.mode=off", "").unwrap();
     wait_until("us-1 is open", || !cluster.data_dir("us-1").join("format-version.2").exists());
+}
+
+#[test]
+#[ignore = "needs PREVIOUS_BINARY"]
+fn download_counts_carry_over_and_grow_during_the_upgrade() {
+    const REGION_NODES: [&str; 3] = ["eu-1", "us-1", "ap-1"];
+    let nodes = REGION_NODES;
+    let settings = ["acl.mode=allow", "announce.interval=5s", "announce.min_interval=1s", "announce.peer_ttl=10s"];
+    let mut rollout = Rollout::launch(Cluster::new(Network::loopback(), &settings), &REGION_NODES, &Figures::default());
+    let cluster = &mut rollout.cluster;
+    let [idle, busy] = [[1; 20], [2; 20]];
+    cluster
+        .try_run("eu-1", &format!("acl add allowed-torrents {} {}", hex::encode(idle), hex::encode(busy)), "")
+        .unwrap();
+    let mut ports = 7000..;
+    let mut download_everywhere = |cluster: &Cluster, torrent| {
+        for node in nodes {
+            for step in super::downloads::download(torrent, ports.next().unwrap()) {
+                wait_until("it is served", || http::get(cluster.announce(node), &step.target()).is_served());
+                std::thread::sleep(Duration::from_millis(300));
+            }
+        }
+    };
+    download_everywhere(cluster, idle);
+    wait_until("the swarm has ended", || nodes.iter().all(|node| cluster.metric(node, "tidings_swarms", &[]) == 0.0));
+    let previous = std::mem::replace(&mut cluster.binary, rollout.next.clone());
+    for node in nodes {
+        download_everywhere(cluster, busy);
+        cluster.relaunch(node, &[]);
+        cluster.wait_ready();
+    }
+    download_everywhere(cluster, busy);
+    let counts = |cluster: &Cluster| {
+        nodes.map(|node| http::scrape(cluster.announce(node), &[idle, busy])).map(|it| [it[0][1], it[1][1]])
+    };
+    assert_converges("downloads", [[3, 12]; 3], || counts(cluster));
+
+    // The previous release does not show the counts, but leaves them on the disk.
+    for node in nodes {
+        cluster.stop(node);
+    }
+    for binary in [previous, rollout.next.clone()] {
+        cluster.binary = binary;
+        cluster.launch("eu-1", &[]);
+        wait_until("it serves", || http::try_scrape(cluster.announce("eu-1"), &[idle]).is_ok());
+        if cluster.binary == rollout.next {
+            assert_eq!(http::scrape(cluster.announce("eu-1"), &[busy])[0][1], 12);
+        }
+        cluster.stop("eu-1");
+    }
 }

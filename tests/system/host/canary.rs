@@ -120,7 +120,7 @@ fn canaries() {
             "/api/v1/traces",
             "/api/v1/workers",
             "/console/",
-            "/console/swarms",
+            "/console/torrents",
             "/console/events",
             "/console/traces",
         ];

@@ -22,8 +22,8 @@ use super::has_content;
 use crate::opentracker::start_opentracker;
 
 const CLIENTS: [Client; 3] = [Libtorrent, Transmission, Aria2];
-const HOSTS: [&str; 3] = ["eu-1", "us-1", "ap-1"];
-const TIERS: [(&str, &str); 5] =
+pub(super) const HOSTS: [&str; 3] = ["eu-1", "us-1", "ap-1"];
+pub(super) const TIERS: [(&str, &str); 5] =
     [("udp", "eu-1"), ("http", "us-1"), ("udp", "us-1"), ("udp", "ap-1"), ("http", "ap-1")];
 /// Time from the start of the seeders until the fault, in which they try all the tiers that they use.
 const FAULT_DELAY: Duration = Duration::from_secs(20);

@@ -5,6 +5,7 @@
 
 pub mod client;
 mod counts;
+mod downloads;
 mod floating;
 mod host_failure;
 mod magnet;

@@ -51,7 +51,7 @@ fn two_regions_count_each_peer_once() {
     let room = admin(&format!("/api/v1/swarms/{ROOM_IN_HEX}"))["webtorrent"].clone();
     assert_eq!([&room["seeders"], &room["leechers"]], [1, 2], "{room}");
     assert_converges("the peers", json!(peers), || admin("/api/v1/swarms")["webtorrent"]["peers"].clone());
-    let console = cluster.get(last, "/console/swarms").unwrap();
+    let console = cluster.get(last, "/console/torrents").unwrap();
     assert!(console.contains("<dt>Sockets</dt><dd>5</dd>"), "{console}");
     let lookup = admin(&format!("/api/v1/lookup?subject={ROOM_IN_URL}"));
     assert_eq!(lookup["subject"], ROOM_IN_HEX, "{lookup}");

@@ -234,6 +234,7 @@ impl Chaos {
             ActiveFault::Down(node, _) => {
                 self.connect(sim);
                 self.world.trace(format!("{} starts", plan::name(*node)));
+                self.world.faults.lock().restarts.push(self.world.now());
                 self.world.stopped.lock().remove(node);
                 sim.bounce(plan::name(*node));
             }

@@ -236,6 +236,7 @@ impl Clients {
                 seeder,
                 num_want: world.nonce(),
                 has_downloaded: false,
+                client: 0,
                 takes_both_families: false,
             };
             let sent = world.now();

@@ -45,6 +45,8 @@ pub struct Spell {
 pub struct FaultLog {
     pub net: Vec<NetFault>,
     pub crashes: Vec<Crash>,
+    /// When nodes have started again.
+    pub restarts: Vec<Uptime>,
     /// Sorted by start time.
     pub stalls: Vec<Stall>,
     pub spells: Vec<Spell>,

@@ -13,13 +13,18 @@ use crate::sim::plan::{LONGEST_TTL, TTL};
 
 pub const NAME: &str = "expiry";
 const SLACK: Duration = Duration::from_secs(4);
+/// The restarts whose rounding [`SLACK`] allows for.
+const RESTARTS_IN_SLACK: usize = 4;
 
 pub fn check_reply(world: &World, swarm: u32, returned: &ReturnedPeers, stale: bool) {
     let now = world.now();
     let ttl = if world.has_longest_ttl.load(Relaxed) { LONGEST_TTL } else { TTL };
     let deadline = |sent: Uptime| {
         // A record does not age while a stall holds its announce or delta in the network.
-        let lifetime = Duration::from_secs(ttl.into()) + SLACK + world.faults.lock().stall_time(sent, now);
+        let faults = world.faults.lock();
+        // Ages are whole seconds, so each copy from which a starting node loads a record can round its age down.
+        let rounding = faults.restarts.iter().filter(|at| **at > sent).count().saturating_sub(RESTARTS_IN_SLACK);
+        let lifetime = Duration::from_secs(u64::from(ttl) + rounding as u64) + SLACK + faults.stall_time(sent, now);
         sent + CLIENT_TIMEOUT + if stale { 2 * lifetime } else { lifetime }
     };
     for peer in &returned.0 {

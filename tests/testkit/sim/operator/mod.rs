@@ -1,5 +1,6 @@
 //! Operators, whose next step depends on what the cluster shows them, so that no plan can list it in advance.
 
+pub mod counts;
 pub mod private;
 pub mod public;
 pub mod settings;

@@ -4,7 +4,7 @@
 //! node may start, for the first time or again, with or without its disk, behind a firewall or while the others are
 //! down. The invariants on peers hold as in any other run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,13 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tidings_api::{AclAction, AclName, AclRequest};
-use tidings_protocol::{self as protocol, Announce, InfoHash};
+use tidings_protocol::InfoHash;
 use tidings_tracker::tables::store_joined_lists;
 
+use super::counts::Counts;
 use super::{CONVERGED, GREEN_IS_RIGHT, LEAVES, UNTIL_ENDED};
 use crate::sim::invariants::availability;
-use crate::sim::plan::{self, Event, Firewall, Seeds, TTL, Tracker};
+use crate::sim::plan::{Event, Firewall, Seeds, TTL, Tracker};
 use crate::sim::run::{STEP, Simulation};
 use crate::sim::{Running, World, custody};
 
@@ -28,8 +29,6 @@ pub const LISTS_SURVIVE: &str = "lists survive";
 pub const LISTS_ARRIVE: &str = "lists arrive";
 /// A node that has joined with a token, or that knows of a node with lists, serves no denied torrent.
 pub const JOINER_DENIES: &str = "a joiner denies";
-/// A ready node of a closed tracker has every download count.
-pub const COUNTS_SURVIVE: &str = "counts survive";
 
 const MAX_IMPORT: u32 = 1000;
 /// This many entries take longer to reach another node than a node may wait without progress.
@@ -38,7 +37,10 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(90);
 /// Longer than a node may keep its clients waiting.
 pub(super) const OUTAGE: Duration = Duration::from_secs(25);
 /// Longer than any swarm outlives its last announce.
-const LONG_ABSENCE: Duration = Duration::from_secs(TTL as u64 + 10);
+pub(super) const LONG_ABSENCE: Duration = Duration::from_secs(TTL as u64 + 10);
+
+/// Longer than a node that is in contact with all others keeps the hash of a client.
+const LONG_CUT: Duration = Duration::from_secs(TTL as u64 + 280);
 
 /// An invariant is violated, and the run cannot go on.
 pub(crate) struct Violated;
@@ -50,11 +52,10 @@ pub(super) struct Operator<'a> {
     pub world: Arc<World>,
     pub random: SmallRng,
     pub nodes: Range<usize>,
-    list: AclName,
+    pub list: AclName,
     /// The entries are the numbers below this one.
-    imported: u32,
-    /// The completed downloads of each entry.
-    downloads: BTreeMap<u32, u32>,
+    pub imported: u32,
+    pub counts: Counts,
     /// While the cluster is closed by its stored settings, the nodes whose disks have learnt of that.
     pub closed_nodes: Option<BTreeSet<usize>>,
 }
@@ -68,7 +69,7 @@ pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
         nodes: 0..plan.nodes.len(),
         list: if plan.tracker == Tracker::Open { AclName::DeniedTorrents } else { AclName::AllowedTorrents },
         imported: 0,
-        downloads: BTreeMap::new(),
+        counts: Counts::default(),
         closed_nodes: None,
         world: world.clone(),
         simulation,
@@ -79,6 +80,9 @@ pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
     operator.check_lists(LISTS_SURVIVE, PATIENCE)?;
     if is_large {
         operator.restart(1, false, None)?;
+    } else if plan.faults_end > world.now() + LONG_CUT + Duration::from_secs(160) {
+        let node = operator.random.random_range(operator.nodes.clone());
+        operator.download_through_cut(node, LONG_CUT)?;
     } else if plan.tracker == Tracker::Closed && operator.random.random_bool(0.4) {
         operator.miss_import()?;
     }
@@ -86,14 +90,12 @@ pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
         operator.operate()?;
     }
     operator.check_lists(LISTS_SURVIVE, PATIENCE)?;
-    // A node that was alone until now has yet to compare its copies.
-    operator.run_for(if operator.downloads.is_empty() { Duration::ZERO } else { Duration::from_secs(15) });
     operator.check_counts()?;
     operator.check_settings()?;
     if plan.seeds == Seeds::FirstOnly && !is_large { operator.reinstall_during_outage() } else { Ok(()) }
 }
 
-fn entry(number: u32) -> InfoHash {
+pub(super) fn entry(number: u32) -> InfoHash {
     let mut bytes = [7; 20];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
     InfoHash(bytes)
@@ -127,6 +129,7 @@ impl Operator<'_> {
         while !holds(self) && self.world.now() < end {
             self.simulation.step();
             self.watch_closure();
+            self.watch_counts();
         }
         holds(self)
     }
@@ -145,24 +148,10 @@ impl Operator<'_> {
         self.check(CONVERGED, are_ready, "a node is not ready")
     }
 
-    fn check_lists(&mut self, invariant: &'static str, limit: Duration) -> Outcome {
+    pub(super) fn check_lists(&mut self, invariant: &'static str, limit: Duration) -> Outcome {
         let have_all =
             self.run_until(limit, |it| it.nodes.clone().filter_map(|node| it.entries(node)).all(|n| n == it.imported));
         self.check(invariant, have_all, "not all nodes have all entries")
-    }
-
-    fn check_counts(&mut self) -> Outcome {
-        let info_hashes: Vec<_> = self.downloads.keys().copied().map(entry).collect();
-        for node in self.nodes.clone().filter(|_| !info_hashes.is_empty()) {
-            let Running { member, runtime, .. } = self.process(node);
-            let info_hashes = info_hashes.clone();
-            let counts =
-                self.simulation.join(runtime.spawn(async move { member.core.router.scrape(&info_hashes).await.ok() }));
-            let counts: Vec<u32> = counts.flatten().into_iter().flatten().map(|counts| counts.completed).collect();
-            let failure = format!("n{node} counts {counts:?} instead of {:?}", self.downloads);
-            self.check(COUNTS_SURVIVE, counts.iter().eq(self.downloads.values()), failure)?;
-        }
-        Ok(())
     }
 
     /// Starts the nodes for the first time: in turn with tokens, or together with hand-written settings and a firewall.
@@ -205,10 +194,12 @@ impl Operator<'_> {
         // Total silence is a first start, unless the node has a token.
         let kinds = &Firewall::ALL[usize::from(!self.world.node(node, |state| state.has_token))..];
         let firewall = kinds.choose(&mut self.random).copied().filter(|_| self.random.random_bool(0.5));
-        match self.random.random_range(0..9) {
+        match self.random.random_range(0..11) {
+            10 => self.restore_counts(node),
+            9 => self.download_through_cut(node, Duration::ZERO)?,
             8 => self.change_settings(node, (node + 1) % self.nodes.len())?,
             0 | 1 => self.import(node, 0),
-            2 => self.download(node, 0..self.imported)?,
+            2 => self.download_any(node, 0..self.imported)?,
             3 => self.leave(node)?,
             operation => self.restart(node, operation < 6, firewall)?,
         }
@@ -221,43 +212,19 @@ impl Operator<'_> {
         let numbers = self.imported..self.imported + entries;
         self.world.trace(format!("n{node} imports {numbers:?}"));
         self.imported = numbers.end;
+        self.add(node, self.list, numbers.map(entry));
+    }
+
+    pub(super) fn add(&self, node: usize, list: AclName, entries: impl Iterator<Item = InfoHash>) {
         let request = AclRequest {
             action: AclAction::Add,
-            entries: numbers.map(|number| entry(number).to_string()).collect(),
+            entries: entries.map(|hash| hash.to_string()).collect(),
             author: "ann".into(),
             reason: "a test".into(),
             dry_run: false,
             replacement: None,
         };
-        self.process(node).member.tables.acls.get(self.list).update(request).expect("the node is ready");
-    }
-
-    /// Has a new client download one of the `entries` of a closed tracker.
-    fn download(&mut self, node: usize, entries: Range<u32>) -> Outcome {
-        if self.list == AclName::DeniedTorrents {
-            return Ok(());
-        }
-        self.check_lists(LISTS_SURVIVE, PATIENCE)?;
-        let number = self.random.random_range(entries);
-        *self.downloads.entry(number).or_default() += 1;
-        self.world.trace(format!("entry {number} is downloaded at n{node}"));
-        self.world.node(node, |state| state.nonces.insert(0));
-        let peer = plan::peer(0, self.downloads.values().sum());
-        for (event, seeder) in [(protocol::Event::Started, false), (protocol::Event::Completed, true)] {
-            let Running { member, runtime, .. } = self.process(node);
-            let announce = Announce {
-                info_hash: entry(number),
-                peer,
-                event,
-                seeder,
-                num_want: 0,
-                has_downloaded: seeder,
-                takes_both_families: false,
-            };
-            runtime.spawn(async move { member.core.router.announce(announce).await.is_ok() });
-            self.run_for(Duration::from_secs(1));
-        }
-        Ok(())
+        self.process(node).member.tables.acls.get(list).update(request).expect("the node is ready");
     }
 
     /// Stops a node. One that does not keep its disk has none.
@@ -349,7 +316,7 @@ impl Operator<'_> {
         let before = self.imported;
         self.import(0, MAX_IMPORT);
         for _ in 0..3 {
-            self.download(0, before..self.imported)?;
+            self.download_any(0, before..self.imported)?;
         }
         self.run_for(LONG_ABSENCE);
         self.simulation.start(1);

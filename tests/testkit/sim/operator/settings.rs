@@ -36,7 +36,6 @@ impl Operator<'_> {
         self.closed_nodes = Some([node].into());
         let delay = OUTAGE.mul_f64(self.random.random_range(0.0..0.5));
         self.run_for(delay);
-        // An opening would cost a closed tracker its counts.
         let mode = if self.world.plan.tracker == Tracker::Open { "off" } else { "allow" };
         self.set(other, &format!("announce.peer_ttl={TTL}s acl.mode={mode}"));
         self.simulation.heal();

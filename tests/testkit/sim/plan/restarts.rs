@@ -44,7 +44,9 @@ impl Plan {
         self.seeds = if random.random_bool(0.5) { Seeds::FirstOnly } else { Seeds::FirstThree };
         // An ordinary import takes up to a second to reach another node.
         self.wan.bandwidth = Some(24_000);
-        Self { clients: 2, faults_end: Uptime::from_secs(280), end: Uptime::from_secs(280 + 50), ..self }
+        // Download counts are settled only minutes after the TTL.
+        let faults_end = if random.random_bool(0.15) { 700 } else { 280 };
+        Self { clients: 2, faults_end: Uptime::from_secs(faults_end), end: Uptime::from_secs(faults_end + 50), ..self }
     }
 
     pub(super) fn rolling_restart(&mut self, random: &mut SmallRng) {
