@@ -4,7 +4,7 @@
 //! decides whether the node is alone, whether it listens and answers, why it is not ready, and whether it may go.
 //!
 //! Invariants:
-//! * A node begins to listen within [`PATIENCE`], whatever the others do, and goes on until it stops.
+//! * A node begins to listen within `PATIENCE`, whatever the others do, and goes on until it stops.
 //! * An open tracker that has lost its patience for the lists never refuses its clients again.
 //! * A cluster is new only if no store has data or knows where to get some, and nothing shows an earlier cluster.
 //! * A node leaves only after every store has been confirmed by a node that stays.

@@ -38,7 +38,7 @@ pub enum Data {
 pub struct Report {
     pub data: Data,
     pub state: State,
-    /// Explains a state that [lacks data](State::lacks_data).
+    /// Explains a state that lacks data.
     pub cause: String,
 }
 

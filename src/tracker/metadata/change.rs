@@ -78,7 +78,7 @@ pub struct ChangeHeader {
     pub audit: Audit,
     /// Number of puts and deletes originally written.
     pub rows: usize,
-    /// Up to [`MAX_NAMED_KEYS`] of the keys that it has changed, if the schema names any.
+    /// Up to `MAX_NAMED_KEYS` of the keys that it has changed, if the schema names any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub named: Vec<String>,
     /// The writer's clock, in milliseconds since the Unix epoch.
