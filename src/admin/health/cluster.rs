@@ -113,7 +113,8 @@ impl Facts {
                 round_trip: connected.map(|link| link.median_round_trip()),
                 // Those that gossip has forgotten are on the roster, which has no gateways.
                 is_gateway: proven.get(&id).is_some_and(|member| member.weight == 0),
-                is_unproven: link.as_ref().is_none_or(|link| !link.is_proven()),
+                // A link can be up before the list of members has the node.
+                is_unproven: member.incarnation == 0 || link.as_ref().is_none_or(|link| !link.is_proven()),
                 is_rejected: members::is_rejected(context, &member),
                 exit: Exit::of(context, view, &id),
                 failure: link.and_then(|link| link.connect_failure()),
