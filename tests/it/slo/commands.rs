@@ -128,7 +128,7 @@ impl Fixture {
         };
         let command = command.replace("tidings-edge resume", "tidings-edge resume --config ~/tidings-edge.toml");
         let admin = format!("config set --dry-run --admin {} --token-file ~/admin-token", self.cluster.admin("eu-1"));
-        let command = command.replace("config set", &admin);
+        let command = command.replace("config set", &admin).replace("KEY=VALUE", "announce.max_numwant=80");
         let command = command.replace("torrents --", &format!("torrents --admin {} --", self.cluster.admin("eu-1")));
         let command = command.replace("PID", &self.cluster.pid("eu-1").to_string());
         let mut shell = self.cluster.network.command(region, Path::new("bash"));

@@ -13,7 +13,7 @@ use tidings_testkit::process::{Process, Run};
 use tidings_testkit::torrent::NAME;
 use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::client::Client::{self, Aria2, Libtorrent, Transmission};
+use super::client::Client::{self, Aria2, Libtorrent, Transmission, Transmission4};
 use super::client::PYTHON;
 use super::has_content;
 use super::host_failure::{HOSTS, TIERS};
@@ -68,8 +68,12 @@ fn counts_equal_the_downloads_while_a_host_is_killed() {
     let mut start = |cluster: &Cluster, host: &str, name: Option<&str>| {
         let mut files = Vec::new();
         for (folder, client) in folders.iter().flat_map(|folder| CLIENTS.map(|client| (folder, client))) {
-            // Transmission 3 refuses hybrid torrents.
-            let client = if client == Transmission && folder.ends_with("hybrid") { Libtorrent } else { client };
+            // Transmission 3 refuses a hybrid torrent, and aria2 1.36 announces a wrong hash for it.
+            let client = match client {
+                Transmission if folder.ends_with("hybrid") => Transmission4,
+                Aria2 if folder.ends_with("hybrid") => Libtorrent,
+                client => client,
+            };
             let port = ports.next().unwrap();
             let content = folder.join(name.map_or(port.to_string(), String::from));
             fs::create_dir_all(&content).unwrap();

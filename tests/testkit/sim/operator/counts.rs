@@ -140,8 +140,9 @@ impl Operator<'_> {
                     takes_both_families: false,
                 };
                 runtime.spawn(async move { member.core.router.announce(announce).await.is_ok() });
+                // Reports of the same instant would be the same row.
+                self.run_for(Duration::from_secs(1));
             }
-            self.run_for(Duration::from_secs(1));
         }
     }
 }
