@@ -66,7 +66,6 @@ fn flood() {
     figures.check("availability without the rules", percent(control), "< 90 %", control < 0.9);
     let blocked = blocked_attackers();
     figures.check("attackers blocked", blocked, "> 0", blocked > 0);
-    // The last rule drops excess packets from any source, so availability is a ratio by design.
     let [overall, steady] = [Duration::ZERO, DETECTION_TIME].map(|from| protected.availability(from));
     figures.timing("availability after detection", percent(steady), "≥ 99 %", steady >= 0.99);
     figures.timing("availability including detection", percent(overall), "≥ 99 %", overall >= 0.99);
@@ -84,7 +83,7 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
         ("iif lo accept", String::new()),
         ("port = 6969", format!("port = {}", target.port())),
         ("30000/second burst 10000", rate(0.5)),
-        ("50000/second burst 10000", rate(0.8)),
+        ("60000/second burst 10000", rate(1.0)),
         ("over 10/second burst 10", format!("over {per_source}/second burst {}", per_source.max(3))),
     ] {
         assert!(rules.contains(shipped), "{RULES} does not contain {shipped:?}");
@@ -97,7 +96,11 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
 
 /// Returns the number of [`Attacker`]s that the rules have identified.
 fn blocked_attackers() -> usize {
-    Command::new("nft").args(["list", "set", "inet", "tidings", "flooders"]).succeed().matches("127.128.").count()
+    Command::new("nft")
+        .args(["list", "set", "inet", "tidings_flood_rules", "flooders"])
+        .succeed()
+        .matches("127.128.")
+        .count()
 }
 
 /// Measures the node's capacity in responses per second.
