@@ -14,6 +14,9 @@ use super::kernel;
 /// Requested UDP receive buffer size, in bytes: half a second of traffic for a saturated core.
 pub const UDP_RECEIVE_BUFFER: i32 = 8 << 20;
 
+/// Requested UDP send buffer size, in bytes. A reply takes room in it until the network card has sent it.
+const UDP_SEND_BUFFER: i32 = 4 << 20;
+
 /// Maximum connections waiting to be accepted.
 pub(crate) const TCP_BACKLOG: i32 = 1024;
 
@@ -32,6 +35,8 @@ pub(crate) fn resize_receive_buffer(socket: &impl AsFd, bytes: i32) {
 pub fn udp(addr: SocketAddr, reuse_port: bool) -> io::Result<UdpSocket> {
     let socket = bound(addr, Type::DGRAM, Protocol::UDP, reuse_port)?;
     resize_receive_buffer(&socket, UDP_RECEIVE_BUFFER);
+    // A reply that finds no room is counted as unsent.
+    let _ = kernel::set_send_buffer(socket.as_fd(), UDP_SEND_BUFFER);
     // Linux emulations may lack these options, which replies of normal size do not need.
     let _ = kernel::allow_fragments(socket.as_fd(), addr.is_ipv6());
     if addr.ip().is_unspecified() {

@@ -78,6 +78,12 @@ pub(crate) fn set_receive_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Re
         .or_else(|_| set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes))
 }
 
+/// Sets the send buffer size. It is capped at `net.core.wmem_max` unless the process has `CAP_NET_ADMIN`.
+pub(crate) fn set_send_buffer(socket: BorrowedFd<'_>, bytes: c_int) -> io::Result<()> {
+    set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, bytes)
+        .or_else(|_| set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUF, bytes))
+}
+
 /// Delivers datagrams larger than the path MTU without relying on ICMP, which can be spoofed. Routers may fragment
 /// IPv4, and IPv6 is fragmented at the minimum MTU of 1280 bytes (RFC 8200).
 pub(crate) fn allow_fragments(socket: BorrowedFd<'_>, ipv6: bool) -> io::Result<()> {
