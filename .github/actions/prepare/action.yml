@@ -18,7 +18,14 @@ runs:
     - run: git config --global --add safe.directory "$PWD"
       shell: bash
     # systemd is only there for systemd-analyze.
-    - run: apt-get update && apt-get install -y docker.io docker-compose systemd zstd && service docker start
+    - run: apt-get update && apt-get install -y docker.io docker-compose systemd zstd
+      shell: bash
+    # The runner mounts the socket of its own engine where ours has to listen.
+    - run: |
+        ! mountpoint --quiet /var/run/docker.sock || umount /var/run/docker.sock
+        service docker start
+        timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done' ||
+          { echo "error: the Docker engine has not started"; tail /var/log/docker.log; exit 1; }
       shell: bash
     # tests/setup takes nextest, cargo-deny, Kubernetes and other tools from conda-forge.
     - uses: mamba-org/setup-micromamba@v2
