@@ -9,6 +9,7 @@ pub mod exemplars;
 pub mod exposition;
 pub mod histogram;
 pub mod http;
+pub mod log_output;
 pub mod logs;
 pub mod metrics;
 pub mod outcome;

@@ -12,6 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt, registry};
 
 use super::events;
+use super::log_output::LogOutput;
 use super::trace::TraceExport;
 use super::trace::names::TARGET;
 
@@ -82,7 +83,7 @@ impl Logs {
     /// Installs the global subscriber: log output, the recent-events buffer and, optionally, span export. Does nothing
     /// if a subscriber is already installed.
     pub fn install(self, traces: Option<&TraceExport>) {
-        let lines = fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+        let lines = fmt::layer().with_writer(|| LogOutput).with_ansi(io::stderr().is_terminal());
         let lines = if self.json { lines.json().boxed() } else { lines.fmt_fields(PrintableFields).boxed() };
         // Spans made for export would otherwise prefix every line. tungstenite logs whole WebSocket messages, whose
         // offers contain addresses, so no directive may enable it.

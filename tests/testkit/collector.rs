@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
-use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::resource::v1::Resource;
@@ -61,6 +63,7 @@ pub fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
 struct Stored {
     spans: Arc<Mutex<Vec<ExportedSpan>>>,
     silent: Arc<AtomicBool>,
+    rejecting: Arc<AtomicBool>,
 }
 
 /// A running collector, stopped when dropped.
@@ -94,6 +97,13 @@ impl Receiver {
     pub fn silent() -> Self {
         let it = Self::start();
         it.stored.silent.store(true, Relaxed);
+        it
+    }
+
+    /// Reports a partial success, in which it has rejected every span.
+    pub fn rejecting() -> Self {
+        let it = Self::start();
+        it.stored.rejecting.store(true, Relaxed);
         it
     }
 
@@ -146,6 +156,7 @@ impl TraceService for Stored {
             return std::future::pending().await;
         }
         let mut spans = self.spans.lock();
+        let before = spans.len();
         for of_resource in request.into_inner().resource_spans {
             let resource = of_resource.resource.unwrap_or_default();
             let node = text(&resource.attributes, "service.instance.id").unwrap_or_default();
@@ -153,6 +164,12 @@ impl TraceService for Stored {
                 spans.push(ExportedSpan { node: node.clone(), resource: resource.clone(), span });
             }
         }
-        Ok(Response::new(ExportTraceServiceResponse::default()))
+        let rejection = ExportTracePartialSuccess {
+            rejected_spans: (spans.len() - before) as i64,
+            error_message: "over quota".into(),
+        };
+        Ok(Response::new(ExportTraceServiceResponse {
+            partial_success: self.rejecting.load(Relaxed).then_some(rejection),
+        }))
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn gather(context: &Context, format: Format) -> Exposition {
     let conditions = health::conditions(context);
     let labels = conditions.iter().map(|it| [it.name.as_str(), it.subject.as_str(), it.severity.as_str()]);
     out.by_label(&metric::CONDITION, labels.map(|labels| (labels, 1.0)));
+    out.single(&metric::LOG_LINES_DROPPED, tidings_telemetry::log_output::dropped_lines() as f64);
     requests(&mut out, context);
     announce_durations(&mut out, context);
     kernel_queues(&mut out, context);

@@ -66,6 +66,12 @@ impl MemberEvent {
         it
     }
 
+    /// Whether a member of `before` has ended without notice. It may have restarted before it was missed.
+    pub fn is_failure(&self, before: &Members) -> bool {
+        let was_running = before.get(&self.member().id).is_some_and(|was| was.alive && !was.stopping);
+        was_running && matches!(self, Self::Down(_) | Self::Restarted(_))
+    }
+
     pub(crate) fn log(&self) {
         match self {
             Self::Joined(Member { id, region, link, alive, .. }) => {

@@ -1,26 +1,17 @@
-//! The connection to an OTLP collector: its URL, protocol and TLS configuration.
-//!
-//! The exporter reads the variables for headers, compression and timeout itself, but not those for certificates.
+//! An OTLP collector: its URL, protocol, headers and TLS configuration.
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
-use opentelemetry_otlp::tonic_types::transport::{ClientTlsConfig, Identity};
-use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig, WithHttpConfig, WithTonicConfig};
-use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
-use opentelemetry_sdk::trace::{self, SpanData, SpanExporter as _};
-use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use tidings_common::text::root_cause;
 use tidings_common::tls::{read_certificates, read_key, read_pem};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
+const USER_AGENT: &str = concat!("tidings/", env!("CARGO_PKG_VERSION"));
 /// The port of OTLP/HTTP. OTLP/gRPC uses 4317.
 const HTTP_PORT: u16 = 4318;
 const TRACES_PATH: &str = "/v1/traces";
@@ -33,15 +24,20 @@ enum Protocol {
     Http,
 }
 
-/// The cause of the last failed HTTP request.
-type NetworkError = Arc<Mutex<Option<String>>>;
+/// It connects, and resolves the collector's name, on first use.
+pub(super) enum Connection {
+    Grpc(Channel),
+    Http(reqwest::Client),
+}
 
 /// Where and how to export spans.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Collector {
     pub(super) url: String,
     protocol: Protocol,
-    timeout: Duration,
+    pub(super) timeout: Duration,
+    pub(super) headers: HeaderMap,
+    pub(super) uses_gzip: bool,
     /// Replaces the system's CA certificates.
     ca_file: Option<PathBuf>,
     client_certificate: Option<PathBuf>,
@@ -63,8 +59,8 @@ pub(super) enum CollectorError {
     Tls(#[from] rustls::Error),
     #[error("cannot create the HTTP client: {0}")]
     Http(#[from] reqwest::Error),
-    #[error(transparent)]
-    Exporter(#[from] ExporterBuildError),
+    #[error("cannot create the gRPC client: {0}")]
+    Grpc(#[from] tonic::transport::Error),
 }
 
 impl Collector {
@@ -98,7 +94,22 @@ impl Collector {
             url = format!("{}{TRACES_PATH}", url.trim_end_matches('/'));
         }
         let timeout = option("TIMEOUT").and_then(|millis| millis.parse().ok()).filter(|millis| *millis > 0);
+        let compression = option("COMPRESSION").unwrap_or_else(|| "none".into());
+        if !matches!(&*compression, "gzip" | "none") {
+            advice.push(format!("OTEL_EXPORTER_OTLP_COMPRESSION: unsupported compression {compression:?}; using none"));
+        }
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs(&option("HEADERS").unwrap_or_default()) {
+            if let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+                value.set_sensitive(true);
+                headers.append(name, value);
+            } else {
+                advice.push("OTEL_EXPORTER_OTLP_HEADERS: ignoring a header with an invalid name or value".into());
+            }
+        }
         Some(Self {
+            headers,
+            uses_gzip: compression == "gzip",
             url,
             protocol,
             timeout: timeout.map_or(DEFAULT_TIMEOUT, Duration::from_millis),
@@ -108,45 +119,39 @@ impl Collector {
         })
     }
 
-    /// Creates the exporter, which connects on first use. Needs a Tokio runtime.
-    pub(super) fn exporter(&self, resource: Resource) -> Result<Exporter, CollectorError> {
+    /// Returns the scheme, host and port, which have no credential.
+    pub(super) fn origin(&self) -> Result<String, CollectorError> {
         let url = Url::parse(&self.url).map_err(|_| CollectorError::Url)?;
         if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some() {
             return Err(CollectorError::Url);
         }
-        let network_error = Arc::default();
-        let connection = Mutex::new(Some(self.connect(&resource, &network_error)?));
-        let origin = url.origin().ascii_serialization();
-        Ok(Exporter { collector: self.clone(), resource, connection, origin, network_error })
+        Ok(url.origin().ascii_serialization())
     }
 
-    /// Creates a connection, which resolves the collector's name on first use.
-    fn connect(&self, resource: &Resource, error: &NetworkError) -> Result<SpanExporter, CollectorError> {
-        let is_tls = Url::parse(&self.url).is_ok_and(|url| url.scheme() == "https");
-        let roots = if is_tls { self.roots()? } else { RootCertStore::empty() };
-        let mut connection = match self.protocol {
-            Protocol::Grpc => self.grpc(roots)?,
-            Protocol::Http => self.http(roots, error.clone())?,
-        };
-        connection.set_resource(resource);
-        Ok(connection)
+    /// Needs a Tokio runtime.
+    pub(super) fn connect(&self) -> Result<Connection, CollectorError> {
+        let roots = if self.origin()?.starts_with("https:") { self.roots()? } else { RootCertStore::empty() };
+        match self.protocol {
+            Protocol::Grpc => self.grpc(roots).map(Connection::Grpc),
+            Protocol::Http => self.http(roots).map(Connection::Http),
+        }
     }
 
-    fn grpc(&self, roots: RootCertStore) -> Result<SpanExporter, CollectorError> {
-        let mut builder = SpanExporter::builder().with_tonic().with_endpoint(&self.url).with_timeout(self.timeout);
+    fn grpc(&self, roots: RootCertStore) -> Result<Channel, CollectorError> {
+        let mut endpoint = Endpoint::from_shared(self.url.clone())?.user_agent(USER_AGENT)?;
         if !roots.is_empty() {
-            let mut tls = ClientTlsConfig::new().trust_anchors(roots.roots).timeout(self.timeout);
+            let mut tls = ClientTlsConfig::new().trust_anchors(roots.roots);
             if let Some([certificate, key]) = self.identity()? {
                 // tonic would skip a damaged certificate.
                 certificates(certificate)?;
                 tls = tls.identity(Identity::from_pem(read(certificate)?, read(key)?));
             }
-            builder = builder.with_tls_config(tls);
+            endpoint = endpoint.tls_config(tls)?;
         }
-        Ok(builder.build()?)
+        Ok(endpoint.connect_lazy())
     }
 
-    fn http(&self, roots: RootCertStore, error: NetworkError) -> Result<SpanExporter, CollectorError> {
+    fn http(&self, roots: RootCertStore) -> Result<reqwest::Client, CollectorError> {
         let tls = rustls::ClientConfig::builder_with_provider(tidings_common::tls::client_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
@@ -158,18 +163,8 @@ impl Collector {
             None => tls.with_no_client_auth(),
         };
         // A redirect would take headers such as `api-key` to another host.
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(reqwest::redirect::Policy::none())
-            .timeout(self.timeout)
-            .build()?;
-        Ok(SpanExporter::builder()
-            .with_http()
-            .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
-            .with_http_client(RecordingClient { client, error })
-            .with_endpoint(&self.url)
-            .with_timeout(self.timeout)
-            .build()?)
+        let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        Ok(client.tls_backend_preconfigured(tls).user_agent(USER_AGENT).build()?)
     }
 
     fn roots(&self) -> Result<RootCertStore, CollectorError> {
@@ -194,6 +189,12 @@ impl Collector {
     }
 }
 
+/// Parses a variable such as `a=1,b=x%20y`, which has the form of W3C Baggage.
+pub(super) fn pairs(text: &str) -> impl Iterator<Item = (String, String)> {
+    let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.trim().into(), percent_decode_str(value.trim()).decode_utf8_lossy().into()))
+}
+
 /// gRPC URLs have no path.
 fn guess_protocol(url: &str) -> Protocol {
     let is_http = Url::parse(url).is_ok_and(|url| url.port() == Some(HTTP_PORT) || url.path() != "/");
@@ -210,61 +211,6 @@ fn read(path: &Path) -> Result<String, CollectorError> {
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CollectorError> {
     read_certificates(path).map_err(|error| unreadable(path, error))
-}
-
-/// The OTLP exporter, with errors that name the collector and the cause.
-#[derive(Debug)]
-pub(super) struct Exporter {
-    collector: Collector,
-    resource: Resource,
-    /// `None` after a failure. tonic would keep a connection to a host that has vanished for a quarter of an hour.
-    connection: Mutex<Option<SpanExporter>>,
-    /// Scheme, host and port of the collector.
-    origin: String,
-    network_error: NetworkError,
-}
-
-impl trace::SpanExporter for Exporter {
-    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let failure = |cause: &dyn Display| OTelSdkError::InternalFailure(format!("{}: {cause}", self.origin));
-        let kept = self.connection.lock().take();
-        let connection = match kept {
-            Some(connection) => connection,
-            None => self.collector.connect(&self.resource, &self.network_error).map_err(|it| failure(&it))?,
-        };
-        // The exporter's own timeout does not cover connecting.
-        let timeout = self.collector.timeout;
-        let exported = tokio::time::timeout(timeout, connection.export(batch)).await;
-        if let Err(error) = exported.unwrap_or(Err(OTelSdkError::Timeout(timeout))) {
-            return Err(failure(&self.network_error.lock().take().unwrap_or_else(|| message(error))));
-        }
-        *self.connection.lock() = Some(connection);
-        Ok(())
-    }
-}
-
-/// Returns the text of an error, without the SDK's preamble.
-pub(super) fn message(error: OTelSdkError) -> String {
-    match error {
-        OTelSdkError::InternalFailure(message) => message,
-        other => other.to_string(),
-    }
-}
-
-/// Keeps the cause of a failed request. opentelemetry-otlp 0.33 reports every one as "network error".
-#[derive(Debug)]
-struct RecordingClient {
-    client: reqwest::Client,
-    error: NetworkError,
-}
-
-#[async_trait]
-impl HttpClient for RecordingClient {
-    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let result = self.client.send_bytes(request).await;
-        *self.error.lock() = result.as_ref().err().map(|error| root_cause(&**error));
-        result
-    }
 }
 
 #[cfg(test)]
@@ -299,9 +245,15 @@ mod tests {
     }
 
     #[test]
+    fn pairs_are_decoded() {
+        let found: Vec<_> = pairs("team = a%2Cb ,,key=YQ==").map(|(name, value)| format!("{name}:{value}")).collect();
+        assert_eq!(found, ["team:a,b", "key:YQ=="]);
+    }
+
+    #[test]
     fn errors_do_not_quote_the_url() {
         for url in ["https://ann:hunter2@host", "ftp://hunter2", "http://hunter2 x"] {
-            let error = resolve(&[("ENDPOINT", url)]).exporter(Resource::builder_empty().build()).unwrap_err();
+            let error = resolve(&[("ENDPOINT", url)]).connect().err().unwrap();
             assert!(matches!(error, CollectorError::Url), "{url}: {error}");
         }
     }

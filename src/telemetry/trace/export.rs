@@ -10,8 +10,7 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::resource::EnvResourceDetector;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor};
+use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, Span, SpanData, SpanProcessor};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
@@ -20,9 +19,10 @@ use tracing_subscriber::filter::{FilterFn, LevelFilter};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::buffer::TraceBuffer;
-use super::collector::{Exporter, message};
+use super::collector::pairs;
 use super::names::{SCOPE, TARGET, key};
 use super::options::TraceOptions;
+use super::otlp::Exporter;
 use super::queue::{Queue, Record};
 
 /// Timeout for the final export on shutdown.
@@ -30,6 +30,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Nice value of the export thread. It gets about 10% of a contended core (`sched(7)`), several times the cost of
 /// tracing 1% of announces.
 const NICE: i32 = 10;
+/// The SDK does not decode its values.
+const RESOURCE_VARIABLE: &str = "OTEL_RESOURCE_ATTRIBUTES";
 const SERVICE_NAME_VARIABLE: &str = "OTEL_SERVICE_NAME";
 
 /// Adapts the queue to the SDK's [`SpanProcessor`].
@@ -53,6 +55,17 @@ impl SpanProcessor for Processor {
     }
 }
 
+/// A destination of spans.
+pub(super) trait Export {
+    fn export(&mut self, spans: Vec<SpanData>) -> impl Future<Output = Result<(), Loss>> + Send;
+}
+
+/// The spans of a batch that have not been accepted.
+pub(super) struct Loss {
+    pub spans: u64,
+    pub cause: String,
+}
+
 /// The consumer of the span queue.
 pub(super) struct ExportTask<E> {
     queue: Arc<Queue>,
@@ -60,7 +73,7 @@ pub(super) struct ExportTask<E> {
     exporter: Option<E>,
 }
 
-impl<E: SpanExporter> ExportTask<E> {
+impl<E: Export> ExportTask<E> {
     pub(super) fn new(queue: &Arc<Queue>, exporter: impl Into<Option<E>>) -> Self {
         Self { queue: queue.clone(), exporter: exporter.into() }
     }
@@ -100,9 +113,10 @@ impl<E: SpanExporter> ExportTask<E> {
                 () = self.queue.batch_ready() => self.queue.convert(),
             }
         };
-        let counter = if exported.is_ok() { &counts.exported } else { &counts.failed };
-        counter.fetch_add(count, Relaxed);
-        *self.queue.problem.lock() = exported.err().map(message);
+        let lost = exported.as_ref().err().map_or(0, |loss| loss.spans);
+        counts.exported.fetch_add(count - lost, Relaxed);
+        counts.failed.fetch_add(lost, Relaxed);
+        *self.queue.problem.lock() = exported.err().map(|loss| loss.cause);
     }
 }
 
@@ -110,7 +124,7 @@ impl ExportTask<Exporter> {
     /// Returns a task for the queue's current collector. If that is unusable, spans only go to the trace buffer.
     fn connect(queue: &Arc<Queue>, resource: &Resource) -> Self {
         let collector = queue.collector.borrow().clone();
-        let exporter = collector.map(|collector| collector.exporter(resource.clone())).transpose();
+        let exporter = collector.map(|collector| Exporter::new(collector, resource)).transpose();
         *queue.problem.lock() = exporter.as_ref().err().map(ToString::to_string);
         let exporter = exporter.unwrap_or_default();
         queue.exported.store(exporter.is_some(), Relaxed);
@@ -234,6 +248,7 @@ impl Drop for TraceExport {
 
 /// Builds the OpenTelemetry resource. The environment overrides the defaults.
 fn resource(options: &TraceOptions) -> Resource {
+    let custom = std::env::var(RESOURCE_VARIABLE).unwrap_or_default();
     let named = Resource::builder_empty()
         .with_attributes([
             KeyValue::new(key::SERVICE_NAME, SCOPE),
@@ -241,7 +256,7 @@ fn resource(options: &TraceOptions) -> Resource {
             KeyValue::new(key::SERVICE_INSTANCE, options.node.clone()),
             KeyValue::new(key::REGION, options.region.clone()),
         ])
-        .with_detector(Box::new(EnvResourceDetector::new()));
+        .with_attributes(pairs(&custom).map(|(name, value)| KeyValue::new(name, value)));
     match std::env::var(SERVICE_NAME_VARIABLE) {
         Ok(name) if !name.is_empty() => named.with_attribute(KeyValue::new(key::SERVICE_NAME, name)).build(),
         _ => named.build(),

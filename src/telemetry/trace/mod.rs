@@ -16,6 +16,7 @@ mod export;
 mod inner;
 pub mod names;
 mod options;
+mod otlp;
 mod queue;
 mod report;
 mod sample;

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use opentelemetry::trace::{SpanKind, Status};
-use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
-use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use opentelemetry_sdk::trace::SpanData;
 use parking_lot::Mutex;
 use tidings_common::clock::{Clock, Now, Uptime};
 use tidings_config::Settings;
 
-use super::export::ExportTask;
+use super::export::{Export, ExportTask, Loss};
 use super::names::{key, span};
 use super::queue::Queue;
 use super::*;
@@ -53,16 +52,16 @@ fn traces(ratio: f64) -> (Traces, Arc<Queue>) {
 }
 
 /// Runs one export round.
-fn export<E: SpanExporter>(task: &mut ExportTask<E>, all: bool) {
+fn export<E: Export>(task: &mut ExportTask<E>, all: bool) {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task.round(all));
 }
 
-/// Keeps the exported spans. The SDK's own needs a feature that would make the tests compile it a second time.
+/// Keeps the exported spans.
 #[derive(Clone, Debug, Default)]
 struct Recorder(Arc<Mutex<Vec<SpanData>>>);
 
-impl SpanExporter for Recorder {
-    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+impl Export for Recorder {
+    async fn export(&mut self, batch: Vec<SpanData>) -> Result<(), Loss> {
         self.0.lock().extend(batch);
         Ok(())
     }
@@ -279,9 +278,9 @@ fn disabled_tracing_is_inert() {
 #[derive(Debug)]
 struct FailingExporter;
 
-impl SpanExporter for FailingExporter {
-    async fn export(&self, _: Vec<SpanData>) -> OTelSdkResult {
-        Err(OTelSdkError::InternalFailure("refused".into()))
+impl Export for FailingExporter {
+    async fn export(&mut self, batch: Vec<SpanData>) -> Result<(), Loss> {
+        Err(Loss { spans: batch.len() as u64, cause: "refused".into() })
     }
 }
 

@@ -1,6 +1,8 @@
 //! A failing collector must not delay announces or shutdown, nor affect the traces in memory.
 
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use tidings_testkit::binary::command;
@@ -122,4 +124,43 @@ fn export_replaces_a_connection_that_has_gone_silent() {
         !receiver.spans().is_empty()
     });
     assert!(!receiver.spans()[0].node.is_empty(), "the new connection lacks the resource");
+}
+
+#[test]
+fn rejected_spans_count_as_failed() {
+    let receiver = Receiver::rejecting();
+    let tracker = start(&receiver.setting());
+    announce_all(&Client::new(tracker.udp[0]), 5);
+    wait_until("drops to be counted", || dropped(&tracker) > 0.0);
+    assert_eq!(tracker.metrics().sum("tidings_trace_spans_total", &["exported"]), 0.0);
+}
+
+/// Answers one request over OTLP/HTTP, and returns its body.
+fn answer(listener: &TcpListener, head: &str) -> Vec<u8> {
+    let mut stream = BufReader::new(listener.accept().unwrap().0);
+    let lines: Vec<_> = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+    let mut body =
+        vec![0; lines.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap().parse().unwrap()];
+    stream.read_exact(&mut body).unwrap();
+    write!(stream.get_mut(), "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").unwrap();
+    body
+}
+
+#[test]
+fn batch_waits_for_as_long_as_the_collector_asks() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("telemetry.otlp_endpoint=\"http://{}/v1/traces\"", listener.local_addr().unwrap());
+    // The pause outlasts the timeout.
+    let variables =
+        [FAST_EXPORT[0], ("OTEL_EXPORTER_OTLP_TIMEOUT", "3000"), ("OTEL_RESOURCE_ATTRIBUTES", "team=a%20b")];
+    let tracker = TrackerProcess::start_with(None, &[endpoint, "telemetry.sample_ratio=1".into()], &variables);
+    let client = Client::new(tracker.udp[0]);
+    announce_all(&client, 5);
+    let began = Instant::now();
+    let refused = answer(&listener, "429 Too Many Requests\r\nretry-after: 4");
+    announce_all(&client, 5);
+    assert_eq!(answer(&listener, "200 OK"), refused);
+    assert!(began.elapsed() >= Duration::from_secs(4));
+    assert!(String::from_utf8_lossy(&refused).contains("a b"));
+    assert_eq!(dropped(&tracker), 0.0);
 }

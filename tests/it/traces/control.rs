@@ -39,6 +39,10 @@ fn cluster_operations_are_always_traced() {
     let failover = receiver.wait_for_span("cluster.failover");
     assert_eq!((failover.node.as_str(), failover.attribute("tidings.node").unwrap()), ("eu-1", "eu-2".into()));
     assert!(failover.attribute("tidings.partitions").unwrap().parse::<u32>().unwrap() > 0);
+    let crash = wait_for("an error", || {
+        receiver.spans().into_iter().find(|seen| seen.has_failed() && seen.span.name == "cluster.membership")
+    });
+    assert_eq!(crash.attribute("tidings.changed").unwrap(), "eu-2");
     let resource = &failover.resource.attributes;
     assert_eq!(text(resource, "service.name").unwrap(), "tidings");
     assert_eq!(text(resource, "service.version").unwrap(), env!("CARGO_PKG_VERSION"));

@@ -45,6 +45,16 @@ fn survives_closed_output_pipes() {
 
 #[test]
 #[ignore = "slow"]
+fn serves_while_the_reader_of_the_log_stalls() {
+    let (_reader, mut writer) = std::io::pipe().unwrap();
+    // Linux gives a pipe 16 pages.
+    std::io::Write::write_all(&mut writer, &vec![b'\n'; 16 * procfs::page_size() as usize]).unwrap();
+    let udp = unique_address(6971);
+    assert_serves(serve(udp).stdout(Stdio::null()).stderr(writer).spawn().unwrap(), udp);
+}
+
+#[test]
+#[ignore = "slow"]
 fn survives_output_to_full_disk() {
     let full = || OpenOptions::new().write(true).open("/dev/full").unwrap();
     let udp = unique_address(6970);

@@ -35,11 +35,12 @@ use tidings_cluster::{Members, NodeId, PartitionSet};
 use tidings_common::clock::{Clock, Uptime};
 use tidings_common::task::BoxFuture;
 use tidings_swarm::{Partition, PartitionCount, Quota};
-use tidings_telemetry::trace::{Traces, names};
+use tidings_telemetry::trace::{SpanExt, Traces, names};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
+use tracing::field::Empty;
 
 use self::comparisons::Comparisons;
 pub use self::handover::Remainder;
@@ -242,13 +243,19 @@ impl Actor for PartitionManager {
 fn trace_changes(me: &NodeId, before: &Members, after: &Members) -> Span {
     let alive = after.0.iter().filter(|member| member.alive).count();
     let span = |change: &MemberEvent| {
-        tracing::info_span!(
+        let span = tracing::info_span!(
             target: names::TARGET,
             names::span::MEMBERSHIP,
             tidings.members = alive,
             tidings.changed = %change.member().id,
             tidings.change = change.into_str(),
-        )
+            otel.status_code = Empty,
+            error.type = Empty,
+        );
+        if change.is_failure(before) {
+            span.fail("node_lost");
+        }
+        span
     };
     let mut changes = events::diff(before, after);
     // The first list adds this node itself, at every start.
