@@ -9,7 +9,7 @@ use tidings_tracker::tables::roster::Expectation;
 use super::context::Context;
 
 /// Returns all members, including this node and the expected nodes that gossip has forgotten. Empty on a standalone node.
-pub(crate) fn list(context: &Context) -> Vec<MemberStatus> {
+pub fn list(context: &Context) -> Vec<MemberStatus> {
     let Some(view) = &context.cluster else { return Vec::new() };
     let mut members = view.status.now.load().members.clone();
     for member in &mut members {

@@ -5,11 +5,12 @@ mod emergency;
 mod firewall;
 mod keys;
 mod leave;
+mod nat;
 mod node;
 mod token;
 
 use std::io::{self, IsTerminal};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -384,15 +385,15 @@ fn init(node: &NodeArgs, file: &Path, force: bool) -> Result<String, Failure> {
         "{}{}{backup}\n{}{}",
         setup.summary(),
         node.nat_hint(&host),
-        next_steps(settings),
+        next_steps(settings, &[]),
         invitation(settings)?
     ))
 }
 
 /// Returns how to open the firewall for a node that has just been set up, and how to start it.
-fn next_steps(settings: &Settings) -> String {
+fn next_steps(settings: &Settings, members: &[IpAddr]) -> String {
     let has_run = settings.node.data_dir.was_used();
-    format!("{}{}\n", firewall::hint(settings), if has_run { RESTART_HINT } else { START_HINT })
+    format!("{}{}\n", firewall::hint(settings, members), if has_run { RESTART_HINT } else { START_HINT })
 }
 
 /// Creates a join token, and returns the instructions for using it after a blank line.
@@ -497,7 +498,7 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
                 warn(format!("{error}. Trying again."));
                 thread::sleep(JOIN_RETRY_INTERVAL);
             }
-            Err(error @ ClientError::Unreachable { .. }) if node::is_private_host(&token.address) => {
+            Err(error @ ClientError::Unreachable { .. }) if nat::private_ip(&token.address).is_some() => {
                 return Err(Failure::Run(anyhow!(
                     "{error}. That address is private: if the issuer is behind NAT, run `tidings cluster init \
                      --advertise PUBLIC_ADDRESS` on its host, restart its node, and join with the new token"
@@ -514,6 +515,7 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
     };
     let inheritance = Inheritance::new(&enrollment.settings, &draft.settings);
     assignments.extend(inheritance.assignments.clone());
+    let unreachable = enrollment.seeds.first().and_then(|seed| nat::hidden_issuer(&token.address, seed));
     assignments.push(assignment("cluster.seeds", enrollment.seeds));
     let host = node.advertise_host(Some(local_ip))?;
     let setup = node.setup(file, &host, assignments)?;
@@ -528,11 +530,14 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         || store_joined_lists(&Directory(data_dir.clone()), &enrollment.lists).context("cannot store the access lists");
     pki::with_dir(&data_dir, store)?;
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
+    if let Some(advice) = unreachable {
+        return Err(Failure::Run(anyhow!("{advice}")));
+    }
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
-    let nat_hint = if node::is_private_host(&token.address) { String::new() } else { node.nat_hint(&host) };
+    let nat_hint = if nat::private_ip(&token.address).is_some() { String::new() } else { node.nat_hint(&host) };
     let overwritten = inheritance.overwritten(&draft.settings, &setup.settings);
     let advice: String = overwritten.iter().chain(&inheritance.advice).flat_map(|line| [line, "\n"]).collect();
-    Ok(format!("{}{nat_hint}{advice}{}", setup.summary(), next_steps(&setup.settings)))
+    Ok(format!("{}{nat_hint}{advice}{}", setup.summary(), next_steps(&setup.settings, &enrollment.hosts)))
 }
 
 /// Runs `action` on the label of a data directory, as the directory's owner.

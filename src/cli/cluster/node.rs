@@ -13,7 +13,6 @@ use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
 use tidings_config::{self as config, SYSTEM_DATA_DIR, Settings};
 use tidings_pki::{self as pki, PkiError};
-use tidings_protocol::is_private;
 use tidings_tools::failure::Failure;
 use tidings_tracker::net::families::default_route_ip;
 use toml_edit::DocumentMut;
@@ -79,13 +78,6 @@ pub(super) fn listen(name: &str, host: &str, port: u16) -> String {
 /// Loads the settings file, or the defaults if it does not exist.
 pub(super) fn existing(file: &Path) -> Result<Settings, Failure> {
     Ok(config::load(Some(file).filter(|file| file.exists()), [], &[])?)
-}
-
-/// Whether `address`, with or without a port, is an IP address that other networks cannot reach. Loopback is left
-/// out, because it is only chosen for trials on one machine.
-pub(super) fn is_private_host(address: &str) -> bool {
-    let ip = address.parse().or_else(|_| address.parse().map(|addr: SocketAddr| addr.ip()));
-    ip.is_ok_and(|ip| is_private(ip) && !ip.is_loopback())
 }
 
 /// Fails if the host has the keys of a cluster, unless `force` is set. Settings without keys are left by a new disk.
@@ -165,14 +157,17 @@ impl NodeArgs {
         )
     }
 
-    /// Returns a line of advice if `host` was not chosen by the operator and is private, and otherwise nothing.
+    /// Returns a line of advice if `host` stands for a private address that the operator has not typed, and otherwise nothing.
     pub(super) fn nat_hint(&self, host: &str) -> String {
-        if self.advertise.is_some() || !is_private_host(host) {
-            return String::new();
-        }
+        let cause = match (host.parse::<IpAddr>(), super::nat::private_ip(host)) {
+            (Ok(_), Some(ip)) if self.advertise.is_none() => format!("{ip} is a private address"),
+            (Err(_), Some(ip)) => {
+                format!("On this host, {host} stands for the private address {ip}, which the node advertises")
+            }
+            _ => return String::new(),
+        };
         format!(
-            "{host} is a private address. If this host is behind NAT, as on most clouds, repeat this command with \
-             --advertise PUBLIC_ADDRESS.\n"
+            "{cause}. If this host is behind NAT, as on most clouds, repeat this command with --advertise PUBLIC_ADDRESS.\n"
         )
     }
 

@@ -14,4 +14,4 @@ pub use advertised::NodeDescriptor;
 pub use conflict::{Conflict, Difference, Disagreement};
 pub use gossip::{Gossip, Sightings};
 pub use member::{Closure, Member, Members, NodeId, PartitionSet, Region, Terms};
-pub use service::{Membership, MembershipConfig, MembershipStatus, PHI_THRESHOLD, Seed};
+pub use service::{Membership, MembershipConfig, MembershipStatus, PHI_THRESHOLD, Remembered, Seed};

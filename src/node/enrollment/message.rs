@@ -52,6 +52,9 @@ pub struct Enrollment {
     pub label: Label,
     /// Gossip addresses of current members.
     pub seeds: Vec<String>,
+    /// The hosts of all members, also of those that are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<IpAddr>,
     /// The issuer's settings that nodes compare, as `section.key=value`.
     pub settings: Vec<String>,
     /// The encoded access lists, for a joining host.

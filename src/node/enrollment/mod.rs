@@ -37,6 +37,10 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
         };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
     }
+    if let Some(cluster) = context.cluster.as_ref().filter(|_| settings.cluster.issuer.is_some()) {
+        let state = (settings.clone(), cluster.membership.clone());
+        workers.spawn("referrals", state, |(settings, membership)| renewal::ask_for_members(settings, membership));
+    }
     if settings.cluster.authority_dir.is_some() || settings.cluster.issuer.is_some() {
         workers.spawn("certificate-renewal", settings, renewal::run);
     }

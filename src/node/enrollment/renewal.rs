@@ -1,9 +1,10 @@
-//! Keeps a node's key directory current. The node reloads changed files by itself.
+//! Keeps a node's key directory current, which the node reloads by itself, and asks the issuer where the members are.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::ensure;
+use tidings_cluster::Membership;
 use tidings_config::Settings;
 use tidings_pki as pki;
 use tokio::task::spawn_blocking;
@@ -15,6 +16,27 @@ use super::{RevocationMark, SavedLists};
 
 /// Also the time that a key rotation needs to reach all nodes.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// The first wait of a node that has met nobody. It doubles up to [`MAX_INTERVAL`].
+const REFERRAL_DELAY: Duration = Duration::from_secs(2);
+
+/// Has gossip contact the members that the issuer sees, for as long as this node is alone. They may all have moved.
+pub(super) async fn ask_for_members(settings: Arc<Settings>, membership: Weak<Membership>) {
+    let mut delay = REFERRAL_DELAY;
+    loop {
+        sleep(delay).await;
+        delay = MAX_INTERVAL.min(delay * 2);
+        let Some(membership) = membership.upgrade() else { continue };
+        let mut seeds = Vec::new();
+        if membership.status().live <= 1
+            && let Some((issuer, dir)) = settings.cluster.issuer.as_ref().zip(settings.cluster.keys_dir.as_ref())
+            // `run` reports a failure.
+            && let Ok(reply) = client::refresh(issuer, dir, Request::Refresh { node: settings.node.id.clone() }).await
+        {
+            seeds = reply.seeds;
+        }
+        membership.set_referred(seeds.iter().filter_map(|seed| seed.parse().ok()).collect());
+    }
+}
 
 pub(super) async fn run(settings: Arc<Settings>) {
     let interval = (settings.cluster.certificate_validity / 20).min(MAX_INTERVAL);

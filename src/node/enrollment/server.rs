@@ -21,6 +21,7 @@ use tidings_pki::{self as pki, Credentials, JoiningHost, PkiError, Refusal, pin}
 use tidings_telemetry::http::accept_with_backoff;
 use tidings_tracker::partition::SharedStatus;
 use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::roster::Expectation;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -106,7 +107,8 @@ impl Issuer {
         match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
             Ok(credentials) => {
                 let settings = Inheritance::offer(&self.settings);
-                Ok(Enrollment { credentials, label: self.label, seeds: self.seeds(), settings, lists: Vec::new() })
+                let (seeds, hosts) = (self.seeds(), self.hosts());
+                Ok(Enrollment { credentials, label: self.label, seeds, hosts, settings, lists: Vec::new() })
             }
             Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
             Err(error) => {
@@ -155,6 +157,14 @@ impl Issuer {
             return Err(Refusal::NotMember.into());
         }
         pki::refresh(&self.dir, node, certificate, self.settings.cluster.certificate_validity)
+    }
+
+    fn hosts(&self) -> Vec<IpAddr> {
+        let address = |(_, expectation)| match expectation {
+            Expectation::Running { address, .. } => Some(address.parse::<SocketAddr>().ok()?.ip()),
+            Expectation::Removed => None,
+        };
+        self.tables.roster.list().into_iter().filter_map(address).collect()
     }
 
     fn seeds(&self) -> Vec<String> {

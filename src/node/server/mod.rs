@@ -164,9 +164,6 @@ impl Node {
             background::spawn_heap(&background, core, private.clone());
         }
         member.admitted(|conflict| claim.may_yield(conflict, tables)).await?;
-        if let Some(cluster) = cluster {
-            cluster.remember_members(&settings);
-        }
 
         let authorizer = private.clone().map(|it| it as _);
         let frontends = Frontends::new(&settings, core, frontends, authorizer, webtorrent.clone().map(|it| it as _));
@@ -212,6 +209,9 @@ impl Node {
         attach_reports(&context, cluster.as_ref());
         let admin = admin_listener.map(|it| admin::Server::start(it, context.clone(), tokens)).transpose()?;
 
+        if let Some(cluster) = cluster {
+            cluster.remember_members(&context);
+        }
         let enrollment = crate::enrollment::start(&context, join_listener);
         Ok(Self { enrollment, context, claim, frontends, member, snapshots, threads, admin, background, exporter })
     }

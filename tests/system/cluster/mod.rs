@@ -4,6 +4,7 @@
 //! same tests at full scale against the release binary, with tighter latency bounds.
 
 mod acl;
+mod addresses;
 mod admission;
 mod backlog;
 mod certificate_renewal;

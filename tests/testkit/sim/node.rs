@@ -185,7 +185,7 @@ async fn start(world: &Arc<World>, node: usize, seed: u64) -> turmoil::Result<Me
     let parts = ClusterParts {
         net: Arc::new(SimNet { world: world.clone(), node, incarnation: me.incarnation }),
         identity: Identity { link: me.link, me, gossip, gossip_advertised: gossip },
-        remembered: Vec::new(),
+        remembered: Default::default(),
         keys: None,
         security: Security::Plain,
         limits: LinkLimits { distant_round_trip: DISTANT_ROUND_TRIP, ..LinkLimits::default() },

@@ -26,7 +26,7 @@ mod seeds;
 mod worker;
 
 pub use gossiper::PHI_THRESHOLD;
-pub use seeds::Seed;
+pub use seeds::{Remembered, Seed};
 use worker::Worker;
 
 /// Maximum wait for the worker to exit.
@@ -65,6 +65,7 @@ impl Membership {
                 changed: Notify::new(),
                 seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
                 remembered: Mutex::default(),
+                referred: Mutex::default(),
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
                 facts_digests: Mutex::default(),
@@ -133,14 +134,19 @@ impl Membership {
         self.shared.revoked.subscribe()
     }
 
-    /// Also contacts these gossip addresses, at which there have been members. Unlike a seed, none is missed if it is silent.
-    pub fn set_remembered(&self, addrs: Vec<SocketAddr>) {
+    /// Says which gossip addresses to contact besides the seeds, and which to leave alone.
+    pub fn set_remembered(&self, addrs: Remembered) {
         *self.shared.remembered.lock() = addrs;
     }
 
-    /// Returns the seeds that may refer to other nodes.
+    /// Also contacts these gossip addresses, at which another node has just seen members.
+    pub fn set_referred(&self, addrs: Vec<SocketAddr>) {
+        *self.shared.referred.lock() = addrs;
+    }
+
+    /// Returns the seeds that may refer to other members.
     pub fn seeds(&self) -> Vec<Seed> {
-        self.shared.seeds.lock().iter().filter(|seed| !seed.is_own()).cloned().collect()
+        self.shared.wanted_seeds()
     }
 
     /// Returns the gossip addresses of the other live members.
@@ -253,7 +259,8 @@ struct SharedMembership {
     changed: Notify,
     /// In the order of [`MembershipConfig::seeds`].
     seeds: Mutex<Vec<Seed>>,
-    remembered: Mutex<Vec<SocketAddr>>,
+    remembered: Mutex<Remembered>,
+    referred: Mutex<Vec<SocketAddr>>,
     /// The gossip addresses of the other live members. Never ahead of the published member list.
     member_addrs: Mutex<Vec<SocketAddr>>,
     /// Unverified CRLs advertised by other nodes.
@@ -262,6 +269,20 @@ struct SharedMembership {
     /// Never behind the published member list.
     without_lists: Mutex<BTreeSet<NodeId>>,
     status: Mutex<MembershipStatus>,
+}
+
+impl SharedMembership {
+    fn wanted_seeds(&self) -> Vec<Seed> {
+        let remembered = self.remembered.lock().clone();
+        let is_lost = self.status.lock().live <= 1 && !remembered.members.is_empty();
+        let mut seeds = self.seeds.lock().clone();
+        // A member may have inherited the address behind a name, as when all containers have restarted.
+        for seed in seeds.iter_mut().filter(|seed| !(is_lost && seed.is_name())) {
+            seed.exclude(&remembered.former);
+        }
+        seeds.retain(|seed| !seed.is_void());
+        seeds
+    }
 }
 
 /// The state to advertise. Only the worker writes it to gossip.

@@ -19,6 +19,15 @@ const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// In a cluster, the interval doubles up to this limit.
 const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The gossip addresses at which a node has seen others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Remembered {
+    /// These are contacted like seeds, but none is missed if it is silent.
+    pub members: Vec<SocketAddr>,
+    /// Their members have left or moved, so they may belong to strangers. They are not contacted even as seeds.
+    pub former: Vec<SocketAddr>,
+}
+
 /// An entry of `cluster.seeds` and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seed {
@@ -56,9 +65,23 @@ impl Seed {
         seed
     }
 
-    /// Whether the seed refers only to this node.
-    pub(super) fn is_own(&self) -> bool {
+    /// Whether the seed refers only to this node, or to excluded ones.
+    pub(super) fn is_void(&self) -> bool {
         self.addrs.is_empty() && self.error.is_none()
+    }
+
+    pub(super) fn is_name(&self) -> bool {
+        self.name.parse::<SocketAddr>().is_err()
+    }
+
+    pub(super) fn exclude(&mut self, addrs: &[SocketAddr]) {
+        let has_hosts = !self.hosts.is_empty();
+        self.hosts.retain(|addr| !addrs.contains(addr));
+        self.addrs.retain(|addr| !addrs.contains(addr));
+        // What remains is in the other family.
+        if has_hosts && self.hosts.is_empty() {
+            self.addrs.clear();
+        }
     }
 
     /// Whether a lookup of the name has ever succeeded. An address needs none.

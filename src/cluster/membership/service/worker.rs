@@ -159,12 +159,11 @@ impl Worker {
             // Fails only if gossip has terminated, which `watch` detects.
             let _ = handle.gossip(dead);
         }
-        let mut seeds: Vec<_> = self.shared.seeds.lock().iter().flat_map(|seed| &seed.addrs).copied().collect();
-        for addr in self.shared.remembered.lock().iter() {
-            if !seeds.contains(addr) {
-                seeds.push(*addr);
-            }
-        }
+        let mut seeds: Vec<_> = self.shared.wanted_seeds().into_iter().flat_map(|seed| seed.addrs).collect();
+        seeds.extend(&self.shared.remembered.lock().members);
+        seeds.extend(&*self.shared.referred.lock());
+        seeds.sort_unstable();
+        seeds.dedup();
         seeds.retain(|seed| !self.live_addrs.contains(seed));
         for (turn, seed) in seeds.iter().enumerate() {
             if live == 1 || turn == self.ticks / live % seeds.len() {

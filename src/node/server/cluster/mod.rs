@@ -7,7 +7,7 @@ mod keys;
 mod membership;
 mod seeds;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,10 +18,10 @@ pub(crate) use keys::Keys;
 pub use membership::MemberSource;
 use membership::MembershipHandle;
 use ractor::ActorRef;
-use tidings_admin::ClusterView;
+use tidings_admin::{ClusterView, Context};
 use tidings_cluster::link::net::{Net, SystemNet};
 use tidings_cluster::link::{LinkConfig, LinkLimits, Links, Security, Services};
-use tidings_cluster::membership::Gossip;
+use tidings_cluster::membership::{Gossip, Remembered};
 use tidings_cluster::{KeyDir, Members, Membership, SealedTransport};
 use tidings_common::clock::Clock;
 use tidings_config::Settings;
@@ -44,8 +44,8 @@ const STEADY_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The injectable dependencies of a [`Cluster`].
 pub struct ClusterParts {
     pub identity: Identity,
-    /// The gossip addresses of earlier members, which count as further seeds.
-    pub remembered: Vec<SocketAddr>,
+    /// What an earlier run has seen.
+    pub remembered: Remembered,
     /// `None` for a cluster without keys.
     pub keys: Option<Keys>,
     pub security: Security,
@@ -195,11 +195,10 @@ impl Cluster {
     }
 
     /// Starts keeping the addresses of the members in the data directory.
-    pub(super) fn remember_members(&self, settings: &Settings) {
-        if let Some((file, membership)) = seeds::file(settings).zip(self.membership.clone()) {
-            let state = (file, Arc::new(settings.clone()), membership);
-            self.workers
-                .spawn("seeds", state, |(file, settings, membership)| seeds::remember(file, settings, membership));
+    pub(super) fn remember_members(&self, context: &Arc<Context>) {
+        if let Some(membership) = self.membership.clone() {
+            let state = (context.clone(), membership);
+            self.workers.spawn("seeds", state, |(context, membership)| seeds::remember(context, membership));
         }
     }
 

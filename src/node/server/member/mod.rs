@@ -181,7 +181,7 @@ impl Restoring {
         let mut approach = Approach::None;
         let mut scout = None;
         if let Some(parts) = cluster {
-            let has_seeds = !settings.cluster.seeds.is_empty() || !parts.remembered.is_empty();
+            let has_seeds = !settings.cluster.seeds.is_empty() || !parts.remembered.members.is_empty();
             approach = if has_seeds { Approach::Asks } else { Approach::Waits };
             let port_offset = parts.identity.me.link.port().wrapping_sub(parts.identity.gossip_advertised.port());
             let cluster = Cluster::start(&member, parts).await?;
