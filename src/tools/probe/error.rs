@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tidings_common::text::printable;
-use tidings_protocol::PeerAddr;
 use tidings_protocol::client::{HttpError, ReplyError, UdpError};
+use tidings_protocol::{PeerAddr, TrackerMessage};
 
 /// Failure of a probe phase.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
@@ -71,6 +71,14 @@ pub enum ProbeError {
     /// Replication was not checked because the given target had already failed.
     #[error("not tried: {0} failed")]
     NotTried(String),
+}
+
+impl ProbeError {
+    /// Whether the tracker serves only listed torrents or registered users.
+    pub(crate) fn shows_closed_tracker(&self) -> bool {
+        let messages = [TrackerMessage::DeniedTorrent, TrackerMessage::NoCredential];
+        matches!(self, Self::Refused(text) if messages.iter().any(|message| text.contains(message.text())))
+    }
 }
 
 /// Formats a duration in milliseconds, with one decimal below 100 ms.

@@ -125,6 +125,12 @@ impl Exporter {
         Ok((module, target, spec))
     }
 
+    /// A closed or private tracker refuses the swarms of a probe, so it gets a health check instead.
+    async fn probe(&self, spec: Spec) -> ProbeResult {
+        let result = self.round(&spec).await;
+        if result.is_closed && !spec.health_check { self.round(&spec.into_health_check()).await } else { result }
+    }
+
     async fn round(&self, spec: &Spec) -> ProbeResult {
         let mut random = StdRng::from_rng(&mut *self.random.lock());
         let mut round = Round::resolve(spec, &*self.clock, &mut random).await;
@@ -151,7 +157,7 @@ async fn get_probe(
     let Ok(_permit) = exporter.permits.try_acquire() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent probes\n").into_response();
     };
-    let result = exporter.round(&spec).await;
+    let result = exporter.probe(spec).await;
     metrics_response(&headers, |format| exposition(format, &exporter.vantage, &[((module, target), result)].into()))
 }
 

@@ -16,6 +16,8 @@ use crate::target::TargetProbe;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProbeResult {
     pub passed: bool,
+    /// Whether a target has refused the probe, because it serves only known torrents.
+    pub is_closed: bool,
     pub elapsed: Duration,
     phases: BTreeMap<&'static str, Duration>,
     reasons: BTreeSet<&'static str>,
@@ -65,6 +67,7 @@ impl ProbeResult {
     fn add(&mut self, probe: &TargetProbe<'_>) {
         let report = &probe.report;
         self.passed &= probe.has_passed();
+        self.is_closed |= report.failures().any(|(_, error)| error.shows_closed_tracker());
         self.elapsed = self.elapsed.max(report.phases.iter().map(|phase| phase.elapsed).sum());
         for phase in &report.phases {
             let slowest = self.phases.entry(phase.name).or_default();

@@ -28,7 +28,7 @@
     expr: |-
       sum_over_time(tidings_probe_success[90s]) == 0
       and count_over_time(tidings_probe_success[90s]) >= 3
-      unless on (target) max_over_time(tidings:probe_target_drained[20m]) == 1
+      unless on (target) max_over_time(tidings:probe_target_drained[3m]) == 1
     labels:
       severity: page
     annotations:

@@ -105,6 +105,22 @@ fn exports_failures_and_rejects_invalid_queries() {
 }
 
 #[test]
+fn closed_trackers_pass() {
+    let prober = Prober::start("");
+    let dir = tempfile::tempdir().unwrap();
+    let private = vec!["private.enabled=true".to_owned(), format!("node.data_dir={:?}", dir.path())];
+    for closed in [vec!["acl.mode=allow".to_owned()], private] {
+        let tracker = TrackerProcess::start(&[settings(), closed].concat());
+        let udp = format!("udp://{}", tracker.udp[0]);
+        let http = format!("http://{}/announce", tracker.http[0]);
+        for (module, target) in [("udp_announce", &udp), ("http_announce", &http)] {
+            let text = prober.probe(module, target);
+            assert_eq!(value(&text, "tidings_probe_success", &[]), 1.0, "{text}");
+        }
+    }
+}
+
+#[test]
 fn exports_loss() {
     let responder = UdpResponder::losing(4);
     let text = Prober::start("--slow 2s").probe("udp_announce", &responder.url());

@@ -385,6 +385,12 @@ fn probes() -> Vec<Case> {
             .at(30, &[])
             .at(40, &[])
             .at(60, &[]),
+        Case::new("a node restarts, and then fails its probes")
+            .with(&success("v1"), "1x40 0x60")
+            .with(&info, "1x40")
+            .with("tidings_cluster_node_leaving{node=\"eu-1\"}", "0x39 1x2 0x80")
+            .at(22, &[])
+            .at(26, &[&failing]),
         // Gossip forgets it after 15 minutes.
         Case::new("a node leaves, and its address fails for 100 minutes")
             .with(&success("v1"), "1x40 0x210")

@@ -38,6 +38,14 @@ fn panels_can_be_drawn() {
             assert!(panel["description"].as_str().is_some_and(|text| !text.is_empty()), "{panel}");
             // A status history refuses to draw more points than half its width in pixels.
             assert!(panel["type"] != "status-history" || panel["maxDataPoints"] == 100, "{panel}");
+            // Grafana would give all healthy series one colour, and draw no threshold.
+            let defaults = &panel["fieldConfig"]["defaults"];
+            let shows_thresholds =
+                defaults["custom"]["thresholdsStyle"].is_object() || defaults["thresholds"]["steps"][1].is_null();
+            assert!(
+                panel["type"] != "timeseries" || (defaults["color"]["mode"] != "thresholds" && shows_thresholds),
+                "{panel}"
+            );
             exemplars += panel["targets"].as_array().unwrap().iter().filter(|it| it["exemplar"] == true).count();
         }
         assert_eq!(json["panels"].to_string().contains("$node"), json["templating"].to_string().contains("\"node\""));
