@@ -6,7 +6,7 @@
 //!
 //! Classrooms, carriers and strangers look like fronts too. A protocol is therefore judged by the share of its clients
 //! that are behind one, to which no prefix contributes more than [`MAX_WEIGHT`]. Two hosts that arrive directly thus
-//! outweigh anything that one stranger sends.
+//! outweigh anything that one stranger sends. Without a header, crowds at public addresses count only if nobody else arrives.
 
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
@@ -114,6 +114,10 @@ impl Client {
 }
 
 impl Source {
+    fn proxied(&self) -> usize {
+        self.clients.iter().filter(|client| client.has_header).count()
+    }
+
     /// Returns the number of clients that share a swarm with another, if they are a crowd.
     fn crowd(&self) -> usize {
         if self.clients.len() < MIN_CROWD {
@@ -133,10 +137,12 @@ impl Census {
         let mut census = Self::default();
         let mut by_prefix = HashMap::<u64, usize>::default();
         let mut most = 0;
+        let has_direct_host = sources.values().any(|source| source.proxied() == 0 && source.crowd() == 0);
         for (ip, source) in sources {
             census.torrents.extend(source.clients.iter().map(|client| client.info_hash));
-            let proxied = source.clients.iter().filter(|client| client.has_header).count();
-            let behind = proxied.max(source.crowd());
+            let proxied = source.proxied();
+            let is_classroom = has_direct_host && proxied == 0 && !is_private(*ip);
+            let behind = if is_classroom { 0 } else { proxied.max(source.crowd()) };
             if behind == 0 {
                 census.direct_hosts += 1;
                 continue;
@@ -348,7 +354,8 @@ mod tests {
         let junk = || proxied(200, |number| ([198, 51, 100, 3], number, 100 + number % 2));
         for (name, groups) in [
             ("a LAN", vec![lan, twelve_downloads]),
-            ("a classroom", vec![direct(Udp, 2), classroom]),
+            ("a classroom and its seeder", vec![direct(Udp, 1), classroom]),
+            ("two classrooms", vec![direct(Udp, 1), group(Udp, 60, |number| ([198, 51, number % 2, 1], number, 0))]),
             ("a seedbox", vec![seedbox]),
             ("a client behind Squid", vec![direct(Udp, 30), proxied(9, |number| ([198, 51, 100, 4], 0, number))]),
             ("junk on an unused protocol", vec![direct(Udp, 1), junk()]),
