@@ -68,12 +68,12 @@ impl CertificateArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let dns = DnsSettings::load(&self.config).map_err(invalid)?;
         let servers = dns.servers().map_err(invalid)?;
-        let DnsSettings { name, webhook_url, certificate: Some(settings), .. } = dns else {
+        let DnsSettings { zone, name, webhook_url, certificate: Some(settings), .. } = dns else {
             return Err(invalid(anyhow!("{} has no [certificate] section", self.config.display())));
         };
         run_agent(&webhook_url, async |webhook, shutdown| {
             let clock = Arc::new(SystemClock::start());
-            let agent = CertificateAgent::new(settings.clone(), name, servers, webhook, clock, shutdown.clone());
+            let agent = CertificateAgent::new(settings.clone(), zone, name, servers, webhook, clock, shutdown.clone());
             match self.command {
                 Command::Run { interval, once } => agent.run(interval, once).await.map_err(failure),
                 Command::Rotate { revoke } => rotate(agent, &settings.names, revoke).await,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use rustls::pki_types::CertificateDer;
-use tidings_testkit::binary::edge_command;
+use tidings_testkit::binary::{edge_binary, edge_command};
 use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::figures::{Figures, choose, is_full_scale};
 use tidings_testkit::http::{self, Connection};
@@ -27,6 +27,7 @@ use super::name_servers::{SECRET, Server, settings, start_secondary};
 const NAME: &str = "announce.tracker.test";
 /// Certificate lifetime in the renewal test. Renewal starts after two thirds of it.
 const VALIDITY_SECS: u64 = 30;
+const ACCOUNT_KEY: &str = "a2V5IG9mIGFuIGV4dGVybmFsIGFjY291bnQgZm9yIHRoaXMgdGVzdCA_Pz8-Pj4";
 
 struct Authority {
     _process: Process,
@@ -40,6 +41,11 @@ impl Authority {
     /// Starts a CA that validates challenges at `dns` and issues certificates for `valid` seconds. It skips the
     /// challenge of `reuse_percent` of an account's later orders.
     fn start(dir: &Path, number: usize, dns: SocketAddr, valid: u64, reuse_percent: u8) -> Self {
+        Self::start_as("pebble", dir, number, dns, valid, reuse_percent)
+    }
+
+    /// The later `program` of Debian 13 gives renewal information, and is made to require an external account.
+    fn start_as(program: &str, dir: &Path, number: usize, dns: SocketAddr, valid: u64, reuse_percent: u8) -> Self {
         let dir = dir.join(format!("pebble{number}"));
         fs::create_dir(&dir).unwrap();
         tls::self_signed(&dir, "localhost");
@@ -49,10 +55,11 @@ impl Authority {
             "listenAddress": format!("127.0.0.1:{port}"), "managementListenAddress": format!("127.0.0.1:{management}"),
             "certificate": roots, "privateKey": key, "httpPort": 5002, "tlsPort": 5001,
             "certificateValidityPeriod": valid,
+            "externalAccountBindingRequired": program != "pebble", "externalAccountMACKeys": { "kid-1": ACCOUNT_KEY },
         }});
         fs::write(dir.join("pebble.json"), config.to_string()).unwrap();
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "pebble", "-strict", "-dnsserver", &dns.to_string(), "-config"]);
+        command.args(["--pdeathsig", "KILL", program, "-strict", "-dnsserver", &dns.to_string(), "-config"]);
         command.arg(dir.join("pebble.json")).env("PEBBLE_VA_SLEEPTIME", "4");
         command.env("PEBBLE_AUTHZREUSE", reuse_percent.to_string());
         let process = Process::logging_to(command, &dir.join("pebble.log"));
@@ -301,6 +308,90 @@ fn rotation_replaces_key_and_optionally_revokes() {
     assert_eq!(kept.len(), 1, "{kept:?}");
     assert_eq!(run(0, &["revoke", kept[0].to_str().unwrap()]), 0);
     assert!(authorities[0].has_revoked(&second));
+}
+
+/// Starts Unbound on port 53, as a caching resolver for the zone of `server` and for a zone that delegates a challenge to it.
+fn start_resolver(dir: &Path, server: &Server) -> Process {
+    let zone = "@ 60 SOA ns admin 1 60 60 60 60\n@ 60 NS ns\n_acme-challenge 60 CNAME other.acme.tracker.test.\n";
+    fs::write(dir.join("other.zone"), zone).unwrap();
+    let conf = format!(
+        "server:\n interface: 127.0.0.1\n username: \"\"\n chroot: \"\"\n pidfile: \"\"\n directory: {dir:?}\n \
+         module-config: iterator\n do-not-query-localhost: no\n local-zone: test. nodefault\n\
+         stub-zone:\n name: tracker.test\n stub-addr: 127.0.0.1@{}\n\
+         auth-zone:\n name: other.test\n zonefile: other.zone\n for-downstream: no\n",
+        server.addr.port()
+    );
+    fs::write(dir.join("unbound.conf"), conf).unwrap();
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "unbound13", "-dd", "-c"]).arg(dir.join("unbound.conf"));
+    let process = Process::logging_to(command, &dir.join("unbound.log"));
+    wait_until("the resolver listens", || TcpStream::connect("127.0.0.1:53").is_ok());
+    process
+}
+
+/// Orders a certificate for `names` from a CA behind a caching resolver, and at once another.
+fn order_behind_a_resolver(names: &[&str], records: &str) {
+    let namespace = Namespace::with_loopback();
+    namespace.set_resolver("nameserver 127.0.0.1\n");
+    namespace.enter(|| {
+        let cluster = start(&["eu-1"]);
+        let dir = cluster.dir.path();
+        let servers = [Server::with_records(dir, 0, records)];
+        let _resolver = start_resolver(dir, &servers[0]);
+        let authority = Authority::start(dir, 0, "127.0.0.1:53".parse().unwrap(), 86_400, 0);
+        let settings = agent_settings(&cluster, "eu-1", &servers, &authority, 60);
+        let text = fs::read_to_string(&settings).unwrap();
+        fs::write(&settings, text.replace(&format!("names = [{NAME:?}]"), &format!("names = {names:?}"))).unwrap();
+        for command in [&["run", "--once"][..], &["rotate"]] {
+            namespace.command(&edge_binary()).arg("certificate").args(command).arg("--config").arg(&settings).succeed();
+        }
+        assert_eq!(cluster.report("eu-1", "/api/v1/certificate")["names"].as_array().unwrap().len(), names.len());
+    });
+}
+
+#[test]
+#[ignore = "needs root, ip, knotd, setpriv, pebble, unbound13"]
+fn name_is_certified_with_its_wildcard() {
+    order_behind_a_resolver(&[NAME, &format!("*.{NAME}")], "");
+}
+
+#[test]
+#[ignore = "needs root, ip, knotd, setpriv, pebble, unbound13"]
+fn challenges_are_delegated_from_within_the_zone_and_from_another() {
+    order_behind_a_resolver(
+        &[NAME, "other.test"],
+        &format!("_acme-challenge.{NAME}. 60 CNAME own.acme.tracker.test.\n"),
+    );
+}
+
+#[test]
+#[ignore = "needs root, knotd, setpriv, pebble13, curl"]
+fn external_account_orders_and_renews_when_the_ca_asks() {
+    let cluster = start(&["eu-1"]);
+    let dir = cluster.dir.path();
+    let servers = [Server::new(dir, 0)];
+    let authority = Authority::start_as("pebble13", dir, 0, servers[0].addr, 90 * 86_400, 100);
+    let settings = agent_settings(&cluster, "eu-1", &servers, &authority, 60);
+    let run =
+        |arguments: &[&str]| edge_command().args(["certificate", "--config"]).arg(&settings).args(arguments).outcome();
+    let (code, text) = run(&["run", "--once"]);
+    assert!(code == 1 && text.contains("externalAccountRequired"), "{text}");
+
+    let key = dir.join("account.key");
+    fs::write(&key, format!("{ACCOUNT_KEY}\n")).unwrap();
+    let binding =
+        format!("[certificate.external_accounts.{:?}]\nkey_id = 'kid-1'\nsecret_file = {key:?}\n", authority.directory);
+    fs::write(&settings, fs::read_to_string(&settings).unwrap() + &binding).unwrap();
+    let renew = || {
+        let (code, text) = run(&["run", "--once"]);
+        assert_eq!(code, 0, "{text}");
+        cluster.report("eu-1", "/api/v1/certificate")["certificate"].as_str().unwrap().to_owned()
+    };
+    let first = renew();
+    assert_eq!(renew(), first);
+    fs::write(dir.join("first.pem"), &first).unwrap();
+    assert_eq!(run(&["revoke", dir.join("first.pem").to_str().unwrap()]).0, 0);
+    assert_ne!(renew(), first);
 }
 
 /// Polls every millisecond for up to two minutes, to catch a short-lived order step.

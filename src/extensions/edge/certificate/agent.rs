@@ -1,7 +1,7 @@
 //! Renewal loop: orders a certificate when one is due and uploads it to the local node. A certificate can also be
 //! rotated early and revoked, for example after a key compromise.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,6 +15,7 @@ use tidings_common::systemd::notify_ready;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::advice::Advice;
 use super::lease::Lease;
 use super::order::{OrderError, account, account_file, order};
 use super::schedule::{Schedule, is_due};
@@ -37,12 +38,14 @@ const REPLACED_PREFIX: &str = "replaced-";
 /// Keeps the shared certificate valid. Any number of agents can run concurrently.
 pub struct CertificateAgent {
     pub(super) settings: CertificateSettings,
+    zone: String,
     pub(super) name: String,
     servers: Vec<Box<dyn DnsServer>>,
     /// Identifies this agent in the lease record.
     id: String,
     clock: Arc<dyn Clock>,
     schedule: Cell<Schedule>,
+    advice: RefCell<Advice>,
     webhook: Webhook,
     pub(super) shutdown: CancellationToken,
     /// Expiry of the current certificate in Unix seconds, or 0 if unknown.
@@ -52,9 +55,10 @@ pub struct CertificateAgent {
 }
 
 impl CertificateAgent {
-    /// Creates an agent that keeps its lease below the DNS name `name` on `servers`.
+    /// Creates an agent that keeps its lease below the DNS name `name` in `zone` on `servers`.
     pub fn new(
         settings: CertificateSettings,
+        zone: String,
         name: String,
         servers: Vec<Box<dyn DnsServer>>,
         webhook: Webhook,
@@ -63,11 +67,13 @@ impl CertificateAgent {
     ) -> Self {
         Self {
             settings,
+            zone,
             name,
             servers,
             id: format!("agent-{:016x}", rand::random::<u64>()),
             clock,
             schedule: Cell::default(),
+            advice: RefCell::default(),
             webhook,
             shutdown,
             not_after: Cell::new(0),
@@ -161,7 +167,10 @@ impl CertificateAgent {
         self.not_after.set(current.not_after_unix_seconds);
         self.discard_stale_pending();
         let covers = |name: &String| current.names.iter().any(|other| other.eq_ignore_ascii_case(name));
-        let is_due = is_due(current.not_before_unix_seconds, current.not_after_unix_seconds, self.now().into());
+        let now = self.now().into();
+        let advice = self.advice.take().update(&self.settings, &current.certificate, now).await;
+        let is_due = advice.is_due(now) || is_due(current.not_before_unix_seconds, current.not_after_unix_seconds, now);
+        self.advice.replace(advice);
         Ok(self.settings.names.iter().all(covers) && !is_due && self.rotating.as_ref() != Some(&current.certificate))
     }
 
@@ -209,9 +218,13 @@ impl CertificateAgent {
         let index = self.schedule.get().ca_index(self.clock.uptime(), settings.directories.len());
         let directory = &settings.directories[index];
         tracing::info!(event = "certificate_ordered", directory, names = ?settings.names, "ordering a certificate");
+        let replaces = self.advice.borrow().replaced(directory);
         let issued = self
             .shutdown
-            .run_until_cancelled(timeout(settings.timeout, order(settings, directory, lease, self.now())))
+            .run_until_cancelled(timeout(
+                settings.timeout,
+                order(settings, directory, replaces, &self.zone, lease, self.now()),
+            ))
             .await
             .ok_or(CertificateError::Interrupted)?
             .map_err(|_| CertificateError::Timeout { directory: directory.clone(), timeout: settings.timeout })??;

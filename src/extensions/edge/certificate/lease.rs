@@ -8,8 +8,10 @@ use crate::dns::{
     ChangeSet, DnsError, DnsServer, RecordChange, RecordKey, RecordSet, RecordType, Records, next_serial,
 };
 
-/// In seconds. CAs query the authoritative servers, so caching does not delay validation.
+/// In seconds.
 const TTL: u32 = 20;
+/// A CA's resolver must not keep the challenge of one order for the next.
+const CHALLENGE_TTL: u32 = 0;
 
 /// An exclusive, expiring right to order a certificate.
 pub(crate) struct Lease<'a> {
@@ -75,7 +77,7 @@ impl<'a> Lease<'a> {
             let mut current = server.read(&names).await?;
             let change = |(name, values): &(String, BTreeSet<String>)| {
                 let record = RecordKey { name: name.clone(), kind: RecordType::Txt };
-                let to = (!values.is_empty()).then(|| RecordSet::new(TTL, values.iter().cloned()));
+                let to = (!values.is_empty()).then(|| RecordSet::new(CHALLENGE_TTL, values.iter().cloned()));
                 RecordChange { from: current.remove(&record), record, to }
             };
             let changes: Vec<_> = texts.iter().map(change).filter(|change| change.from != change.to).collect();
@@ -85,6 +87,15 @@ impl<'a> Lease<'a> {
         .await;
         // The CA may query any server, so all must succeed.
         published.into_iter().collect()
+    }
+
+    /// Returns the target of a CNAME in the zone, or `None` if `name` is none.
+    pub(crate) async fn cname(&self, name: &str) -> Result<Option<String>, DnsError> {
+        let Some(server) = self.servers.first() else { return Ok(None) };
+        match server.read(&[name.to_owned()]).await {
+            Err(DnsError::Alias { target, .. }) if !target.is_empty() => Ok(Some(target)),
+            other => other.map(|_| None),
+        }
     }
 
     /// Waits until all authoritative servers have the published TXT `value` at `name`.

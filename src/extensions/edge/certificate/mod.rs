@@ -3,11 +3,13 @@
 //! DNS-01 challenges work no matter which anycast PoP the CA reaches. A lease on the name servers lets one agent
 //! order at a time.
 
+mod advice;
 mod agent;
 mod lease;
 mod order;
 mod schedule;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,6 +31,9 @@ pub use order::OrderError;
 pub struct CertificateSettings {
     pub names: Vec<String>,
     directories: Vec<String>,
+    /// By directory.
+    #[serde(default)]
+    external_accounts: BTreeMap<String, ExternalAccount>,
     contact: Vec<String>,
     state_dir: PathBuf,
     ca_file: PathBuf,
@@ -36,6 +41,14 @@ pub struct CertificateSettings {
     token_file: PathBuf,
     #[serde(with = "humantime_serde")]
     timeout: Duration,
+}
+
+/// Binds a new ACME account to the operator's account with a CA (RFC 8555, section 7.3.4).
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExternalAccount {
+    key_id: String,
+    secret_file: PathBuf,
 }
 
 impl CertificateSettings {
@@ -46,6 +59,9 @@ impl CertificateSettings {
         }
         if !self.admin.ip().is_loopback() {
             return Err("certificate.admin must be a loopback address: the private key is sent unencrypted".into());
+        }
+        if let Some(url) = self.external_accounts.keys().find(|url| !self.directories.contains(url)) {
+            return Err(format!("certificate.external_accounts: {url:?} is not among certificate.directories"));
         }
         match self.directories.iter().find(|url| !url.starts_with("https://")) {
             Some(url) => Err(format!("certificate.directories: {url:?} is not an https:// URL")),

@@ -4,21 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::{fs, io};
 
+use data_encoding::BASE64URL_NOPAD;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use instant_acme::{
-    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder,
-    OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, CertificateIdentifier, ChallengeType,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use tidings_common::files;
-use tidings_common::text::printable;
+use tidings_common::text::{self, printable};
 use tidings_probe::{TrustError, client_config};
 
-use super::CertificateSettings;
 use super::lease::Lease;
-use crate::dns::DnsError;
+use super::{CertificateSettings, ExternalAccount};
+use crate::dns::{DnsError, resolve_cname};
+
+/// The longest chain of CNAMEs that leads to a challenge.
+const MAX_ALIASES: usize = 8;
 
 /// A certificate chain and its private key, both PEM.
 pub(crate) struct Issued {
@@ -33,6 +37,10 @@ pub enum OrderError {
     Acme(#[from] instant_acme::Error),
     #[error("cannot publish the DNS-01 challenge")]
     Dns(#[from] DnsError),
+    #[error("{name} neither is in the zone {zone} nor leads there by a CNAME")]
+    OutsideZone { name: String, zone: String },
+    #[error("cannot read the key of an external account from {}: {reason}", path.display())]
+    ExternalKey { path: PathBuf, reason: String },
     #[error("the CA does not offer DNS-01 challenges")]
     Dns01Unsupported,
     #[error("DNS-01 validation failed: {0}")]
@@ -45,19 +53,29 @@ pub enum OrderError {
     Corrupt(#[from] serde_json::Error),
 }
 
-/// Orders a certificate for the configured names from the CA at `directory`. `now` is in Unix seconds.
+/// Orders a certificate for the configured names from the CA at `directory`, with challenges in `zone`. `now` is in Unix
+/// seconds.
 pub(crate) async fn order(
     settings: &CertificateSettings,
     directory: &str,
+    replaces: Option<CertificateIdentifier<'static>>,
+    zone: &str,
     lease: &Lease<'_>,
     now: u32,
 ) -> Result<Issued, OrderError> {
     let account = account(settings, directory).await?;
     step("account");
     let names: Vec<_> = settings.names.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = account.new_order(&NewOrder::new(&names)).await?;
+    // That exempts the order from rate limits, but a CA refuses it if an earlier attempt has named the same certificate.
+    let mut order = if let Some(replaced) = replaces
+        && let Ok(order) = account.new_order(&NewOrder::new(&names).replaces(replaced)).await
+    {
+        order
+    } else {
+        account.new_order(&NewOrder::new(&names)).await?
+    };
     let mut challenges = BTreeMap::<String, BTreeSet<String>>::new();
-    let ordered = solve_challenges(&mut order, lease, &mut challenges, &retry_policy(settings), now).await;
+    let ordered = solve_challenges(&mut order, zone, lease, &mut challenges, &retry_policy(settings), now).await;
     // Clean up whether or not validation succeeded.
     let names: Vec<_> = challenges.into_keys().map(|name| (name, BTreeSet::new())).collect();
     let removed = lease.publish(&names, now).await;
@@ -80,6 +98,7 @@ fn step(step: &str) {
 /// Completes a DNS-01 challenge for each pending authorization, tracking published records in `challenges`.
 async fn solve_challenges(
     order: &mut instant_acme::Order,
+    zone: &str,
     lease: &Lease<'_>,
     challenges: &mut BTreeMap<String, BTreeSet<String>>,
     retry_policy: &RetryPolicy,
@@ -91,21 +110,50 @@ async fn solve_challenges(
         if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
-        let mut challenge = authorization.challenge(ChallengeType::Dns01).ok_or(OrderError::Dns01Unsupported)?;
+        let challenge = authorization.challenge(ChallengeType::Dns01).ok_or(OrderError::Dns01Unsupported)?;
         let name = format!("_acme-challenge.{}", challenge.identifier().to_string().trim_start_matches("*."));
         let value = challenge.key_authorization().dns_value();
-        challenges.entry(name.clone()).or_default().insert(value.clone());
-        lease.publish(&challenges.clone().into_iter().collect::<Vec<_>>(), now).await?;
-        lease.wait_for_propagation(&name, &value).await?;
-        step("published");
-        challenge.set_ready().await?;
-        step("ready");
+        challenges.entry(follow_aliases(name, zone, lease).await?).or_default().insert(value);
     }
+    // A name and its wildcard share one record set, which the CA's resolver may read only once.
+    lease.publish(&challenges.clone().into_iter().collect::<Vec<_>>(), now).await?;
+    for (name, values) in &*challenges {
+        for value in values {
+            lease.wait_for_propagation(name, value).await?;
+        }
+    }
+    step("published");
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        if authorization.status != AuthorizationStatus::Valid
+            && let Some(mut challenge) = authorization.challenge(ChallengeType::Dns01)
+        {
+            challenge.set_ready().await?;
+        }
+    }
+    step("ready");
     match order.poll_ready(retry_policy).await {
         Ok(OrderStatus::Ready) => Ok(()),
         Err(error) if order.state().status != OrderStatus::Invalid => Err(error.into()),
         _ => Err(OrderError::Invalid(rejection(order).await?)),
     }
+}
+
+/// Returns the name in `zone` at which a CA looks for the challenge of `name`.
+async fn follow_aliases(name: String, zone: &str, lease: &Lease<'_>) -> Result<String, OrderError> {
+    let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
+    let suffix = format!(".{}", normal(zone));
+    let mut current = normal(&name);
+    for _ in 0..=MAX_ALIASES {
+        let is_ours = format!(".{current}").ends_with(&suffix);
+        match if is_ours { lease.cname(&current).await? } else { resolve_cname(&current).await? } {
+            Some(target) => current = normal(&target),
+            None if is_ours => return Ok(current),
+            None => break,
+        }
+    }
+    Err(OrderError::OutsideZone { name, zone: zone.to_owned() })
 }
 
 /// Returns the CA's reason for an invalid order. It is in a challenge, as RFC 8555 makes the order's own one optional.
@@ -158,7 +206,15 @@ pub(super) async fn account(settings: &CertificateSettings, directory: &str) -> 
     files::make_dir(&settings.state_dir)?;
     let contact: Vec<_> = settings.contact.iter().map(String::as_str).collect();
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder(settings)?.create(&new, directory.to_owned(), None).await?;
+    let binding = settings.external_accounts.get(directory).map(external_key).transpose()?;
+    let (account, credentials) = builder(settings)?.create(&new, directory.to_owned(), binding.as_ref()).await?;
     files::replace(&path, &serde_json::to_vec(&credentials)?)?;
     Ok(account)
+}
+
+fn external_key(ExternalAccount { key_id, secret_file }: &ExternalAccount) -> Result<ExternalAccountKey, OrderError> {
+    let unusable = |reason: String| OrderError::ExternalKey { path: secret_file.clone(), reason };
+    let secret = text::read_to_string(secret_file).map_err(|error| unusable(error.to_string()))?;
+    let key = BASE64URL_NOPAD.decode(secret.trim().trim_end_matches('=').as_bytes());
+    Ok(ExternalAccountKey::new(key_id.clone(), &key.map_err(|_| unusable("it is not in base64url".into()))?))
 }

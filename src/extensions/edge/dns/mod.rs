@@ -15,6 +15,7 @@ mod votes;
 pub use changeset::{ChangeSet, RecordChange, Records, UnsafeChange};
 pub use reconciler::{ReconcileError, Reconciler, ServerResult};
 pub use records::{RecordKey, RecordSet, RecordType};
+pub(crate) use rfc2136::resolve_cname;
 pub(crate) use server::next_serial;
 pub use server::{DnsError, DnsServer};
 pub use settings::{DnsSettings, EXAMPLE, ServerSettingsError};

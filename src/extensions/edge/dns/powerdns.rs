@@ -253,7 +253,7 @@ fn read_name(name: &str, zone: &[RrSet]) -> Result<Records, DnsError> {
                 "AAAA" => plain(RecordType::Aaaa, content),
                 "TXT" => plain(RecordType::Txt, txt::unquote(content)),
                 "LUA" => read_lua(set.ttl, content),
-                "CNAME" | "ALIAS" => return Err(DnsError::Alias(name.to_owned())),
+                "CNAME" | "ALIAS" => return Err(DnsError::Alias { name: name.to_owned(), target: content.clone() }),
                 _ => None,
             };
             if let Some((kind, found)) = found {

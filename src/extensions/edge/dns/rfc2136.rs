@@ -10,7 +10,7 @@ use domain::base::iana::{Class, Opcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, PushError};
 use domain::base::{Message, MessageBuilder, Name, Serial, ToName, Ttl, UnknownRecordData};
 use domain::rdata::tsig::Time48;
-use domain::rdata::{Ns, Soa};
+use domain::rdata::{Cname, Ns, Soa};
 use domain::tsig::{ClientTransaction, Key};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,12 +53,13 @@ impl Rfc2136Server {
     async fn read_name(&self, text: &str) -> Result<Records, DnsError> {
         let owner = name(text)?;
         let mut records = Records::new();
-        let mut is_alias = false;
+        let mut target = None;
         for kind in RecordType::ALL {
             let response = query(self.address, &owner, rtype(kind)).await?;
             if !response.header().aa() && response.header_counts().ancount() == 0 {
                 return Err(DnsError::NotAuthoritative(text.to_owned()));
             }
+            target = target.or(cname(&response, &owner));
             let answer = response.answer().map_err(|_| DnsError::Malformed)?;
             for record in answer.limit_to_in::<UnknownRecordData<_>>() {
                 let record = record.map_err(|_| DnsError::Malformed)?;
@@ -66,7 +67,6 @@ impl Rfc2136Server {
                 if !record.owner().name_eq(&owner) {
                     continue;
                 }
-                is_alias |= record.rtype() == Rtype::CNAME;
                 if record.rtype() == rtype(kind) {
                     let key = RecordKey { name: text.to_owned(), kind };
                     let ttl = record.ttl().as_secs();
@@ -76,10 +76,10 @@ impl Rfc2136Server {
                 }
             }
         }
-        if (is_alias || !records.is_empty()) && self.is_synthesized(text).await? {
+        if (target.is_some() || !records.is_empty()) && self.is_synthesized(text).await? {
             return Ok(Records::new());
         }
-        if is_alias { Err(DnsError::Alias(text.to_owned())) } else { Ok(records) }
+        target.map_or(Ok(records), |target| Err(DnsError::Alias { name: text.to_owned(), target }))
     }
 
     /// Whether the answers for a name come from a wildcard (RFC 4592). Queries cannot tell, but the prerequisites of an
@@ -160,6 +160,27 @@ impl Rfc2136Server {
     }
 }
 
+fn cname(response: &Message<Vec<u8>>, owner: &DnsName) -> Option<String> {
+    let mut records = response.answer().ok()?.limit_to_in::<Cname<_>>().flatten();
+    records.find(|record| record.owner().name_eq(owner)).map(|record| record.data().cname().to_string())
+}
+
+/// Asks the system's resolvers for the target of a CNAME, which `getaddrinfo` reveals only if that has an address.
+pub(crate) async fn resolve_cname(text: &str) -> Result<Option<String>, DnsError> {
+    let owner = name(text)?;
+    let mut result = Ok(None);
+    for line in std::fs::read_to_string("/etc/resolv.conf")?.lines() {
+        let Some(Ok(ip)) = line.strip_prefix("nameserver").map(|ip| ip.trim().parse::<IpAddr>()) else { continue };
+        let mut message = MessageBuilder::new_vec();
+        message.header_mut().set_rd(true);
+        result = ask(SocketAddr::new(ip, DNS_PORT), message, &owner, Rtype::CNAME).await.map(|it| cname(&it, &owner));
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
 /// Waits until a name server has a TXT value. One that does not answer at first is skipped, as a CA skips it too.
 async fn wait_for_text(server: SocketAddr, owner: &DnsName, value: &str) {
     let Ok(mut values) = read_values(server, owner, RecordType::Txt).await else { return };
@@ -183,7 +204,15 @@ async fn read_values(server: SocketAddr, owner: &DnsName, kind: RecordType) -> R
 }
 
 async fn query(server: SocketAddr, name: &DnsName, kind: Rtype) -> Result<Message<Vec<u8>>, DnsError> {
-    let mut message = MessageBuilder::new_vec();
+    ask(server, MessageBuilder::new_vec(), name, kind).await
+}
+
+async fn ask(
+    server: SocketAddr,
+    mut message: MessageBuilder<Vec<u8>>,
+    name: &DnsName,
+    kind: Rtype,
+) -> Result<Message<Vec<u8>>, DnsError> {
     message.header_mut().set_id(rand::random());
     let mut message = message.question();
     message.push((name, kind))?;

@@ -62,8 +62,9 @@ impl Route53 {
         let response = response.map_err(|error| service_error(&error))?;
         let is_of_name = |set: &ResourceRecordSet| set.name.trim_end_matches('.').eq_ignore_ascii_case(name);
         let sets: Vec<_> = response.resource_record_sets.into_iter().filter(is_of_name).collect();
-        if sets.iter().any(|set| set.r#type == RrType::Cname || set.alias_target.is_some()) {
-            return Err(DnsError::Alias(name.to_owned()));
+        if let Some(set) = sets.iter().find(|set| set.r#type == RrType::Cname || set.alias_target.is_some()) {
+            let target = set.resource_records().first().map(|record| record.value.clone()).unwrap_or_default();
+            return Err(DnsError::Alias { name: name.to_owned(), target });
         }
         Ok(sets)
     }

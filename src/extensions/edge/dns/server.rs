@@ -80,8 +80,8 @@ pub enum DnsError {
     Signature(ValidationError),
     #[error("query failed with {0}")]
     Query(Rcode),
-    #[error("{0} is a CNAME or alias, which cannot coexist with other records; remove it or choose another name")]
-    Alias(String),
+    #[error("{name} is a CNAME or alias, which cannot coexist with other records; remove it or choose another name")]
+    Alias { name: String, target: String },
     #[error("the server is not authoritative for {0}; check `zone` and the zone's delegations")]
     NotAuthoritative(String),
     #[error("weights require {0}=yes in pdns.conf; publishing the addresses without weights")]

@@ -34,7 +34,7 @@ const MAX_SERVICES: usize = 24;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DnsSettings {
-    zone: String,
+    pub zone: String,
     pub name: String,
     #[serde(with = "humantime_serde")]
     ttl: Duration,
