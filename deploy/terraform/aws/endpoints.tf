@@ -58,7 +58,7 @@ resource "aws_lb_target_group" "this" {
   deregistration_delay   = 15
   connection_termination = true
 
-  # The auto scaling group replaces an instance that fails this check. For a demoted one, that would move data.
+  # A demoted node still forwards announces.
   health_check {
     protocol            = "HTTP"
     port                = 7070

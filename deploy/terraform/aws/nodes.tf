@@ -32,14 +32,24 @@ locals {
 }
 
 resource "aws_launch_template" "node" {
-  for_each               = var.regions
-  region                 = each.key
-  name_prefix            = "${var.name}-"
-  image_id               = lookup(var.image_ids, each.key, "resolve:ssm:/aws/service/debian/release/13/latest/amd64")
-  instance_type          = var.instance_type
-  key_name               = var.key_name
-  vpc_security_group_ids = [aws_security_group.node[each.key].id]
-  user_data              = base64encode(local.user_data[each.key])
+  for_each      = var.regions
+  region        = each.key
+  name_prefix   = "${var.name}-"
+  image_id      = lookup(var.image_ids, each.key, "resolve:ssm:/aws/service/debian/release/13/latest/amd64")
+  instance_type = var.instance_type
+  key_name      = var.key_name
+  user_data     = base64encode(local.user_data[each.key])
+
+  network_interfaces {
+    security_groups       = [aws_security_group.node[each.key].id]
+    delete_on_termination = true
+
+    # EC2 drops flows beyond an allowance, and would keep each UDP client for 180 seconds. These are the least values.
+    connection_tracking_specification {
+      udp_stream_timeout = 60
+      udp_timeout        = 30
+    }
+  }
 
   iam_instance_profile {
     arn = aws_iam_instance_profile.node.arn
@@ -72,9 +82,8 @@ resource "aws_autoscaling_group" "nodes" {
   target_group_arns         = [for key, listener in local.listeners : aws_lb_target_group.this[key].arn if listener.region == each.key]
   health_check_grace_period = 600
 
-  # In private mode, a node is unready while it copies the data, and all can be unready together. Replacing them then
-  # would leave only empty ones.
-  health_check_type = local.private ? "EC2" : "ELB"
+  # The load balancer's check also fails during a restart, an overload or a copy of the data, which a new instance would not mend.
+  health_check_type = "EC2"
 
   # Uneven zones after a change of size would replace an instance that remains.
   suspended_processes = ["AZRebalance"]
@@ -99,7 +108,8 @@ resource "aws_autoscaling_group" "nodes" {
       preferences {
         min_healthy_percentage = 100
         max_healthy_percentage = 110
-        instance_warmup        = 180
+        # Outlasts the time after which an instance without a running node powers off.
+        instance_warmup = 360
       }
     }
   }
