@@ -58,7 +58,7 @@ resource "aws_lb_target_group" "this" {
   deregistration_delay   = 15
   connection_termination = true
 
-  # A demoted node still forwards announces.
+  # A demoted node stays a target, because it still forwards announces.
   health_check {
     protocol            = "HTTP"
     port                = 7070

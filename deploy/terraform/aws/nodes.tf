@@ -108,8 +108,8 @@ resource "aws_autoscaling_group" "nodes" {
       preferences {
         min_healthy_percentage = 100
         max_healthy_percentage = 110
-        # Outlasts the time after which an instance without a running node powers off.
-        instance_warmup = 360
+        # An instance whose node does not start powers off after eight minutes, and the group must notice that first.
+        instance_warmup = 780
       }
     }
   }
