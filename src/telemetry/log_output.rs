@@ -15,6 +15,8 @@ const PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 static IS_STALLED: AtomicBool = AtomicBool::new(false);
+/// Whether a line was cut, so that the next must first end it.
+static IS_IN_LINE: AtomicBool = AtomicBool::new(false);
 
 /// Returns the number of lines that were dropped or cut since the start.
 pub fn dropped_lines() -> u64 {
@@ -27,7 +29,8 @@ pub(crate) struct LogOutput;
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut stderr = io::stderr().lock();
-        for part in line.chunks(PART_BYTES) {
+        let line_end = IS_IN_LINE.load(Relaxed).then_some(&b"\n"[..]);
+        for part in line_end.into_iter().chain(line.chunks(PART_BYTES)) {
             let patience = if IS_STALLED.load(Relaxed) { Timespec::default() } else { PATIENCE };
             let wait = || poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&patience));
             let is_stalled = rustix::io::retry_on_intr(wait) == Ok(0);
@@ -36,6 +39,7 @@ impl Write for LogOutput {
                 DROPPED.fetch_add(1, Relaxed);
                 break;
             }
+            IS_IN_LINE.store(!part.ends_with(b"\n"), Relaxed);
         }
         Ok(line.len())
     }

@@ -353,6 +353,8 @@ pub const GOSSIP_RESTARTS: Metric =
 pub const PROCESS_PAUSES: Metric =
     counter("tidings_process_pauses_total", &[], "Times this process was paused for more than a second.");
 
+pub const LOG_LINES_DROPPED: Metric =
+    counter("tidings_log_lines_dropped_total", &[], "Log lines that were dropped, because their reader had stalled or gone.");
 pub const TRACE_SPANS: Metric = counter(
     "tidings_trace_spans_total",
     &["outcome"],
@@ -402,8 +404,6 @@ pub const EVENTS_WRITTEN: Metric =
     counter("tidings_announce_events_written_total", &[], "Announce events appended to the event files.");
 pub const EVENTS_DELIVERED: Metric =
     counter("tidings_announce_events_delivered_total", &[], "Announce events that Kafka has acknowledged.");
-pub const LOG_LINES_DROPPED: Metric =
-    counter("tidings_log_lines_dropped_total", &[], "Log lines that were dropped, because their reader had stalled or gone.");
 pub const EVENTS_DROPPED: Metric = counter(
     "tidings_announce_events_dropped_total",
     &["reason"],
