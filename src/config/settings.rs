@@ -561,7 +561,8 @@ pub struct Cluster {
     /// TCP port advertised for RPC, if a NAT or a container runtime maps it; 0 for the port of `rpc_listen`.
     pub advertise_rpc_port: u16,
     /// Gossip addresses (`host:port`) through which a node discovers the cluster. The list may include the node itself.
-    /// Names are resolved in the background, and again periodically.
+    /// Names are resolved in the background, and again periodically. The address of a member that has left or moved is
+    /// skipped, unless the node finds none of the others.
     ///
     /// Example: `["tidings-1.example.org:7071"]`
     pub seeds: Vec<String>,

@@ -530,14 +530,14 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         || store_joined_lists(&Directory(data_dir.clone()), &enrollment.lists).context("cannot store the access lists");
     pki::with_dir(&data_dir, store)?;
     setup.write(|| enrollment.credentials.install(&dir, &id, &key.serialize_pem()))?;
-    if let Some(advice) = unreachable {
-        return Err(Failure::Run(anyhow!("{advice}")));
-    }
     // If the issuer's address is private too, the two hosts have just been seen to share a network.
     let nat_hint = if nat::private_ip(&token.address).is_some() { String::new() } else { node.nat_hint(&host) };
     let overwritten = inheritance.overwritten(&draft.settings, &setup.settings);
     let advice: String = overwritten.iter().chain(&inheritance.advice).flat_map(|line| [line, "\n"]).collect();
-    Ok(format!("{}{nat_hint}{advice}{}", setup.summary(), next_steps(&setup.settings, &enrollment.hosts)))
+    let text = format!("{}{nat_hint}{advice}{}", setup.summary(), next_steps(&setup.settings, &enrollment.hosts));
+    let Some(cause) = unreachable else { return Ok(text) };
+    print(&text)?;
+    Err(Failure::Run(anyhow!(cause)))
 }
 
 /// Runs `action` on the label of a data directory, as the directory's owner.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_protocol::is_private;
 use tidings_tracker::net::families::default_route_ip;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the private address that a name or an address, with or without a port, stands for on this host.
 ///
@@ -23,9 +23,11 @@ pub(super) fn private_ip(address: &str) -> Option<IpAddr> {
 pub(super) fn hidden_issuer(address: &str, gossip: &str) -> Option<String> {
     let ip = private_ip(gossip)?;
     let reached: Vec<_> = address.to_socket_addrs().ok()?.collect();
-    let advertised = SocketAddr::new(ip, reached.first()?.port());
+    // By default, the RPC port follows the gossip port.
+    let ports = [reached.first()?.port(), gossip.parse::<SocketAddr>().ok()?.port().wrapping_add(1)];
+    let answers = |port| TcpStream::connect_timeout(&SocketAddr::new(ip, port), CONNECT_TIMEOUT).is_ok();
     let is_name = address.parse::<SocketAddr>().is_err();
-    if !is_name || reached.contains(&advertised) || TcpStream::connect_timeout(&advertised, CONNECT_TIMEOUT).is_ok() {
+    if !is_name || reached.iter().any(|addr| addr.ip() == ip) || ports.into_iter().any(answers) {
         return None;
     }
     Some(format!(

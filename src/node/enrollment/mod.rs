@@ -37,7 +37,7 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
         };
         workers.spawn("issuer", (Arc::new(issuer), Arc::new(listener)), |(issuer, listener)| issuer.serve(listener));
     }
-    if let Some(cluster) = context.cluster.as_ref().filter(|_| settings.cluster.issuer.is_some()) {
+    if let Some(cluster) = &context.cluster {
         let state = (settings.clone(), cluster.membership.clone());
         workers.spawn("referrals", state, |(settings, membership)| renewal::ask_for_members(settings, membership));
     }

@@ -21,6 +21,9 @@ const REFERRAL_DELAY: Duration = Duration::from_secs(2);
 
 /// Has gossip contact the members that the issuer sees, for as long as this node is alone. They may all have moved.
 pub(super) async fn ask_for_members(settings: Arc<Settings>, membership: Weak<Membership>) {
+    let (Some(issuer), Some(dir)) = (&settings.cluster.issuer, &settings.cluster.keys_dir) else {
+        return std::future::pending().await;
+    };
     let mut delay = REFERRAL_DELAY;
     loop {
         sleep(delay).await;
@@ -28,7 +31,6 @@ pub(super) async fn ask_for_members(settings: Arc<Settings>, membership: Weak<Me
         let Some(membership) = membership.upgrade() else { continue };
         let mut seeds = Vec::new();
         if membership.status().live <= 1
-            && let Some((issuer, dir)) = settings.cluster.issuer.as_ref().zip(settings.cluster.keys_dir.as_ref())
             // `run` reports a failure.
             && let Ok(reply) = client::refresh(issuer, dir, Request::Refresh { node: settings.node.id.clone() }).await
         {

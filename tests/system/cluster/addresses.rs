@@ -105,3 +105,31 @@ fn former_member_gets_no_packets_and_one_that_is_down_gets_a_firewall_rule() {
     let text = new.succeed(&new.setup(&format!("join --token {}", token.trim())));
     assert!(text.contains(&format!("allow from {} ", us.ip)) && !text.contains(&gone.ip), "{text}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn hosts_without_an_issuer_find_each_other_at_addresses_that_they_had_given_up() {
+    let network = Network::loopback();
+    let mut hosts = ["eu-1", "us-1"].map(|id| Host::new(&network, id));
+    let secret = hosts[0].path("secret");
+    std::fs::write(&secret, "0123456789abcdef".repeat(4)).unwrap();
+    let command = format!(
+        "bootstrap --secret-file {} --seed {} --seed {}",
+        secret.display(),
+        hosts[0].addr(7071),
+        hosts[1].addr(7071)
+    );
+    for (moving, number) in [(0..2, "1"), (0..1, "2"), (1..2, "2"), (0..2, "1")] {
+        for host in &mut hosts[moving.clone()] {
+            host.kill();
+        }
+        for host in &mut hosts[moving] {
+            host.ip = network.ip(&host.id.replace('1', number)).to_string();
+            host.succeed(&host.setup(&command));
+            host.start();
+        }
+        wait_for_cluster(&hosts.each_ref());
+        // The addresses are revised once a second.
+        sleep(Duration::from_secs(2));
+    }
+}

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
@@ -66,6 +68,7 @@ impl Membership {
                 seeds: Mutex::new(config.seeds.iter().map(|name| Seed::new(name, &config)).collect()),
                 remembered: Mutex::default(),
                 referred: Mutex::default(),
+                is_long_alone: AtomicBool::new(false),
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
                 facts_digests: Mutex::default(),
@@ -261,6 +264,7 @@ struct SharedMembership {
     seeds: Mutex<Vec<Seed>>,
     remembered: Mutex<Remembered>,
     referred: Mutex<Vec<SocketAddr>>,
+    is_long_alone: AtomicBool,
     /// The gossip addresses of the other live members. Never ahead of the published member list.
     member_addrs: Mutex<Vec<SocketAddr>>,
     /// Unverified CRLs advertised by other nodes.
@@ -274,10 +278,10 @@ struct SharedMembership {
 impl SharedMembership {
     fn wanted_seeds(&self) -> Vec<Seed> {
         let remembered = self.remembered.lock().clone();
-        let is_lost = self.status.lock().live <= 1 && !remembered.members.is_empty();
+        // The members may have taken over or returned to the addresses of former ones.
+        let is_lost = self.is_long_alone.load(Relaxed) && !remembered.members.is_empty();
         let mut seeds = self.seeds.lock().clone();
-        // A member may have inherited the address behind a name, as when all containers have restarted.
-        for seed in seeds.iter_mut().filter(|seed| !(is_lost && seed.is_name())) {
+        for seed in seeds.iter_mut().filter(|_| !is_lost) {
             seed.exclude(&remembered.former);
         }
         seeds.retain(|seed| !seed.is_void());

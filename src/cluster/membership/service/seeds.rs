@@ -24,7 +24,8 @@ const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Remembered {
     /// These are contacted like seeds, but none is missed if it is silent.
     pub members: Vec<SocketAddr>,
-    /// Their members have left or moved, so they may belong to strangers. They are not contacted even as seeds.
+    /// Their members have left or moved, so they may belong to strangers. Even as seeds, they are contacted only by a
+    /// node that cannot find any of its members.
     pub former: Vec<SocketAddr>,
 }
 
@@ -68,10 +69,6 @@ impl Seed {
     /// Whether the seed refers only to this node, or to excluded ones.
     pub(super) fn is_void(&self) -> bool {
         self.addrs.is_empty() && self.error.is_none()
-    }
-
-    pub(super) fn is_name(&self) -> bool {
-        self.name.parse::<SocketAddr>().is_err()
     }
 
     pub(super) fn exclude(&mut self, addrs: &[SocketAddr]) {

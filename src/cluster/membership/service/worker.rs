@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use chitchat::ChitchatHandle;
@@ -29,6 +30,8 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Failure detection is suspended for this long after a restart, while known nodes are rediscovered.
 const RESTART_HOLD: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without any other node after which the seeds of former members are tried too.
+const LONG_ALONE: Duration = Duration::from_secs(10);
 
 pub(super) struct Worker {
     config: MembershipConfig,
@@ -48,6 +51,8 @@ pub(super) struct Worker {
     restarts: VecDeque<Uptime>,
     /// The gossip addresses of the nodes that were alive at the last refresh.
     live_addrs: Vec<SocketAddr>,
+    /// When there last were any.
+    accompanied_at: Instant,
     /// Ticks since the start, which pace the gossip with seeds and dead nodes.
     ticks: usize,
 }
@@ -70,6 +75,7 @@ impl Worker {
             generation: config.me.incarnation,
             restarts: VecDeque::new(),
             live_addrs: Vec::new(),
+            accompanied_at: Instant::now(),
             ticks: 0,
             config,
             transport,
@@ -152,6 +158,10 @@ impl Worker {
     fn gossip_with_absent(&mut self, handle: &ChitchatHandle) {
         self.ticks = self.ticks.wrapping_add(1);
         let live = self.live_addrs.len() + 1;
+        if live > 1 {
+            self.accompanied_at = Instant::now();
+        }
+        self.shared.is_long_alone.store(self.accompanied_at.elapsed() >= LONG_ALONE, Relaxed);
         if !self.ticks.is_multiple_of(live) {
             return;
         }
