@@ -54,15 +54,15 @@ macro_rules! planted_bugs {
 }
 
 planted_bugs! {
-    stop_with_the_last_list_is_detected: LEAVE_AT_ONCE, LISTS_SURVIVE, Operations, 3;
+    stop_with_the_last_list_is_detected: LEAVE_AT_ONCE, LISTS_SURVIVE, Operations, 10;
     ready_node_without_lists_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Operations, 6;
     endless_wait_for_lists_is_detected: WAIT_FOR_LISTS, availability::NAME, Operations, 0;
     count_settled_during_a_cut_is_detected: SETTLE_ALONE, COUNTS_SURVIVE, Operations, 0;
     download_counted_twice_is_detected: COUNT_EACH_REPORT, COUNTS_ARE_TRUE, Operations, 0;
-    unconfirmed_leave_is_detected: LEAVE_UNCONFIRMED, LISTS_SURVIVE, Operations, 22;
-    joiner_without_lists_is_detected: IGNORE_JOINED_LISTS, JOINER_DENIES, Operations, 0;
-    change_that_needs_both_directions_is_detected: NEED_BOTH_DIRECTIONS, LISTS_ARRIVE, Operations, 0;
-    new_cluster_beside_an_old_one_is_detected: IGNORE_EVIDENCE, GREEN_IS_RIGHT, Operations, 15;
+    unconfirmed_leave_is_detected: LEAVE_UNCONFIRMED, LISTS_SURVIVE, Operations, 36;
+    joiner_without_lists_is_detected: IGNORE_JOINED_LISTS, JOINER_DENIES, Operations, 1;
+    change_that_needs_both_directions_is_detected: NEED_BOTH_DIRECTIONS, LISTS_ARRIVE, Operations, 6;
+    new_cluster_beside_an_old_one_is_detected: IGNORE_EVIDENCE, GREEN_IS_RIGHT, Operations, 26;
     double_count_is_detected: DOUBLE_COUNT, COUNTED_ONCE, Years, 0;
     replaced_accounts_are_detected: REPLACE_ACCOUNTS, COUNTED_ONCE, Years, 1;
     leaving_with_the_last_copy_is_detected: LEAVE_AT_ONCE, COUNTED_ONCE, Years, 8;
@@ -70,10 +70,10 @@ planted_bugs! {
     undone_revocation_is_detected: LAST_WRITE_WINS, STAYS_REVOKED, Years, 1;
     withdrawal_by_the_clock_is_detected: WITHDRAW_BY_CLOCK, STAYS_REVOKED, Years, 63;
     skipped_repetition_of_a_withdrawal_is_detected: SKIP_REPEATED_WITHDRAWALS, STAYS_REVOKED, Years, 7;
-    green_empty_node_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Years, 0;
+    green_empty_node_is_detected: TRUST_EMPTY_DISK, GREEN_IS_RIGHT, Years, 23;
     foreign_node_is_detected: IGNORE_IDENTITY, CLUSTERS_APART, Years, 1;
     start_after_an_unfinished_restore_is_detected: FORGET_RESTORE, RESTORED_WHOLE, Years, 6;
-    unverified_read_is_detected: TRUST_DISK, GREEN_IS_RIGHT, Years, 0;
+    unverified_read_is_detected: TRUST_DISK, GREEN_IS_RIGHT, Years, 54;
     missing_scrub_is_detected: SKIP_SCRUB, SCRUBBED, Years, 6;
     missing_sync_is_detected: SKIP_SYNC, CRASH_IS_NO_DAMAGE, Years, 0;
     order_by_the_wall_clock_is_detected: ORDER_BY_WALL_CLOCK, COUNTED_ONCE, Years, 13;
