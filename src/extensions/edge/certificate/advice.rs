@@ -42,11 +42,10 @@ impl Advice {
         } else {
             Self { certificate: certificate.into(), ..Self::default() }
         };
-        let directories = settings.directories.iter().filter(|directory| account_file(settings, directory).exists());
         if now < advice.ask_at {
             return advice;
         }
-        for directory in directories {
+        for directory in settings.directories.iter().filter(|directory| account_file(settings, directory).exists()) {
             advice.ask_at = now + RETRY_PAUSE.as_secs().cast_signed();
             if let Ok(Some((renewal, pause))) = timeout(TIMEOUT, ask(settings, directory, certificate)).await {
                 advice.ask_at = now + pause.clamp(MIN_PAUSE, MAX_PAUSE).as_secs().cast_signed();
