@@ -4,7 +4,7 @@
 
 use std::error::Error;
 use std::io::Write;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -16,6 +16,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanData;
 use prost::Message;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
+use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::text::{printable, root_cause};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Code;
@@ -190,6 +191,7 @@ async fn over_http(
 
 /// Parses seconds or a date (RFC 9110, section 10.2.3).
 fn retry_after(value: &str) -> Option<Duration> {
-    let until_date = || httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok();
+    let now = SystemClock::start().now().wall_time();
+    let until_date = || httpdate::parse_http_date(value).ok()?.duration_since(now).ok();
     value.parse().ok().map(Duration::from_secs).or_else(until_date)
 }

@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
+use tidings_common::clock::{Clock, SystemClock};
 use tidings_testkit::binary::command;
 use tidings_testkit::collector::Receiver;
 use tidings_testkit::http;
@@ -156,11 +157,11 @@ fn batch_waits_for_as_long_as_the_collector_asks() {
     let tracker = TrackerProcess::start_with(None, &[endpoint, "telemetry.sample_ratio=1".into()], &variables);
     let client = Client::new(tracker.udp[0]);
     announce_all(&client, 5);
-    let began = Instant::now();
+    let began = SystemClock::start();
     let refused = answer(&listener, "429 Too Many Requests\r\nretry-after: 4");
     announce_all(&client, 5);
     assert_eq!(answer(&listener, "200 OK"), refused);
-    assert!(began.elapsed() >= Duration::from_secs(4));
+    assert!(began.uptime().since_start() >= Duration::from_secs(4));
     assert!(String::from_utf8_lossy(&refused).contains("a b"));
     assert_eq!(dropped(&tracker), 0.0);
 }
