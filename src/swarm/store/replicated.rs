@@ -87,7 +87,9 @@ impl<F: AddressFamily> Store<F> {
         self.claims.confirm(info_hash, &record);
         let changed = live.is_none_or(|live| winner.stamp != live.stamp);
         let was_counted = live.is_some_and(|live| live.stamp.counted());
-        let completes = origin == Origin::Delta && record.stamp.counted() && !was_counted;
+        // Copies of a record differ in age by up to a quarter TTL, so an old one may have been counted and expired here.
+        let is_recent = record.seen.age(now) <= self.ttl / 2;
+        let completes = origin == Origin::Delta && record.stamp.counted() && !was_counted && is_recent;
         let at = self.put(hash, info_hash, at, known, winner);
         // Most deltas are fresh, and checking that first saves a cache miss.
         if winner.seen != now && winner.seen.age(now) > self.oldest[at].age(now) {

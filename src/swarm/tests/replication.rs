@@ -317,6 +317,22 @@ fn completion_counts_once_in_any_order_of_deltas() {
 }
 
 #[test]
+fn completion_is_not_counted_again_where_its_record_has_expired_first() {
+    let mut node = Tracker::<V4>::new();
+    let stamp = Stamp::new(HlcTime::from_millis(1), Role::Seeder, true);
+    let record = Record { stamp, seen: node.now(), key: key::<V4>(1) };
+    node.store.merge_delta(info_hash(0), record, node.now());
+    node.now += QUARTER;
+    // The sender has seen a renewal that it did not replicate.
+    let handed_over = Record { seen: node.now(), ..record };
+    node.replicated(2, Event::Started, false);
+    node.now += 3 * QUARTER + 5;
+    assert!(record.expired(node.now(), TTL));
+    node.store.merge_delta(info_hash(0), handed_over, node.now());
+    assert_eq!(node.counts(0).completed, 1);
+}
+
+#[test]
 fn repeated_stop_keeps_counted_flag() {
     let mut node = Tracker::<V4>::new();
     node.store.keep_all_stops();
