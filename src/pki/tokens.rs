@@ -28,7 +28,7 @@ pub struct TokenRecord {
     pub expires_unix_seconds: u64,
     pub revoked: bool,
     /// ID and host of each node that has joined with this token. Only that host may repeat the join.
-    pub(super) joins: Vec<(String, JoiningHost)>,
+    pub joins: Vec<(String, JoiningHost)>,
 }
 
 /// The addresses of a joining host. They differ behind a NAT.

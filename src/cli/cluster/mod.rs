@@ -444,7 +444,9 @@ fn reconfigure(node: NodeArgs, file: &Path, assignments: Vec<String>) -> Result<
         )));
     }
     setup.write(|| Ok(()))?;
-    Ok(format!("{}{RESTART_HINT}\n{}", setup.summary(), node.shared_settings_hint(&before, after)))
+    let has_moved = after.cluster.advertise_host != before.cluster.advertise_host;
+    let rule = if has_moved { firewall::hint_for_others(after) } else { String::new() };
+    Ok(format!("{}{rule}{RESTART_HINT}\n{}", setup.summary(), node.shared_settings_hint(&before, after)))
 }
 
 fn bootstrap(node: &NodeArgs, file: &Path, secret: &str, seeds: Vec<String>) -> Result<String, Failure> {

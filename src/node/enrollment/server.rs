@@ -1,5 +1,6 @@
 //! The issuer's listener.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -104,11 +105,18 @@ impl Issuer {
         if let Request::Join { requirement, .. } = request {
             requirement.check(self.label).map_err(|error| error.to_string())?;
         }
-        match pki::with_dir(&self.dir, || self.credentials(request, address, certificate)) {
-            Ok(credentials) => {
+        match pki::with_dir(&self.dir, || Ok((self.credentials(request, address, certificate)?, self.hosts(request)?)))
+        {
+            Ok((credentials, hosts)) => {
                 let settings = Inheritance::offer(&self.settings);
-                let (seeds, hosts) = (self.seeds(), self.hosts());
-                Ok(Enrollment { credentials, label: self.label, seeds, hosts, settings, lists: Vec::new() })
+                Ok(Enrollment {
+                    credentials,
+                    label: self.label,
+                    seeds: self.seeds(),
+                    hosts,
+                    settings,
+                    lists: Vec::new(),
+                })
             }
             Err(PkiError::Refused(refusal)) => Err(refusal.to_string()),
             Err(error) => {
@@ -159,12 +167,21 @@ impl Issuer {
         pki::refresh(&self.dir, node, certificate, self.settings.cluster.certificate_validity)
     }
 
-    fn hosts(&self) -> Vec<IpAddr> {
-        let address = |(_, expectation)| match expectation {
-            Expectation::Running { address, .. } => Some(address.parse::<SocketAddr>().ok()?.ip()),
-            Expectation::Removed => None,
-        };
-        self.tables.roster.list().into_iter().filter_map(address).collect()
+    /// Returns the other hosts that a joining one must admit, including those whose nodes have not started yet.
+    fn hosts(&self, request: &Request) -> Result<Vec<IpAddr>, PkiError> {
+        let Request::Join { node, .. } = request else { return Ok(Vec::new()) };
+        let joins = pki::read_tokens(&self.dir)?.into_iter().flat_map(|token| token.joins);
+        let mut hosts: BTreeMap<_, _> = joins.map(|(id, host)| (id, host.source)).collect();
+        for (id, expectation) in self.tables.roster.list() {
+            hosts.remove(&id);
+            if let Expectation::Running { address, .. } = expectation
+                && let Ok(address) = address.parse::<SocketAddr>()
+            {
+                hosts.insert(id, address.ip());
+            }
+        }
+        hosts.remove(node);
+        Ok(hosts.into_values().collect())
     }
 
     fn seeds(&self) -> Vec<String> {

@@ -104,6 +104,9 @@ fn former_member_gets_no_packets_and_one_that_is_down_gets_a_firewall_rule() {
     let new = Host::new(&network, "ap-1");
     let text = new.succeed(&new.setup(&format!("join --token {}", token.trim())));
     assert!(text.contains(&format!("allow from {} ", us.ip)) && !text.contains(&gone.ip), "{text}");
+    let next = Host::new(&network, "ap-2");
+    let text = next.succeed(&next.setup(&format!("join --token {}", token.trim())));
+    assert!(text.contains(&format!("allow from {} ", new.ip)), "{text}");
 }
 
 #[test]
