@@ -125,10 +125,12 @@ impl Exporter {
         Ok((module, target, spec))
     }
 
-    /// A closed or private tracker refuses the swarms of a probe, so it gets a health check instead.
-    async fn probe(&self, spec: Spec) -> ProbeResult {
+    /// A closed or private tracker refuses the swarms of a probe, so it gets a health check instead. That would
+    /// say nothing about replication.
+    async fn probe(&self, module: Module, spec: Spec) -> ProbeResult {
         let result = self.round(&spec).await;
-        if result.is_closed && !spec.health_check { self.round(&spec.into_health_check()).await } else { result }
+        let is_repeated = result.is_closed && !spec.health_check && module != Module::Replication;
+        if is_repeated { self.round(&spec.into_health_check()).await } else { result }
     }
 
     async fn round(&self, spec: &Spec) -> ProbeResult {
@@ -157,7 +159,7 @@ async fn get_probe(
     let Ok(_permit) = exporter.permits.try_acquire() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "too many concurrent probes\n").into_response();
     };
-    let result = exporter.probe(spec).await;
+    let result = exporter.probe(module, spec).await;
     metrics_response(&headers, |format| exposition(format, &exporter.vantage, &[((module, target), result)].into()))
 }
 

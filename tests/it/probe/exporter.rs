@@ -117,6 +117,8 @@ fn closed_trackers_pass() {
             let text = prober.probe(module, target);
             assert_eq!(value(&text, "tidings_probe_success", &[]), 1.0, "{text}");
         }
+        let text = prober.probe("replication", &format!("{udp},{http}"));
+        assert_eq!(value(&text, "tidings_probe_success", &[]), 0.0, "{text}");
     }
 }
 
