@@ -105,7 +105,7 @@ impl Show {
         for Setting { name, change, note, .. } in &report.settings {
             if let Some(change) = change {
                 let time = utc(change.time_unix_millis / 1000);
-                remarks += &format!("{name} was stored by {} at {time}: {}\n", change.author, change.reason);
+                remarks += &format!("{name} was stored by {} at {time}. Reason: {}\n", change.author, change.reason);
             }
             remarks.extend(note.iter().map(|note| format!("{name}: {note}\n")));
         }

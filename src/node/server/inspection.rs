@@ -233,7 +233,9 @@ fn exchange_digests(context: &Context, view: &ClusterView, own: u64) -> Vec<(Mem
     digests.insert(context.settings.node.id.as_str().into(), own);
     let members = membership.members().borrow().clone();
     let running = members.0.iter().filter(|member| member.alive && !member.leaving && !member.stopping);
-    running.filter_map(|member| Some((member.clone(), *digests.get(&member.id)?))).collect()
+    // The digest of a node that is cut off may predate a setting that it has stored.
+    let reachable = running.filter(|member| view.links.link(&member.id).is_none_or(|link| link.is_routable()));
+    reachable.filter_map(|member| Some((member.clone(), *digests.get(&member.id)?))).collect()
 }
 
 /// Gateway nodes have no links to each other, but any node that has the facts can send them.

@@ -10,7 +10,7 @@ use tidings_testkit::cluster::Cluster;
 use tidings_testkit::collector::Receiver;
 use tidings_testkit::http;
 use tidings_testkit::load::Load;
-use tidings_testkit::network::Network;
+use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::process::Run;
 use tidings_testkit::udp_client::{Announce, STOPPED, leecher};
 use tidings_testkit::wait::{wait_for, wait_until};
@@ -246,5 +246,20 @@ fn check_judges_what_serve_would_run() {
     ] {
         let (code, text) = check(&[variable]);
         assert!(code == 2 && text.contains(cause) && text.contains(variable.0), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables"]
+fn node_that_is_cut_off_after_a_closure_is_not_called_open() {
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &[]);
+    cluster.launch_nodes(&["eu-1", "us-1"]);
+    // The nodes exchange their facts every two seconds.
+    sleep(Duration::from_secs(5));
+    cluster.try_run("eu-1", "config set acl.mode=allow", "").unwrap();
+    cluster.network.namespaces().iptables("us", &["-A", "INPUT", "-i", "up0", "-j", "DROP"]);
+    for _ in 0..15 {
+        sleep(Duration::from_secs(1));
+        assert!(!cluster.has_condition("eu-1", "config_drift"));
     }
 }
