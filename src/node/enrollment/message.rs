@@ -15,9 +15,9 @@ use tidings_common::identity::{Label, Requirement};
 use tidings_pki::{Credentials, NewerKeys, Pin, TokenSecret};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The version of these messages. `tests/formats/enrollment` has its samples. Version 2 adds the generation of the shared
-/// keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a reply. It also lets the
-/// access lists follow the reply to a join, up to the end of the stream.
+/// The version of these messages. `tests/formats/enrollment` has its samples. Version 2 adds the members' hosts and the
+/// generation of the shared keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a
+/// reply. It also lets the access lists follow the reply to a join, up to the end of the stream.
 pub(super) const VERSION: u16 = 2;
 const TOKEN_VERSION: u16 = 1;
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
