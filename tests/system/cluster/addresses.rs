@@ -104,9 +104,17 @@ fn former_member_gets_no_packets_and_one_that_is_down_gets_a_firewall_rule() {
     let new = Host::new(&network, "ap-1");
     let text = new.succeed(&new.setup(&format!("join --token {}", token.trim())));
     assert!(text.contains(&format!("allow from {} ", us.ip)) && !text.contains(&gone.ip), "{text}");
-    let next = Host::new(&network, "ap-2");
-    let text = next.succeed(&next.setup(&format!("join --token {}", token.trim())));
-    assert!(text.contains(&format!("allow from {} ", new.ip)), "{text}");
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn host_that_has_joined_but_not_started_gets_a_firewall_rule() {
+    let network = Network::Namespaces(Namespaces::new(&["eu", "us", "ap"]));
+    let [mut eu, us, ap] = ["eu-1", "us-1", "ap-1"].map(|id| Host::new(&network, id));
+    let join = format!("join --token {}", eu.init(""));
+    us.succeed(&us.setup(&join));
+    let text = ap.succeed(&ap.setup(&join));
+    assert!(text.contains(&format!("allow from {} ", us.ip)), "{text}");
 }
 
 #[test]
