@@ -30,7 +30,6 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct Inbound {
     shared: Arc<Shared>,
-    service: Arc<dyn Dispatch>,
     handshakes: Arc<HandshakeLimiter>,
     /// The tasks of the established connections. For each node, class and index, there is at most one connection of the
     /// current incarnation and one of another.
@@ -54,14 +53,13 @@ struct ConnectionKey {
 }
 
 impl Inbound {
-    pub(super) fn new(shared: Arc<Shared>, service: Arc<dyn Dispatch>) -> Self {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
         let handshakes = Arc::new(HandshakeLimiter::new(
             shared.limits.pending_handshakes,
             shared.limits.pending_handshakes_per_address,
         ));
         Self {
             shared,
-            service,
             handshakes,
             established: Mutex::default(),
             members: ArcSwap::default(),
@@ -97,7 +95,9 @@ impl Inbound {
     }
 
     /// Accepts connections until aborted. Aborting also closes the accepted connections.
-    pub(super) async fn accept(self: Arc<Self>, mut listener: Box<dyn Listener>) {
+    ///
+    /// Only these tasks hold `service`, because services hold the links, and neither would ever be freed.
+    pub(super) async fn accept(self: Arc<Self>, mut listener: Box<dyn Listener>, service: Arc<dyn Dispatch>) {
         let mut tasks = JoinSet::new();
         loop {
             while tasks.try_join_next().is_some() {}
@@ -110,10 +110,11 @@ impl Inbound {
                     let counted = CountedConnection::new(self.clone());
                     let (sender, own) = oneshot::channel();
                     let inbound = self.clone();
+                    let service = service.clone();
                     let task = tasks.spawn(async move {
                         let _counted = counted;
                         if let Ok(task) = own.await {
-                            inbound.serve(stream, remote.ip(), handshake, task).await;
+                            inbound.serve(stream, remote.ip(), handshake, task, service).await;
                         }
                     });
                     self.handshakes.set_task(number, task.clone());
@@ -133,6 +134,7 @@ impl Inbound {
         address: IpAddr,
         handshake: HandshakePermit,
         task: AbortHandle,
+        service: Arc<dyn Dispatch>,
     ) {
         let done = timeout(self.shared.limits.handshake_timeout, self.accept_handshake(stream, task)).await;
         let (opened, established) = match done.unwrap_or(Err(HandshakeError::Timeout)) {
@@ -143,7 +145,7 @@ impl Inbound {
         drop(handshake);
         let ConnectionKey { node: from, class, .. } = &established.key;
         tracing::debug!(event = "inbound_link_accepted", node = %from, ?class, "inbound connection accepted");
-        let end = self.run_connection(opened, from, *class).await;
+        let end = self.run_connection(opened, from, *class, service).await;
         if matches!(end, CloseReason::Frame(_)) {
             self.broken.fetch_add(1, Relaxed);
         }
@@ -208,7 +210,13 @@ impl Inbound {
         Ok(Registration { inbound: self, key, task })
     }
 
-    async fn run_connection(self: &Arc<Self>, opened: Established, from: &NodeId, class: Class) -> CloseReason {
+    async fn run_connection(
+        self: &Arc<Self>,
+        opened: Established,
+        from: &NodeId,
+        class: Class,
+        service: Arc<dyn Dispatch>,
+    ) -> CloseReason {
         let Established { stream, input, certificate, .. } = opened;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
@@ -218,7 +226,7 @@ impl Inbound {
         let role = ServerSide {
             connection: replies.clone(),
             from: from.clone(),
-            service: self.service.clone(),
+            service,
             incarnation: self.shared.hello.incarnation,
             revoked: revoked.clone(),
             max_in_flight: limits.max_in_flight,

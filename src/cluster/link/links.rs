@@ -125,10 +125,10 @@ impl Links {
                 has_data: AtomicBool::new(false),
                 acquaintance: Mutex::default(),
             });
-            let inbound = Arc::new(Inbound::new(shared.clone(), service));
+            let inbound = Arc::new(Inbound::new(shared.clone()));
             let mut accept = JoinSet::new();
             let panicked = CancellationToken::new();
-            accept.spawn(signal_panic(inbound.clone().accept(listener), panicked.clone()));
+            accept.spawn(signal_panic(inbound.clone().accept(listener, service), panicked.clone()));
             Ok(Arc::new(Self {
                 local_addr,
                 shared,
