@@ -82,7 +82,7 @@ fn install_rules(target: SocketAddr, capacity: f64, sources: u32) {
     for (shipped, scaled) in [
         ("iif lo accept", String::new()),
         ("port = 6969", format!("port = {}", target.port())),
-        ("30000/second burst 10000", rate(0.5)),
+        ("40000/second burst 10000", rate(2.0 / 3.0)),
         ("60000/second burst 10000", rate(1.0)),
         ("over 10/second burst 10", format!("over {per_source}/second burst {}", per_source.max(3))),
     ] {
