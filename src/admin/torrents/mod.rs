@@ -242,15 +242,20 @@ impl Entry {
 }
 
 /// Returns the torrents that are on an allow list or registered, sorted. A hybrid torrent has its v1 hash.
-///
-/// It also raises the counts of registered torrents to those of the ledger, which may be older than the table.
 fn listed(context: &Context, lists: &AccessLists) -> Vec<InfoHash> {
-    let mut hashes: Vec<_> = lists.allowed().collect();
+    let hashes = lists.allowed().chain(registered(context));
+    hashes.map(|hash| lists.hybrids().main(hash)).sorted_unstable().dedup().collect()
+}
+
+/// Returns the torrents of a private tracker, and raises their counts to those of the ledger, which may be older than
+/// the table.
+fn registered(context: &Context) -> Vec<InfoHash> {
+    let mut hashes = Vec::new();
     for (hash, completions) in context.users.iter().flat_map(|users| users.torrents()) {
         context.tables.downloads.counter.adopt(hash, completions);
         hashes.push(hash);
     }
-    hashes.into_iter().map(|hash| lists.hybrids().main(hash)).sorted_unstable().dedup().collect()
+    hashes
 }
 
 /// Returns the counts of torrents. A hybrid torrent gets the greater of each, because many clients join both swarms.

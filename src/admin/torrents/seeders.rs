@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tidings_protocol::InfoHash;
 use tidings_tracker::lifecycle::Phase;
-use tokio::task::spawn_blocking;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::sleep;
 
-use super::{SCRAPE_SIZE, listed, scrape};
+use super::{SCRAPE_SIZE, registered, scrape};
 use crate::api::ApiError;
 use crate::context::Context;
 
@@ -50,37 +50,38 @@ pub async fn watch_seeders(context: Arc<Context>) {
 /// Checks the torrents that this node owns, and returns their number.
 async fn check(context: &Arc<Context>, seen: &mut HashSet<InfoHash>, has_heard_all: bool) -> Result<usize, ApiError> {
     let lists = context.http.access.all_lists();
-    let owned = {
-        let context = context.clone();
-        let lists = lists.clone();
-        move || {
-            let owners = context.router.owners();
-            let mut torrents = listed(&context, &lists);
-            torrents.retain(|hash| context.router.owns(owners.partition(owners.hash(hash))) && !lists.denies(hash));
-            torrents
-        }
-    };
-    let torrents = spawn_blocking(owned).await.map_err(|_| ApiError::Stopping)?;
+    let shared = context.clone();
+    let registered = spawn_blocking(move || registered(&shared)).await.map_err(|_| ApiError::Stopping)?;
+    // A copy of a long list would take more memory than the list, so this reads it in parts. It may repeat a torrent.
+    let mut listed = lists.allowed().chain(registered).peekable();
     let seeded = context.tables.torrents.seeded();
-    let mut lost = 0;
+    let owners = context.router.owners();
+    let mut checked = 0;
+    let mut lost = HashSet::new();
     let mut new = Vec::new();
-    for hashes in torrents.chunks(SCRAPE_SIZE) {
-        for (&hash, counts) in hashes.iter().zip(scrape(context, lists.hybrids(), hashes).await?) {
+    while listed.peek().is_some() {
+        yield_now().await;
+        let mut hashes: Vec<_> = listed.by_ref().take(SCRAPE_SIZE).map(|hash| lists.hybrids().main(hash)).collect();
+        hashes.retain(|hash| context.router.owns(owners.partition(owners.hash(hash))) && !lists.denies(hash));
+        checked += hashes.len();
+        for (&hash, counts) in hashes.iter().zip(scrape(context, lists.hybrids(), &hashes).await?) {
             if counts.seeders > 0 && !has_heard_all {
                 seen.insert(hash);
             }
             let is_seen = counts.seeders > 0 || lists.hybrids().both(hash).any(|hash| seen.contains(&hash));
             let is_known = seeded.contains(&hash);
-            lost += u64::from(counts.seeders == 0 && (is_seen || (is_known && has_heard_all)));
+            if counts.seeders == 0 && (is_seen || (is_known && has_heard_all)) {
+                lost.insert(hash);
+            }
             if is_seen && !is_known {
                 new.push(hash);
             }
         }
     }
-    context.lost_seeders.store(lost, Relaxed);
+    context.lost_seeders.store(lost.len() as u64, Relaxed);
     if !new.is_empty() {
         let tables = context.tables.clone();
         context.tables.metadata.volume().run(move || tables.torrents.add_seeded(&new)).await?;
     }
-    Ok(torrents.len())
+    Ok(checked)
 }
