@@ -72,7 +72,7 @@ impl Drop for Host {
 fn own_files_are_listed() {
     let host = Host::new();
     host.write("srv/files/release.iso", "content");
-    host.succeed(&guide::commands("own-files", 4).join("\n"));
+    host.succeed(&guide::commands("own-files", 3).join("\n"));
     let table = host.succeed(&guide::commands("own-files", 8).join("\n"));
     assert!(table.contains("release.iso"), "{table}");
 

@@ -22,7 +22,7 @@ use crate::guide;
 const BOUNDS: [(Client, u64); 3] = [(Client::Libtorrent, 15), (Client::Aria2WithoutDht, 15), (Client::Aria2, 25)];
 /// The pages that make torrents, the number of their block, and the torrent that it makes of `file`.
 const RECIPES: [(&str, usize, &str); 2] =
-    [("announce-urls", 2, "file.torrent"), ("own-files", 4, "torrents/file.torrent")];
+    [("announce-urls", 2, "file.torrent"), ("own-files", 3, "torrents/file.torrent")];
 
 #[test]
 #[ignore = "needs root, ip, libtorrent, aria2c, transmission-create"]

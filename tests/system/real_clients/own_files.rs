@@ -13,35 +13,18 @@ use tidings_testkit::wait::{assert_converges, wait_until};
 use super::client::{Client, PYTHON};
 use super::has_content;
 use crate::guide;
-use crate::hosts::{Host, token_in, wait_for_cluster};
+use crate::hosts::{Host, wait_for_cluster};
 
 /// Lets peers expire within the test.
 const SHORT_TTL: &str = "--set announce.interval=5s --set announce.peer_ttl=20s";
 
-/// Runs the recipe's `console` block with this `number`, with `srv` as `/srv`, and returns the last output.
-fn run_block(number: usize, host: &mut Host<'_>, srv: &Path) -> String {
-    let region = &host.id[..2];
-    let mut output = String::new();
+/// Runs the recipe's `console` block with this `number`, with `srv` as `/srv`.
+fn run_block(number: usize, host: &Host<'_>, srv: &Path) {
     for line in guide::commands("own-files", number) {
-        if line.starts_with("ufw") {
-            continue;
-        }
-        if line.ends_with("systemctl restart tidings") {
-            host.start();
-            wait_until("the node answers", || host.run("acl show").0 == 0);
-            continue;
-        }
-        // The hosts share a host name, a file system and a bridge without a default route.
-        let own = format!("--id {} --advertise {} --data-dir {}", host.id, host.ip, host.path("data").display());
-        let line = line
-            .replace("/srv", srv.to_str().unwrap())
-            .replace("tidings ", &format!("{} ", binary().display()))
-            .replace("--region eu", &format!("--region eu {own} {SHORT_TTL} --set announce.public_stats=true"));
-        let admin = if line.contains("--region") { " --set admin.listen=0.0.0.0:7070" } else { "" };
-        let mut shell = host.network.command(region, Path::new("sh"));
-        output = shell.env("TIDINGS_CONFIG", host.path("etc/tidings.toml")).args(["-ec", &(line + admin)]).succeed();
+        let line = line.replace("/srv", srv.to_str().unwrap()).replace("tidings ", &format!("{} ", binary().display()));
+        let mut shell = host.network.command(&host.id[..2], Path::new("sh"));
+        shell.env("TIDINGS_CONFIG", host.path("etc/tidings.toml")).args(["-ec", &line]).succeed();
     }
-    output
 }
 
 /// Has `client` on one host download a file from libtorrent on another, and returns its info hashes.
@@ -80,9 +63,10 @@ fn listed_files_are_served_and_counted_without_the_first_host() {
     let srv = &eu.path("srv");
     fs::create_dir_all(srv.join("files")).unwrap();
     fs::write(srv.join("files/image"), [7; 1 << 18]).unwrap();
-    let token = &token_in(&run_block(1, &mut eu, srv)).to_owned();
-    run_block(4, &mut eu, srv);
-    run_block(5, &mut eu, srv);
+    let token = &eu.init(&format!("--set acl.mode=allow --set announce.public_stats=true {SHORT_TTL}"));
+    wait_until("the node answers", || eu.run("acl show").0 == 0);
+    run_block(3, &eu, srv);
+    run_block(4, &eu, srv);
 
     let mut make = std::process::Command::new(PYTHON);
     make.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/real_clients/make_torrents.py"));
