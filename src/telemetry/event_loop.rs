@@ -1,23 +1,25 @@
 //! The tick of a thread, which also measures event-loop lag: how late the thread runs its timers.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_common::clock::Clock;
+use tidings_common::clock::{Clock, Uptime};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::histogram::Histogram;
 
-/// Interval between the ticks of a thread that has work. It is short so that each tick does little.
+/// Shortest interval between the ticks of a thread. Under load, it keeps the work of each tick small.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between the ticks of an idle thread, well below the second that counts as a pause.
+/// Interval between the ticks that nobody has asked for, well below the second that counts as a pause.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Lag that the timer's resolution and an ordinary scheduler explain.
 const MAX_TIMER_SLACK: Duration = Duration::from_millis(5);
-/// Short ticks after the last work. Deltas for other regions need five.
-const LINGER_TICKS: u32 = 6;
+/// Short ticks after a late one. With long ticks, the delays of a starved thread would add up to only a small share of
+/// the time.
+const WATCHED_TICKS: u32 = 6;
+const NOT_WANTED: u64 = u64::MAX;
 
 /// The event loop of one thread.
 #[derive(Debug)]
@@ -26,40 +28,47 @@ pub struct EventLoop {
     pub name: String,
     /// Timer delays, with millisecond resolution.
     pub lag: Histogram,
-    /// Set since the last tick began to wait.
-    has_work: AtomicBool,
-    work_arrived: Notify,
+    /// The earliest uptime for which a tick has been requested since the last one, in milliseconds.
+    wanted_at: AtomicU64,
+    requested: Notify,
 }
 
 /// The ticks of an [`EventLoop`]. They do not catch up after a delay.
 pub struct Ticks<'a> {
     event_loop: &'a EventLoop,
     clock: &'a dyn Clock,
-    /// When the next short tick is due.
+    /// No tick comes before this.
+    earliest: Instant,
+    /// When the next tick is due.
     due: Instant,
-    /// When the next tick is due if there is no work.
-    idle_due: Instant,
-    /// Short ticks left unless there is more work.
-    short_ticks: u32,
+    /// Short ticks left after a late one.
+    watched: u32,
 }
 
 impl EventLoop {
     pub fn new(name: String) -> Self {
-        Self { name, lag: Histogram::default(), has_work: AtomicBool::new(false), work_arrived: Notify::new() }
+        Self { name, lag: Histogram::default(), wanted_at: AtomicU64::new(NOT_WANTED), requested: Notify::new() }
     }
 
-    /// Makes the next ticks come every [`TICK_INTERVAL`].
+    /// Requests a tick by the uptime `at`, or [`TICK_INTERVAL`] after the last one if that is later. Any tick ends the
+    /// request, so a caller whose time has not yet come must repeat it.
     #[inline]
-    pub fn mark_busy(&self) {
-        if !self.has_work.load(Relaxed) {
-            self.has_work.store(true, Relaxed);
-            self.work_arrived.notify_one();
+    pub fn tick_by(&self, at: Uptime) {
+        if at.as_millis() < self.wanted_at.load(Relaxed) {
+            self.wanted_at.fetch_min(at.as_millis(), Relaxed);
+            self.requested.notify_one();
         }
+    }
+
+    /// Requests the next tick as early as possible.
+    #[inline]
+    pub fn tick_soon(&self) {
+        self.tick_by(Uptime::ZERO);
     }
 
     /// Returns the ticks, of which the first is due at once.
     pub fn ticks<'a>(&'a self, clock: &'a dyn Clock) -> Ticks<'a> {
-        Ticks { event_loop: self, clock, due: Instant::now(), idle_due: Instant::now(), short_ticks: LINGER_TICKS }
+        Ticks { event_loop: self, clock, earliest: Instant::now(), due: Instant::now(), watched: 0 }
     }
 
     /// Ticks forever, only to measure the lag.
@@ -74,42 +83,37 @@ impl EventLoop {
 impl Ticks<'_> {
     /// Waits for the next tick and records how late it was.
     pub async fn next(&mut self) {
-        if self.short_ticks == 0 {
-            self.wait_for_work().await;
+        self.follow_request();
+        while timeout_at(self.due, self.event_loop.requested.notified()).await.is_ok() {
+            self.follow_request();
         }
-        if self.event_loop.has_work.swap(false, Relaxed) {
-            self.short_ticks = LINGER_TICKS;
-        }
-        sleep_until(self.due).await;
+        self.event_loop.wanted_at.store(NOT_WANTED, Relaxed);
         let now = Instant::now();
         let lag = now.saturating_duration_since(self.due);
         self.event_loop.lag.record(lag, 1);
-        self.idle_due = now + self.clock.until_tick(IDLE_TICK_INTERVAL);
         if lag > MAX_TIMER_SLACK {
-            // With long ticks, the delays of a starved thread would add up to only a small share of the time.
-            self.short_ticks = LINGER_TICKS;
-            self.due = now + TICK_INTERVAL;
+            self.watched = WATCHED_TICKS;
+            self.earliest = now + TICK_INTERVAL;
         } else {
-            self.short_ticks = self.short_ticks.saturating_sub(1);
-            self.due += TICK_INTERVAL;
+            self.watched = self.watched.saturating_sub(1);
+            self.earliest = self.due + TICK_INTERVAL;
         }
+        self.due = if self.watched > 0 { self.earliest } else { now + self.clock.until_tick(IDLE_TICK_INTERVAL) };
     }
 
-    /// Postpones the next tick until there is work, or by the idle interval.
-    async fn wait_for_work(&mut self) {
-        // A notification may be left over from earlier work.
-        while !self.event_loop.has_work.load(Relaxed) {
-            if timeout_at(self.idle_due, self.event_loop.work_arrived.notified()).await.is_err() {
-                break;
-            }
+    /// Brings the next tick forward if that has been requested.
+    fn follow_request(&mut self) {
+        let wanted_at = self.event_loop.wanted_at.load(Relaxed);
+        if wanted_at != NOT_WANTED {
+            let delay = Uptime::from_millis(wanted_at).duration_since(self.clock.uptime());
+            self.due = self.due.min(self.earliest.max(Instant::now() + delay));
         }
-        self.due = Instant::now().clamp(self.due, self.idle_due);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tidings_common::clock::{Now, Uptime};
+    use tidings_common::clock::Now;
     use tokio::time::{advance, sleep};
 
     use super::*;
@@ -134,18 +138,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn ticks_are_short_only_after_work() {
+    async fn ticks_come_early_only_on_request() {
         let event_loop = EventLoop::new("serve-0".into());
         let clock = RuntimeClock(Instant::now());
         let mut ticks = event_loop.ticks(&clock);
-        assert_eq!(intervals(&mut ticks, 8).await, [0, 20, 20, 20, 20, 20, 150, 250]);
-        for (arrival, first_tick, first_idle_tick) in [(0, 20, 130), (5, 20, 130), (70, 70, 330), (249, 249, 151)] {
-            let work = async {
+        assert_eq!(intervals(&mut ticks, 3).await, [0, 250, 250]);
+        for (arrival, delay, expected) in [
+            (0, 0, [20, 230, 250]),
+            (5, 0, [20, 230, 250]),
+            (70, 0, [70, 180, 250]),
+            (5, 95, [100, 150, 250]),
+            (249, 0, [249, 251, 250]),
+            (200, 100, [250, 250, 250]),
+        ] {
+            let request = async {
                 sleep(Duration::from_millis(arrival)).await;
-                event_loop.mark_busy();
+                event_loop.tick_by(clock.uptime() + Duration::from_millis(delay));
             };
-            let (intervals, ()) = tokio::join!(intervals(&mut ticks, 8), work);
-            assert_eq!(intervals, [first_tick, 20, 20, 20, 20, 20, first_idle_tick, 250]);
+            let (intervals, ()) = tokio::join!(intervals(&mut ticks, 3), request);
+            assert_eq!(intervals, expected);
         }
         assert_eq!(event_loop.lag.snapshot().seconds, 0.0);
     }
@@ -158,7 +169,7 @@ mod tests {
             let mut ticks = event_loop.ticks(&clock);
             intervals(&mut ticks, ticks_before).await;
             if has_work {
-                event_loop.mark_busy();
+                event_loop.tick_soon();
             }
             advance(Duration::from_secs(1)).await;
             assert_eq!(intervals(&mut ticks, 3).await, [0, 20, 20]);

@@ -90,6 +90,7 @@ pub struct OwnerState {
     applied: Vec<ExportedAnnounce>,
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
+    announces_since_tick: usize,
     sweep: Sweep,
     hiding: Hiding,
     torrents: TorrentCount,
@@ -110,7 +111,7 @@ impl Actor for Owner {
             let state = state.await.map_err(|_| "it failed before it could move to another thread")?;
             *phase = OwnerPhase::Serving(state);
             // Changes may be waiting for a tick.
-            self.0.event_loop.mark_busy();
+            self.0.event_loop.tick_soon();
         }
         Ok(())
     }
@@ -131,19 +132,25 @@ impl Actor for Owner {
         state.hiding.follow(&state.common.bans, &mut state.partitions);
         match message {
             OwnerMessage::Announces(batch) => {
+                state.announces_since_tick += batch.requests.len();
                 state.handle_announces(batch, outbox, now);
-                event_loop.mark_busy();
+                if state.announces_since_tick >= ANNOUNCES_PER_TICK {
+                    event_loop.tick_soon();
+                } else if let Some(replication) = &state.common.replication {
+                    event_loop.tick_by(replication.next_flush(&state.cross_region));
+                }
             }
             OwnerMessage::Deltas(deltas) => {
                 deltas.merge(&mut state.partitions, state.common.hash, now);
                 if state.common.replication.as_ref().is_some_and(|replication| replication.has_neighbours()) {
-                    event_loop.mark_busy();
+                    event_loop.tick_soon();
                 } else {
                     // There is nobody to relay the changes to, so they need no tick.
                     *state.status.totals.lock() = state.partitions.totals();
                 }
             }
             OwnerMessage::Scrape(keys, reply) => {
+                state.prefetch_swarms(&keys);
                 let counts = keys.iter().map(|key| state.partitions.counts(key)).collect();
                 // The caller may have timed out.
                 let _ = reply.send(counts);
@@ -153,9 +160,10 @@ impl Actor for Owner {
                 state.tick(event_loop, now);
             }
             OwnerMessage::Visit(visit) => {
+                let totals = state.partitions.totals();
                 visit.0(&mut state.partitions, now);
-                if state.has_unpublished_totals() {
-                    event_loop.mark_busy();
+                if state.partitions.totals() != totals {
+                    event_loop.tick_soon();
                 }
             }
             OwnerMessage::Migrate(successor) => {
@@ -168,7 +176,7 @@ impl Actor for Owner {
             }
         }
         state.common.announce_clock.observe(state.partitions.hlc.last(), now.wall_millis);
-        state.status.needs_flush.store(state.partitions.log.needs_flush(), Relaxed);
+        state.status.set_needs_flush(state.partitions.log.needs_flush());
         state.status.in_flight.fetch_sub(weight, Relaxed);
         Ok(())
     }
@@ -210,6 +218,7 @@ impl OwnerState {
             has_lost_region: false,
             applied: Vec::new(),
             cross_region: CrossRegion::default(),
+            announces_since_tick: 0,
             sweep,
             hiding: Hiding::default(),
             torrents: TorrentCount::default(),
@@ -228,12 +237,17 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
+        self.announces_since_tick = 0;
+        let totals = self.partitions.totals();
         for layout in Layout::ALL {
             with_layout!(layout, F => self.settle_claims::<F>(now));
         }
         if let Some(replication) = &self.common.replication {
             replication.flush(&mut self.partitions.changes, &mut self.cross_region, now);
             replication.flush_cross_region(&mut self.cross_region, now);
+            if let Some(due) = self.cross_region.deadline() {
+                event_loop.tick_by(due);
+            }
             self.has_lost_region = replication.has_lost_region();
         }
         self.partitions.follow(&self.common.emergency, now.uptime);
@@ -245,8 +259,8 @@ impl OwnerState {
         self.partitions.v4.take_download_changes(&mut self.partitions.v6, count);
         self.partitions.user_v4.take_download_changes(&mut self.partitions.user_v6, count);
         // Expiry and hiding advance by the tick.
-        if self.has_unpublished_totals() || !is_filtered {
-            event_loop.mark_busy();
+        if self.partitions.totals() != totals || !is_filtered {
+            event_loop.tick_soon();
         }
         *self.status.totals.lock() = self.partitions.totals();
     }
@@ -267,11 +281,16 @@ impl OwnerState {
         }
     }
 
-    fn has_unpublished_totals(&self) -> bool {
-        *self.status.totals.lock() != self.partitions.totals()
+    /// Loads the swarms of a scrape, so that their cache misses overlap.
+    fn prefetch_swarms(&self, keys: &[SwarmKey]) {
+        for SwarmKey { hash, info_hash } in keys {
+            self.partitions.v4.prefetch_swarm(*hash, info_hash);
+        }
     }
 }
 
+/// Announces after which a tick is due even if no replica waits for them. Ticks are how a thread notices its load.
+const ANNOUNCES_PER_TICK: usize = 64;
 /// Older announces are dropped. Their clients have given up, and their peers would get a new lease of life.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// Minimum queue wait that gets a span. Shorter waits are normal and show as a gap in the trace.

@@ -21,6 +21,7 @@ use super::message::OwnerMessage;
 use super::partitions::Partitions;
 use super::query::Query;
 use crate::partition::merge::MergeTotals;
+use crate::partition::snapshot;
 use crate::partition::unconfirmed::Unconfirmed;
 use crate::tables::downloads::Counter;
 
@@ -44,6 +45,8 @@ pub struct OwnerStatus {
     pub(super) tick_pending: AtomicBool,
     /// The owner has changes for its snapshot.
     pub(crate) needs_flush: AtomicBool,
+    /// The snapshot thread, if it sleeps until there are such changes.
+    pub(crate) idle_writer: Mutex<Option<Arc<snapshot::Control>>>,
     /// IPv4 and IPv6 totals as of the owner's last tick, or later.
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
@@ -68,6 +71,16 @@ pub struct HiddenSeeder {
 }
 
 impl OwnerStatus {
+    #[inline]
+    pub(super) fn set_needs_flush(&self, needs_flush: bool) {
+        if self.needs_flush.swap(needs_flush, Relaxed) != needs_flush
+            && needs_flush
+            && let Some(writer) = self.idle_writer.lock().take()
+        {
+            writer.wake();
+        }
+    }
+
     fn records(&self) -> usize {
         self.totals
             .lock()

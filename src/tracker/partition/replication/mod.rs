@@ -1,5 +1,5 @@
-//! Delta replication. Each replica in the region receives a batch at every tick (20 ms), and one node of each other
-//! region at every fifth tick.
+//! Delta replication. Each replica in the region receives a batch at most every 20 ms, and one node of each other
+//! region every 100 ms.
 
 mod coalesce;
 mod queue;
@@ -9,12 +9,14 @@ mod window;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use tidings_cluster::{NodeId, NodeIndex};
 use tidings_common::clock::{Now, Uptime};
 use tidings_common::faults;
 use tidings_protocol::InfoHash;
 use tidings_swarm::{AddressFamily, Layout, PartitionCount, Record, Second, UserV4, UserV6, V4, V6};
+use tidings_telemetry::event_loop::TICK_INTERVAL;
 use tidings_telemetry::trace::TraceContext;
 
 pub(crate) use self::queue::DeltaQueue;
@@ -59,12 +61,19 @@ pub struct Changes {
 #[derive(Default)]
 pub struct CrossRegion {
     batches: BTreeMap<NodeId, RecordBatch>,
-    /// Ticks since the last flush.
-    ticks: u32,
+    /// When they may next be sent.
+    due: Uptime,
 }
 
-/// Owner ticks between cross-region flushes: 100 ms at 20 ms per tick.
-const CROSS_REGION_TICKS: u32 = 5;
+impl CrossRegion {
+    /// Returns when the buffered deltas are due, if there are any.
+    pub(crate) fn deadline(&self) -> Option<Uptime> {
+        (!self.batches.is_empty()).then_some(self.due)
+    }
+}
+
+/// Interval between cross-region flushes.
+const CROSS_REGION_INTERVAL: Duration = Duration::from_millis(100);
 /// Soft limit on the size of a batch, which the last record may exceed. Small batches spread evenly over
 /// parallel connections, and merging one does not hold up announces.
 const MAX_BATCH_BYTES: usize = 8 << 10;
@@ -116,6 +125,11 @@ impl Replication {
         table.indexes().any(|node| node != table.me() && table.is_in_own_region(node))
     }
 
+    /// Returns the uptime by which an owner with new changes needs a tick.
+    pub(crate) fn next_flush(&self, cross_region: &CrossRegion) -> Uptime {
+        if self.has_neighbours() { Uptime::ZERO } else { cross_region.due }
+    }
+
     /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.
     pub(crate) fn has_lost_contact(&self) -> bool {
         lost_nodes(&self.routes.load()).next().is_some()
@@ -162,11 +176,11 @@ impl Replication {
 
     /// Queues the buffered cross-region deltas when they are due. Call at every tick.
     pub(crate) fn flush_cross_region(&self, cross_region: &mut CrossRegion, now: Now) {
-        cross_region.ticks += 1;
-        if cross_region.ticks < CROSS_REGION_TICKS || cross_region.batches.is_empty() {
+        // The next tick would miss the deadline by more than this one.
+        if cross_region.deadline().is_none_or(|due| now.uptime + TICK_INTERVAL / 2 < due) {
             return;
         }
-        cross_region.ticks = 0;
+        cross_region.due = now.uptime + CROSS_REGION_INTERVAL;
         let routes = self.routes.load();
         for (id, batch) in std::mem::take(&mut cross_region.batches) {
             let Some(remote) = routes.table.index_of(&id).and_then(|node| routes.remote(node)) else { continue };

@@ -203,6 +203,8 @@ pub(crate) enum Stop {
 struct Requests {
     stop: Option<Stop>,
     refills: Vec<DropGuard>,
+    /// An owner has changes for the idle thread.
+    is_woken: bool,
     /// Cancelled when the thread exits; `None` if it was never started.
     exited: Option<CancellationToken>,
 }
@@ -233,12 +235,19 @@ impl Control {
         self.requested.notify_all();
     }
 
+    /// Ends the current or the next wait.
+    pub(crate) fn wake(&self) {
+        self.requests.lock().is_woken = true;
+        self.requested.notify_all();
+    }
+
     /// Waits up to `pause` for a request. A stop request is never cleared.
     pub(crate) fn wait(&self, pause: Duration) -> Wakeup {
         let mut requests = self.requests.lock();
-        if requests.stop.is_none() && requests.refills.is_empty() {
+        if requests.stop.is_none() && requests.refills.is_empty() && !requests.is_woken {
             self.requested.wait_for(&mut requests, pause);
         }
+        requests.is_woken = false;
         Wakeup { stop: requests.stop, refills: std::mem::take(&mut requests.refills) }
     }
 }

@@ -113,12 +113,18 @@ impl SnapshotWriter {
     /// Runs until a stop is requested.
     pub(super) fn run(mut self) {
         let mut last_sync = self.context.uptime();
+        let mut had_changes = true;
         loop {
             if self.compaction.is_none() {
                 self.start_due_compaction();
             }
             self.context.control.status.writes.end(self.context.uptime());
-            let woken = self.context.control.wait(if self.compaction.is_some() { STEP_PAUSE } else { FLUSH_INTERVAL });
+            let pause = match self.compaction {
+                Some(_) => STEP_PAUSE,
+                None if had_changes => FLUSH_INTERVAL,
+                None => self.prepare_idle_pause(last_sync + self.context.config.interval),
+            };
+            let woken = self.context.control.wait(pause);
             if woken.stop == Some(Stop::Immediately) {
                 return self.abort_compaction();
             }
@@ -131,6 +137,7 @@ impl SnapshotWriter {
             let now = self.context.uptime();
             self.context.control.status.writes.begin(now);
             let is_sync_due = now >= last_sync + self.context.config.interval;
+            had_changes = self.has_changes();
             if is_sync_due || self.is_flush_due(now) {
                 self.flush();
             }
@@ -142,8 +149,25 @@ impl SnapshotWriter {
         }
     }
 
+    /// Asks the owners to end the pause at their next change, and returns its length.
+    fn prepare_idle_pause(&self, sync_at: Uptime) -> Duration {
+        for slot in &self.slots {
+            *slot.handle.status().idle_writer.lock() = Some(self.context.control.clone());
+        }
+        // A change may have come before the request.
+        if self.has_changes() {
+            return FLUSH_INTERVAL;
+        }
+        let due = sync_at.min(self.last_flush.uptime + IDLE_FLUSH_INTERVAL);
+        due.duration_since(self.context.uptime()).max(FLUSH_INTERVAL)
+    }
+
+    fn has_changes(&self) -> bool {
+        self.slots.iter().any(|slot| slot.handle.status().needs_flush.load(Relaxed))
+    }
+
     fn is_flush_due(&self, now: Uptime) -> bool {
-        let has_changes = self.slots.iter().any(|slot| slot.handle.status().needs_flush.load(Relaxed));
+        let has_changes = self.has_changes();
         let interval = if has_changes { FLUSH_INTERVAL } else { IDLE_FLUSH_INTERVAL };
         now >= self.last_flush.uptime + interval || (has_changes && self.compaction.is_none())
     }
