@@ -82,6 +82,7 @@ fn short_path_head(input: &[u8]) {
     let requests = count_requests(input, |request| {
         let header = |name| request.headers().get(name).map(|value| value.as_bytes());
         let read = Head {
+            action: head.action,
             path: request.uri().path(),
             query: request.uri().query().unwrap_or_default(),
             host: header(HOST),

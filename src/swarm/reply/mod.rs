@@ -290,6 +290,10 @@ impl<F: AddressFamily> Draft<'_, F> {
         let Selector { shuffles, waiting, .. } = self.selector;
         let positions = shuffles[class as usize].draw(count);
         let has_drawn = positions.len() > 0;
+        // The cache misses of a large swarm overlap only in a loop this short.
+        for position in positions.clone() {
+            std::hint::black_box(self.classes[class as usize][position].stamp);
+        }
         for position in positions {
             let record = &self.classes[class as usize][position];
             let liveness = if self.view.is_overdue(record) { Liveness::Overdue } else { Liveness::Live };

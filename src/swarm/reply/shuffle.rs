@@ -47,7 +47,7 @@ impl Shuffle {
     /// Returns the next `count` positions, or fewer at the end. They come as a batch, so that the cache misses of their
     /// records overlap, and a long search gets larger batches.
     #[inline]
-    pub(super) fn draw(&mut self, count: usize) -> impl ExactSizeIterator<Item = usize> {
+    pub(super) fn draw(&mut self, count: usize) -> impl ExactSizeIterator<Item = usize> + Clone {
         let Self { drawn, len, offset, stride, .. } = *self;
         let slots = &mut self.slots[..len.min(MAX_DRAWN)];
         self.drawn = slots.len().min(drawn + count.max(drawn / 4));

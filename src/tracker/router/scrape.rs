@@ -122,38 +122,57 @@ impl Router {
         &self,
         info_hashes: &[InfoHash],
     ) -> Result<(Vec<Counts>, Source), Unavailable> {
+        let keys: Vec<SwarmKey> = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).collect();
+        let Some(cluster) = &self.cluster else { return Ok((self.scrape_local(&keys).await?, Source::Primary)) };
+        let routes = cluster.routes.load_full();
+        let is_local = |key: &SwarmKey| {
+            let partition = self.owners.partition(key.hash);
+            matches!(routes.next(partition, &[]), Route::Here(_)) && routes.table.is_held_here(partition)
+        };
+        let (mut counts, source) = if keys.iter().all(is_local) {
+            (self.scrape_local(&keys).await?, Source::Primary)
+        } else {
+            // Its large state would otherwise be copied with that of every scrape.
+            Box::pin(self.scrape_holders(cluster, keys)).await?
+        };
+        if routes.table.nodes().iter().any(|node| node.replicate == Replicate::Counts) {
+            Box::pin(self.add_confined_counts(cluster, info_hashes, &mut counts)).await;
+        }
+        Ok((counts, source))
+    }
+
+    /// Asks the holders of each swarm, and falls back on the stale cache and on this node's store.
+    async fn scrape_holders(
+        &self,
+        cluster: &ClusterRouting,
+        keys: Vec<SwarmKey>,
+    ) -> Result<(Vec<Counts>, Source), Unavailable> {
         let mut source = Source::Primary;
-        let mut counts = vec![Counts::default(); info_hashes.len()];
-        let keys = info_hashes.iter().map(|info_hash| self.owners.key(*info_hash));
-        let mut pending: Vec<ScrapeItem> = keys.enumerate().collect();
-        if let Some(cluster) = &self.cluster {
-            let budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
-            let scraped = Scrape { router: self, cluster, tried: Vec::new(), budget }.run(pending).await;
-            for (at, swarm) in scraped.counts {
-                counts[at] = swarm;
-            }
-            let routes = cluster.routes.load();
-            let is_held =
-                |key: SwarmKey| routes.table.is_alone() || routes.table.is_held_here(self.owners.partition(key.hash));
-            pending = Vec::new();
-            for (at, key) in scraped.missing {
-                if !is_held(key) {
-                    source = Source::Stale;
-                    if let Some(cached) = cluster.stale.counts(key.hash, cluster.clock.uptime()) {
-                        counts[at] = cached;
-                        continue;
-                    }
+        let mut counts = vec![Counts::default(); keys.len()];
+        let budget = Budget::new(cluster.request_timeout, cluster.clock.uptime());
+        let scrape = Scrape { router: self, cluster, tried: Vec::new(), budget };
+        let scraped = scrape.run(keys.into_iter().enumerate().collect()).await;
+        for (at, swarm) in scraped.counts {
+            counts[at] = swarm;
+        }
+        let routes = cluster.routes.load_full();
+        let is_held =
+            |key: SwarmKey| routes.table.is_alone() || routes.table.is_held_here(self.owners.partition(key.hash));
+        let mut pending = Vec::new();
+        for (at, key) in scraped.missing {
+            if !is_held(key) {
+                source = Source::Stale;
+                if let Some(cached) = cluster.stale.counts(key.hash, cluster.clock.uptime()) {
+                    counts[at] = cached;
+                    continue;
                 }
-                pending.push((at, key));
             }
+            pending.push((at, key));
         }
         let keys: Vec<SwarmKey> = pending.iter().map(|(_, key)| *key).collect();
         let local = self.scrape_local(&keys).await?;
         for ((at, _), swarm) in pending.into_iter().zip(local) {
             counts[at] = swarm;
-        }
-        if let Some(cluster) = &self.cluster {
-            self.add_confined_counts(cluster, info_hashes, &mut counts).await;
         }
         Ok((counts, source))
     }
@@ -162,9 +181,6 @@ impl Router {
     /// its excess over this node's counts is added.
     async fn add_confined_counts(&self, cluster: &ClusterRouting, info_hashes: &[InfoHash], counts: &mut [Counts]) {
         let routes = cluster.routes.load_full();
-        if !routes.table.nodes().iter().any(|node| node.replicate == Replicate::Counts) {
-            return;
-        }
         let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
         for (at, key) in info_hashes.iter().map(|info_hash| self.owners.key(*info_hash)).enumerate() {
             for node in routes.count_only_holders(self.owners.partition(key.hash)) {

@@ -1,14 +1,17 @@
 //! The accept loop of one listener on one thread.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::Abortable;
+use futures_util::future::{Abortable, BoxFuture};
 use tidings_telemetry::http::back_off;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::Transport;
@@ -20,10 +23,10 @@ use super::connection::Protocols;
 use super::connections::{Client, PROXIES, caller};
 use super::listener::Listener;
 use super::metrics::HttpMetrics;
-use super::short_path::{FirstAnnounce, Head, MAX_REQUEST_BYTES, ShortConnection};
+use super::short_path::{FirstRequest, Head, MAX_REQUEST_BYTES, ShortConnection};
 use super::stream::Accepted;
 use crate::net::bind::TCP_BACKLOG;
-use crate::net::{Sampling, yield_once};
+use crate::net::{Sampling, lazy_timeout, yield_once};
 use crate::outcomes::{Outcomes, Request};
 
 /// Grace period for in-flight requests at shutdown. New clients wait meanwhile, and one stalled client uses all of it.
@@ -38,7 +41,7 @@ struct Server<S> {
     protocols: Arc<Protocols>,
     shutdown: CancellationToken,
     tasks: JoinSet<()>,
-    /// Connections on the short path that have no task yet.
+    /// Connections on the short path that have yet to be served.
     batch: Vec<ShortConnection<S>>,
     buffer: Box<[u8]>,
     /// Chooses the connections that are checked for packet loss, by their numbers.
@@ -82,18 +85,17 @@ pub(super) async fn run<L: Listener>(mut listener: L, protocols: Protocols, shut
             server.start(stream, remote);
         }
         server.sampling.count((server.accepted - before) as usize, context.outcomes.now());
-        server.start_batch();
-        yield_once().await;
+        server.serve_batch().await;
         // Under overload, accepting would take the time that the open connections need. Waiting for a turn among them
         // leaves the excess to the kernel, which drops it for free.
-        let _ = tokio::time::timeout(MAX_ACCEPT_DELAY, server.protocols.turns.run(|| PROXIES, pin!(async {}))).await;
+        let _ = lazy_timeout(MAX_ACCEPT_DELAY, server.protocols.turns.run(|| PROXIES, pin!(async {}))).await;
     }
     // Closing the listener would reset the connections that it has kept waiting.
     for _ in 0..TCP_BACKLOG {
         let Some((stream, remote)) = listener.accept_gathered() else { break };
         server.start(stream, remote);
     }
-    server.start_batch();
+    server.serve_batch().await;
     drop(listener);
     let drained = async {
         while let Some(ended) = server.tasks.join_next().await {
@@ -124,11 +126,11 @@ impl<S: Accepted> Server<S> {
                     context.outcomes.warn_of_retransmission(&request, weight);
                 }
             }
-            let admit = |head| FirstAnnounce::admit(context, ip.to_canonical(), &head);
+            let admit = |head| FirstRequest::admit(context, ip.to_canonical(), &head);
             match Head::parse(bytes) {
                 Some(head) if !head.is_last => first = Some(admit(head)),
                 Some(head) if let Some(slot) = context.connections.open_briefly() => {
-                    return self.batch.push(ShortConnection { stream, announce: admit(head), _slot: slot });
+                    return self.batch.push(ShortConnection { stream, request: admit(head), _slot: slot });
                 }
                 _ => stream.unread(bytes),
             }
@@ -145,13 +147,29 @@ impl<S: Accepted> Server<S> {
         });
     }
 
-    fn start_batch(&mut self) {
-        if !self.batch.is_empty() {
-            let next = Vec::with_capacity(self.batch.len());
-            let batch = std::mem::replace(&mut self.batch, next);
-            self.tasks.spawn(ShortConnection::serve_all(batch, self.protocols.context.clone()));
+    /// Yields to the owners once. That is enough for those on this thread, so only a batch that has to wait for others
+    /// needs a task.
+    async fn serve_batch(&mut self) {
+        let context = &self.protocols.context;
+        let mut serving = ShortConnection::serve_all(&mut self.batch, context);
+        advance(&mut serving, &context.metrics).await;
+        yield_once().await;
+        advance(&mut serving, &context.metrics).await;
+        if let Some(serving) = serving {
+            self.tasks.spawn(serving);
         }
     }
+}
+
+/// Polls `serving` once, and drops it if it has ended. A panic ends only its connections.
+async fn advance(serving: &mut Option<BoxFuture<'static, ()>>, metrics: &HttpMetrics) {
+    let Some(future) = serving else { return };
+    match poll_fn(|cx| Poll::Ready(catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx))))).await {
+        Ok(Poll::Pending) => return,
+        Ok(Poll::Ready(())) => {}
+        Err(_) => count_panic(metrics),
+    }
+    *serving = None;
 }
 
 /// Accepts a connection and records errors. Aborted connections are skipped, so that clients cannot trigger the backoff.
@@ -169,10 +187,14 @@ async fn accept<L: Listener>(listener: &mut L, outcomes: &Outcomes) -> (L::Strea
 }
 
 fn report_panic(metrics: &HttpMetrics, ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended
-        && error.is_panic()
-    {
-        metrics.connection_panics.fetch_add(1, Relaxed);
-        tracing::error!("HTTP connection task panicked; please report this bug: {error}");
+    if ended.is_err_and(|error| error.is_panic()) {
+        count_panic(metrics);
     }
+}
+
+/// The panic hook has logged its place.
+#[cold]
+fn count_panic(metrics: &HttpMetrics) {
+    metrics.connection_panics.fetch_add(1, Relaxed);
+    tracing::error!("HTTP connection task panicked; please report this bug");
 }

@@ -31,7 +31,7 @@ use super::metered::Metered;
 use super::pipeline::{self, Pipeline};
 use super::request_line::RepairedStream;
 use super::service::Session;
-use super::short_path::FirstAnnounce;
+use super::short_path::FirstRequest;
 use super::stream::Accepted;
 use super::tls::Tls;
 use super::turns::Turns;
@@ -184,7 +184,7 @@ impl Protocols {
     pub(super) async fn run(
         &self,
         mut stream: impl Accepted,
-        first: Option<FirstAnnounce>,
+        first: Option<FirstRequest>,
         remote: Option<IpAddr>,
         loss: Option<u64>,
         connection: Arc<Connection>,
@@ -198,10 +198,10 @@ impl Protocols {
         boxed(|| self.serve(stream, remote, loss, connection, shutdown)).await;
     }
 
-    /// Replies to the first announce of a connection, and returns whether more input has followed in time.
+    /// Replies to the first request of a connection, and returns whether more input has followed in time.
     async fn serve_first(
         &self,
-        first: FirstAnnounce,
+        first: FirstRequest,
         stream: &mut impl Accepted,
         connection: &Connection,
         shutdown: &CancellationToken,

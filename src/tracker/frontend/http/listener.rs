@@ -13,7 +13,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::stream::{Accepted, LazyStream};
-use crate::net::{Acceptor, defer_accept};
+use crate::net::{Polled, defer_accept};
 
 /// Linux doubles this, and the largest WebSocket message then takes two round trips.
 const RECEIVE_BUFFER_BYTES: usize = 32 << 10;
@@ -35,7 +35,7 @@ pub(super) trait Listener: Send {
 /// A TCP listener that accepts a connection once its first data has arrived, or else after a second. If
 /// connections are frequent, it lets them gather, so that they share a wake-up.
 pub(super) struct DeferredListener {
-    acceptor: Acceptor,
+    socket: Polled,
     coalescing: Coalescing,
     created: Instant,
     /// Connections since the queue was last empty.
@@ -54,7 +54,12 @@ impl DeferredListener {
         // Connections inherit these too. The kernel would otherwise buffer megabytes for each.
         let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         let _ = socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
-        Ok(Self { acceptor: Acceptor::new(socket)?, coalescing, created: Instant::now(), accepted: 0, pause: None })
+        Ok(Self { socket: Polled::new(socket), coalescing, created: Instant::now(), accepted: 0, pause: None })
+    }
+
+    /// Returns a non-blocking connection and its remote address, or fails with `WouldBlock` if none is waiting.
+    fn try_accept(&self) -> io::Result<(Socket, SockAddr)> {
+        self.socket.try_read(|socket| socket.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC))
     }
 
     async fn next_connection(&mut self) -> io::Result<(Socket, SockAddr)> {
@@ -65,14 +70,14 @@ impl DeferredListener {
                 pause.await;
                 self.pause = None;
             }
-            match self.acceptor.try_accept() {
+            match self.try_accept() {
                 Ok(connection) => {
                     self.accepted += 1;
                     return Ok(connection);
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if self.accepted > 0 => self.end_batch(),
-                Err(_) => self.acceptor.readable().await?,
+                Err(_) => self.socket.readable().await?,
             }
         }
     }
@@ -81,7 +86,7 @@ impl DeferredListener {
         self.coalescing.record(self.accepted, true, Uptime::ZERO + self.created.elapsed());
         self.accepted = 0;
         if let Some(pause) = self.coalescing.pause() {
-            self.acceptor.unregister();
+            self.socket.unregister();
             self.pause = Some(Box::pin(sleep(pause)));
         }
     }
@@ -96,7 +101,7 @@ impl Listener for DeferredListener {
 
     fn accept_gathered(&mut self) -> Option<(LazyStream, Option<IpAddr>)> {
         self.coalescing.pause()?;
-        self.acceptor.try_accept().and_then(into_stream).ok()
+        self.try_accept().and_then(into_stream).ok()
     }
 }
 

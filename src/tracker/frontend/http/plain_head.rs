@@ -4,6 +4,19 @@
 //! target `http_head` checks that.
 
 use httparse::{Header, Request, Status};
+use tidings_telemetry::outcome::Action;
+
+use super::scrape::names_torrents;
+use super::service::action_of;
+
+/// Returns the type of an announce or of a scrape of given torrents, whose replies are short, and otherwise `None`.
+pub(super) fn plain_action(path: &str, query: &str) -> Option<Action> {
+    match action_of(path) {
+        Action::Announce => Some(Action::Announce),
+        Action::Scrape if names_torrents(query.as_bytes()) => Some(Action::Scrape),
+        _ => None,
+    }
+}
 
 /// The head of a GET or POST request that has no body and asks for no upgrade.
 pub(super) struct PlainHead<'h, 'a> {

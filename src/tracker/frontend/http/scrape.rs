@@ -15,6 +15,20 @@ use super::context::HttpContext;
 use crate::access::Refusal;
 use crate::gate::{Exchange, Operation, Sender};
 
+/// The size of one torrent in a reply, if its counts have three digits.
+const TYPICAL_ENTRY_BYTES: usize = 96;
+
+/// An admitted scrape.
+pub(super) struct HttpScrape {
+    exchange: Exchange,
+    info_hashes: Vec<InfoHash>,
+}
+
+/// Whether a scrape with this query is one of given torrents.
+pub(super) fn names_torrents(query: &[u8]) -> bool {
+    ScrapeQuery::parse(query, 1).is_ok_and(|query| !query.info_hashes.is_empty())
+}
+
 /// Admits and serves a scrape, and records its outcome.
 pub(super) async fn serve(
     context: &HttpContext,
@@ -22,39 +36,44 @@ pub(super) async fn serve(
     sender: &Sender<'_>,
     query: &[u8],
 ) -> Result<ReplyBody, Refusal> {
-    let mut info_hashes = match ScrapeQuery::parse(query, MAX_SCRAPE_HASHES) {
-        Ok(query) => query.info_hashes,
-        Err(error) => return Err(context.gate().refuse(sender, Action::Scrape, None, error.into())),
-    };
-    let is_full = info_hashes.is_empty();
-    let mut exchange = context.gate().admit(sender, Operation::Scrape(&mut info_hashes))?;
-    let client = sender.caller.ip;
-    let body = if is_full {
-        all(context, connection.clone(), client).await
+    let mut scrape = HttpScrape::admit(context, sender, query)?;
+    let (body, exchange) = if names_torrents(query) {
+        scrape.serve(context).await.map(|(body, exchange)| (ReplyBody::Full(body.into()), exchange))?
     } else {
-        some(context, &mut exchange, info_hashes).await
+        let body = all(context, connection.clone(), sender.caller.ip).await;
+        (body.inspect_err(|refusal| scrape.refuse(*refusal))?, scrape.exchange)
     };
-    match &body {
-        Ok(_) => exchange.finish(),
-        Err(refusal) => exchange.refuse_with(refusal.reason(), refusal.message()),
-    }
-    body
+    exchange.finish();
+    Ok(body)
 }
 
-async fn some(
-    context: &HttpContext,
-    exchange: &mut Exchange,
-    mut info_hashes: Vec<InfoHash>,
-) -> Result<ReplyBody, Refusal> {
-    info_hashes.retain(|hash| context.access.lists().permits(hash));
-    // Counting a large private swarm takes time, and the reply names a torrent only once.
-    info_hashes.sort_unstable();
-    info_hashes.dedup();
-    let counts = exchange.scrape(&context.router, &info_hashes).await?;
-    let mut swarms = info_hashes.into_iter().zip(counts).collect();
-    let mut out = Vec::new();
-    bencode::write_scrape(&mut out, &mut swarms);
-    Ok(ReplyBody::Full(out.into()))
+impl HttpScrape {
+    /// Parses and admits a scrape.
+    pub(super) fn admit(context: &HttpContext, sender: &Sender<'_>, query: &[u8]) -> Result<Self, Refusal> {
+        let mut info_hashes = match ScrapeQuery::parse(query, MAX_SCRAPE_HASHES) {
+            Ok(query) => query.info_hashes,
+            Err(error) => return Err(context.gate().refuse(sender, Action::Scrape, None, error.into())),
+        };
+        let exchange = context.gate().admit(sender, Operation::Scrape(&mut info_hashes))?;
+        Ok(Self { exchange, info_hashes })
+    }
+
+    /// Serves a scrape of given torrents. Returns its bencoded reply, and the exchange to finish once that is written.
+    pub(super) async fn serve(mut self, context: &HttpContext) -> Result<(Vec<u8>, Exchange), Refusal> {
+        self.info_hashes.retain(|hash| context.access.lists().permits(hash));
+        // Counting a large private swarm takes time, and the reply names a torrent only once.
+        self.info_hashes.sort_unstable();
+        self.info_hashes.dedup();
+        let counts = self.exchange.scrape(&context.router, &self.info_hashes).await.map_err(Refusal::from);
+        let counts = counts.inspect_err(|refusal| self.refuse(*refusal))?;
+        let mut body = Vec::with_capacity(TYPICAL_ENTRY_BYTES * (counts.len() + 1));
+        bencode::write_scrape(&mut body, &mut self.info_hashes.into_iter().zip(counts).collect());
+        Ok((body, self.exchange))
+    }
+
+    fn refuse(&mut self, refusal: Refusal) {
+        self.exchange.refuse_with(refusal.reason(), refusal.message());
+    }
 }
 
 async fn all(context: &HttpContext, connection: Arc<Connection>, client: IpAddr) -> Result<ReplyBody, Refusal> {

@@ -1,8 +1,8 @@
-//! The short path of the commonest connection, which brings one complete announce and no second.
+//! The short path of the commonest connection, which brings one complete announce or scrape and no second.
 //!
-//! Such connections are read and admitted as they are accepted. Those that ask to be closed share one task with their
-//! whole batch, and need no buffers of their own, no timer and no place in the pool. The others get those only after their
-//! reply, and the buffers only if a second request arrives.
+//! Such connections are read and admitted as they are accepted. Those that ask to be closed are served by the task
+//! that has accepted them, and need no buffers of their own, no timer and no place in the pool. The others get those only
+//! after their reply, and the buffers only if a second request arrives.
 //!
 //! Anything unusual goes to hyper, so this must accept only requests that hyper would treat in the same way. The fuzz
 //! target `http_head` checks that.
@@ -11,34 +11,38 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
 use tidings_protocol::answered_by::PROBE_HEADER;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::TRACEPARENT;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
 
 use super::announce::{self, HttpAnnounce, Reply};
 use super::connections::{BriefSlot, caller};
 use super::context::HttpContext;
 use super::keep_alive::IdleTimeout;
-use super::plain_head::PlainHead;
+use super::plain_head::{PlainHead, plain_action};
 use super::request_line::is_clean_target;
-use super::service::{FORWARDING_HEADERS, STALE_HEADER, action_of};
+use super::scrape::HttpScrape;
+use super::service::{FORWARDING_HEADERS, STALE_HEADER};
 use crate::access::Refusal;
 use crate::gate::{AnnounceUrl, Channel, Credential, Sender};
+use crate::net::lazy_timeout;
 
-/// Size of the first read of a connection. Announces take about 400 bytes.
-pub(super) const MAX_REQUEST_BYTES: usize = 2048;
+/// Size of the first read of a connection. An announce takes about 400 bytes, and Transmission's largest scrape 4,400.
+pub(super) const MAX_REQUEST_BYTES: usize = 4608;
 const MAX_HEADERS: usize = 16;
 /// Only a reply that exceeds the socket's buffer has to wait at all.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Headers that change how a request is served, besides those of proxies.
 const UNUSUAL_HEADERS: [&str; 3] = ["sec-websocket-key", PROBE_HEADER, TRACEPARENT];
+const PLAIN_TEXT: [&str; 2] = ["content-type", "text/plain"];
 
-/// The head of a plain announce.
+/// The head of a plain announce or scrape.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Head<'a> {
+    pub action: Action,
     pub path: &'a str,
     /// Without the `?`.
     pub query: &'a str,
@@ -50,17 +54,22 @@ pub struct Head<'a> {
     pub is_last: bool,
 }
 
-/// The first announce of a connection, which has been admitted or refused.
-pub(super) struct FirstAnnounce {
+/// The first request of a connection, which has been admitted or refused.
+pub(super) struct FirstRequest {
     ip: IpAddr,
-    announce: Result<HttpAnnounce, Refusal>,
+    admitted: Result<Admitted, Refusal>,
     is_http_11: bool,
 }
 
-/// A connection that closes after the reply to its announce.
+enum Admitted {
+    Announce(HttpAnnounce),
+    Scrape(HttpScrape),
+}
+
+/// A connection that closes after the reply to its request.
 pub(super) struct ShortConnection<S> {
     pub stream: S,
-    pub announce: FirstAnnounce,
+    pub request: FirstRequest,
     pub _slot: BriefSlot,
 }
 
@@ -81,7 +90,8 @@ impl<'a> Head<'a> {
             return None;
         }
         let PlainHead { is_http_11, is_last, .. } = plain;
-        let mut head = Self { path, query, host: None, user_agent: None, is_http_11, is_last };
+        let action = plain_action(path, query)?;
+        let mut head = Self { action, path, query, host: None, user_agent: None, is_http_11, is_last };
         for header in plain.headers {
             let is_named = |name: &str| header.name.eq_ignore_ascii_case(name);
             if is_named("host") {
@@ -92,12 +102,12 @@ impl<'a> Head<'a> {
                 return None;
             }
         }
-        if action_of(path) == Action::Announce { Some(head) } else { None }
+        Some(head)
     }
 }
 
-impl FirstAnnounce {
-    /// Admits the announce of a client at the canonical address `ip`.
+impl FirstRequest {
+    /// Admits the request of a client at the canonical address `ip`.
     pub(super) fn admit(context: &HttpContext, ip: IpAddr, head: &Head<'_>) -> Self {
         let path = head.path.as_bytes();
         let query = head.query.as_bytes();
@@ -106,13 +116,16 @@ impl FirstAnnounce {
             sender.url = AnnounceUrl { host: head.host.unwrap_or_default(), path };
             sender.credential = Credential::in_url(path, query, Channel::Cleartext);
         }
-        let announce = HttpAnnounce::admit(context, &sender, query, head.user_agent);
-        Self { ip, announce, is_http_11: head.is_http_11 }
+        let admitted = match head.action {
+            Action::Scrape => HttpScrape::admit(context, &sender, query).map(Admitted::Scrape),
+            _ => HttpAnnounce::admit(context, &sender, query, head.user_agent).map(Admitted::Announce),
+        };
+        Self { ip, admitted, is_http_11: head.is_http_11 }
     }
 
     /// Whether the client is refused whatever it sends, and so has no use for its connection.
     pub(super) fn is_shut_out(&self) -> bool {
-        self.announce.as_ref().is_err_and(|refusal| refusal.is_about_sender())
+        self.admitted.as_ref().is_err_and(|refusal| refusal.is_about_sender())
     }
 
     /// Writes the reply. It says that the connection stays open for `idle`, or else that it closes.
@@ -122,19 +135,24 @@ impl FirstAnnounce {
         stream: &mut (impl AsyncWrite + Unpin),
         idle: Option<&IdleTimeout>,
     ) {
-        let result = match self.announce {
-            Ok(announce) => announce.serve(context).await,
+        let result = match self.admitted {
+            Ok(Admitted::Announce(announce)) => {
+                announce.serve(context).await.map(|(Reply { body, is_stale }, exchange)| {
+                    (is_stale.then_some([STALE_HEADER, "true"]), body, exchange)
+                })
+            }
+            Ok(Admitted::Scrape(scrape)) => {
+                scrape.serve(context).await.map(|(body, exchange)| (Some(PLAIN_TEXT), body, exchange))
+            }
             Err(refusal) => Err(refusal),
         };
         let (header, body, exchange) = match result {
-            Ok((Reply { body, is_stale }, exchange)) => {
-                (is_stale.then_some([STALE_HEADER, "true"]), body, Some(exchange))
-            }
-            Err(refusal) => (Some(["content-type", "text/plain"]), announce::failure(context, refusal), None),
+            Ok((header, body, exchange)) => (header, body, Some(exchange)),
+            Err(refusal) => (Some(PLAIN_TEXT), announce::failure(context, refusal), None),
         };
         let response = response(self.is_http_11, idle, header, &body);
         // The client has sent nothing more, so closing needs no shutdown to protect the reply.
-        match (timeout(WRITE_TIMEOUT, stream.write_all(&response)).await, exchange) {
+        match (lazy_timeout(WRITE_TIMEOUT, stream.write_all(&response)).await, exchange) {
             (Ok(Ok(())), Some(exchange)) => exchange.finish(),
             // The client has gone away, which the exchange records as it is dropped, or its refusal is recorded already.
             (Ok(_), _) => {}
@@ -146,14 +164,19 @@ impl FirstAnnounce {
     }
 }
 
-impl<S: AsyncWrite + Unpin> ShortConnection<S> {
-    /// Serves connections that were accepted together, so that their announces reach each owner together.
-    pub(super) async fn serve_all(batch: Vec<Self>, context: Arc<HttpContext>) {
-        join_all(batch.into_iter().map(|connection| connection.serve(&context))).await;
+impl<S: AsyncWrite + Unpin + Send + 'static> ShortConnection<S> {
+    /// Serves the connections that were accepted together, so that their requests reach each owner together. Leaves
+    /// `batch` empty, and returns `None` if it was.
+    pub(super) fn serve_all(batch: &mut Vec<Self>, context: &Arc<HttpContext>) -> Option<BoxFuture<'static, ()>> {
+        if batch.len() <= 1 {
+            return Some(Box::pin(batch.pop()?.serve(context.clone())));
+        }
+        let all = join_all(batch.drain(..).map(|connection| connection.serve(context.clone())));
+        Some(Box::pin(all.map(drop)))
     }
 
-    async fn serve(mut self, context: &HttpContext) {
-        self.announce.serve(context, &mut self.stream, None).await;
+    async fn serve(mut self, context: Arc<HttpContext>) {
+        self.request.serve(&context, &mut self.stream, None).await;
     }
 }
 
@@ -186,12 +209,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_only_one_plain_announce() {
+    fn takes_only_one_plain_request() {
         let is_short = |request: &str| Head::parse(request.replace('|', "\r\n").as_bytes()).is_some();
         for request in [
             "GET /announce?a=%00 HTTP/1.1|Host: a|User-Agent: libtorrent/2.0|Accept-Encoding: gzip|Connection: close||",
             "GET /announce/key?a HTTP/1.0||",
             "GET /announce?a HTTP/1.1||",
+            "GET /scrape?info_hash=aaaaaaaaaaaaaaaaaaaa HTTP/1.1||",
             "POST /announce?a HTTP/1.0|Content-Length: 0||",
         ] {
             assert!(is_short(request), "{request}");

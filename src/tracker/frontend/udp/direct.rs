@@ -15,7 +15,6 @@ use tidings_swarm::Sampler;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::names::span;
 use tidings_telemetry::trace::{BatchTimes, Countdown};
-use tokio::io::Interest;
 use tokio::time::sleep;
 
 use super::context::UdpContext;
@@ -26,7 +25,7 @@ use super::repeats::Repeats;
 use crate::access::Pool;
 use crate::net::bind::resize_receive_buffer;
 use crate::net::outbox::{Outbox, OutboxWriter};
-use crate::net::{BatchReceiver, Endpoint, yield_once};
+use crate::net::{BatchReceiver, Endpoint, Polled, yield_once};
 use crate::outcomes::BacklogSample;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, UdpClient};
 use crate::router::{RoutedBatch, RoutingSnapshot};
@@ -62,6 +61,7 @@ pub struct UdpFrontend {
     receiver: BatchReceiver,
     coalescing: Coalescing,
     on_backlog: Box<dyn Fn() + Send + Sync>,
+    /// A duplicate of the socket. It is opened at startup, because descriptors may be exhausted later.
     polled: Polled,
     /// Announces of the current batch.
     announces: RoutedBatch,
@@ -91,7 +91,7 @@ impl UdpFrontend {
         let family = Family::of(sockets[index].local_addr()?.ip());
         let receiver = BatchReceiver::new(MAX_BATCH, MAX_REQUEST_BYTES);
         Ok(Self {
-            polled: Polled::new(&sockets[index])?,
+            polled: Polled::new(sockets[index].try_clone()?.into()),
             coalescing: Coalescing::new(Queue::Udp, context.batch_delay),
             on_backlog: Box::new(on_backlog),
             countdown: context.traces.countdown(),
@@ -122,10 +122,8 @@ impl UdpFrontend {
         // After a panic, discard the batch that may have caused it and send the replies that it left behind.
         self.announces = RoutedBatch::default();
         self.outbox.flush();
-        let sockets = self.sockets.clone();
-        let socket = &sockets[self.index];
         // The service manager may have kept the socket of an overloaded process.
-        resize_receive_buffer(socket, self.overload.buffer());
+        resize_receive_buffer(&self.sockets[self.index], self.overload.buffer());
         // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
         // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
@@ -133,13 +131,12 @@ impl UdpFrontend {
         let mut backlog_began = None;
         let mut failures = 0;
         loop {
-            let received = match self.polled.get() {
-                Some(polled) => polled.try_io(Interest::READABLE, || self.receiver.receive(socket.as_fd())),
-                None => self.receiver.receive(socket.as_fd()),
-            };
-            match received {
-                // Under load more datagrams are already queued, so receiving again is cheaper than awaiting readiness.
+            match self.polled.try_read(|socket| self.receiver.receive(socket.as_fd())) {
                 Ok(count) => {
+                    // After a batch of several, more are usually queued, so receiving again is cheaper than waiting.
+                    if count == 1 {
+                        self.polled.note_drained();
+                    }
                     let now = self.context.clock.now();
                     self.handle_batch(count, now);
                     if count == MAX_BATCH && self.coalescing.pause().is_some() {
@@ -173,11 +170,7 @@ impl UdpFrontend {
                     full_rounds = 0;
                     backlog_began = None;
                     failures = 0;
-                    let ready = match self.polled.register(socket) {
-                        Some(polled) => polled.readable().await.is_ok(),
-                        None => false,
-                    };
-                    if !ready {
+                    if self.polled.readable().await.is_err() {
                         sleep(ERROR_BACKOFF).await;
                     }
                 }
@@ -364,47 +357,5 @@ impl UdpFrontend {
                 exchange.finish();
             }
         });
-    }
-}
-
-/// A duplicate descriptor that is registered with the I/O driver only while the socket is not busy. It is opened at
-/// startup, because descriptors may be exhausted later.
-enum Polled {
-    Registered(tokio::net::UdpSocket),
-    Unregistered(UdpSocket),
-    /// The descriptor was closed by a failed registration (`ENOMEM`).
-    Lost,
-}
-
-impl Polled {
-    fn new(socket: &UdpSocket) -> io::Result<Self> {
-        socket.try_clone().map(Self::Unregistered)
-    }
-
-    fn register(&mut self, socket: &UdpSocket) -> Option<&tokio::net::UdpSocket> {
-        *self = match std::mem::replace(self, Self::Lost) {
-            Self::Unregistered(duplicate) => Self::registered(duplicate),
-            Self::Lost => socket.try_clone().map_or(Self::Lost, Self::registered),
-            registered => registered,
-        };
-        self.get()
-    }
-
-    fn registered(duplicate: UdpSocket) -> Self {
-        tokio::net::UdpSocket::from_std(duplicate).map_or(Self::Lost, Self::Registered)
-    }
-
-    fn unregister(&mut self) {
-        *self = match std::mem::replace(self, Self::Lost) {
-            Self::Registered(duplicate) => duplicate.into_std().map_or(Self::Lost, Self::Unregistered),
-            other => other,
-        };
-    }
-
-    fn get(&self) -> Option<&tokio::net::UdpSocket> {
-        match self {
-            Self::Registered(duplicate) => Some(duplicate),
-            _ => None,
-        }
     }
 }

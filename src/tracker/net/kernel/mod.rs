@@ -3,6 +3,7 @@
 
 #![allow(unsafe_code, reason = "system calls that take pointers")]
 
+use std::future::poll_fn;
 use std::mem::{MaybeUninit, zeroed};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
@@ -15,7 +16,7 @@ use std::{io, ptr};
 
 use libc::{c_int, iovec, mmsghdr, sockaddr_in6};
 use rustix::time::{ClockId, clock_gettime};
-use socket2::{SockAddr, Socket};
+use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -99,37 +100,42 @@ pub(crate) fn attach_reuseport_program(socket: BorrowedFd<'_>, program: &[libc::
     set_option(socket, libc::SOL_SOCKET, libc::SO_ATTACH_REUSEPORT_CBPF, program)
 }
 
-/// A listener that, unlike tokio's, does not register the connections it accepts with the I/O driver.
-pub(crate) struct Acceptor {
-    listener: Arc<Socket>,
-    /// While it exists, each new connection wakes the thread.
+/// A socket whose input wakes the thread only while that is wanted. Unlike tokio's sockets, it does not wake the thread
+/// for room to send, nor register the connections that it accepts.
+pub(crate) struct Polled {
+    socket: Arc<Socket>,
+    /// While it exists, new input wakes the thread.
     registration: Option<AsyncFd<Arc<Socket>>>,
 }
 
-impl Acceptor {
-    /// Registers a non-blocking listener with the current runtime.
-    pub(crate) fn new(listener: Socket) -> io::Result<Self> {
-        let mut acceptor = Self { listener: Arc::new(listener), registration: None };
-        acceptor.register()?;
-        Ok(acceptor)
+impl Polled {
+    /// Takes a non-blocking socket, which the first call of [`Self::readable`] registers with its runtime.
+    pub(crate) fn new(socket: Socket) -> Self {
+        Self { socket: Arc::new(socket), registration: None }
     }
 
-    /// Returns a non-blocking connection and its remote address, or fails with `WouldBlock` if none is waiting.
-    pub(crate) fn try_accept(&self) -> io::Result<(Socket, SockAddr)> {
-        let accept = |listener: &Arc<Socket>| listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC);
+    /// Calls `read`, or fails with `WouldBlock` if no input has arrived since `read` last did so.
+    pub(crate) fn try_read<T>(&self, read: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match &self.registration {
-            Some(registration) => registration.try_io(Interest::READABLE, accept),
-            None => accept(&self.listener),
+            Some(registration) => registration.try_io(Interest::READABLE, |socket| read(socket)),
+            None => read(&self.socket),
         }
     }
 
-    /// Waits until a connection may be waiting.
+    /// Notes that the last read has left no input, which saves the read that would find that out. No `await` may come
+    /// between the two, because the thread could learn of new input meanwhile.
+    pub(crate) fn note_drained(&self) {
+        let _ = self.try_read(|_| io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
+    }
+
+    /// Waits until there may be input.
     pub(crate) async fn readable(&mut self) -> io::Result<()> {
-        self.register()?.readable().await?.retain_ready();
+        let registration = self.register()?;
+        poll_fn(|context| registration.poll_read_ready(context)).await?.retain_ready();
         Ok(())
     }
 
-    /// Keeps new connections from waking the thread, until the next call of [`Self::readable`].
+    /// Keeps input from waking the thread, until the next call of [`Self::readable`].
     pub(crate) fn unregister(&mut self) {
         self.registration = None;
     }
@@ -138,14 +144,17 @@ impl Acceptor {
         let registration = match self.registration.take() {
             Some(registration) => registration,
             // SAFETY: a `Socket` owns one open descriptor for its whole life, and the `Arc` keeps it from being replaced.
-            None => unsafe { AsyncFd::register_with_interest(self.listener.clone(), Interest::READABLE) }?,
+            None => unsafe { AsyncFd::register_with_interest(self.socket.clone(), Interest::READABLE) }?,
         };
         Ok(self.registration.insert(registration))
     }
 }
 
 /// Makes a listener accept a connection only once it has data, or after a second without any (tcp(7)).
-pub(crate) fn defer_accept(listener: BorrowedFd<'_>) -> io::Result<()> {
+///
+/// # Errors
+/// Returns the OS error.
+pub fn defer_accept(listener: BorrowedFd<'_>) -> io::Result<()> {
     set_option(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
 }
 
@@ -221,18 +230,20 @@ fn set_option<T>(socket: BorrowedFd<'_>, level: c_int, option: c_int, value: T) 
 /// Buffers for one `recvmmsg`.
 pub struct BatchReceiver {
     /// `headers` point into `iovecs`, `names` and `controls`, and `iovecs` into `data`. None of them is ever resized or
-    /// handed out mutably, so the pointers, which are set again before each call, are valid during the call.
-    data: Box<[u8]>,
-    names: Box<[[u8; NAME_LEN]]>,
-    controls: Box<[[u64; CONTROL_WORDS]]>,
-    iovecs: Box<[iovec]>,
-    headers: Box<[mmsghdr]>,
+    /// handed out mutably, so the pointers stay valid.
+    data: Vec<u8>,
+    names: Vec<[u8; NAME_LEN]>,
+    controls: Vec<[u64; CONTROL_WORDS]>,
+    iovecs: Vec<iovec>,
+    headers: Vec<mmsghdr>,
+    /// The number of leading headers that the next call must set, because the kernel has changed them or they are new.
+    used: usize,
     datagram_len: usize,
     /// The Unix time at the end of the last call, by the clock that the kernel stamps datagrams with.
     read_at: Duration,
 }
 
-// SAFETY: the raw pointers in `iovecs` and `headers` point into boxes that the same struct owns and moves along with.
+// SAFETY: the raw pointers in `iovecs` and `headers` point into vectors that the same struct owns and moves along with.
 unsafe impl Send for BatchReceiver {}
 
 impl BatchReceiver {
@@ -241,11 +252,12 @@ impl BatchReceiver {
         // SAFETY: all-zero bytes are valid for both structs of integers and raw pointers.
         let (iovec, header) = unsafe { (zeroed::<iovec>(), zeroed::<mmsghdr>()) };
         Self {
-            data: vec![0; count * datagram_len].into(),
-            names: vec![[0; NAME_LEN]; count].into(),
-            controls: vec![[0; CONTROL_WORDS]; count].into(),
-            iovecs: vec![iovec; count].into(),
-            headers: vec![header; count].into(),
+            data: vec![0; count * datagram_len],
+            names: vec![[0; NAME_LEN]; count],
+            controls: vec![[0; CONTROL_WORDS]; count],
+            iovecs: vec![iovec; count],
+            headers: vec![header; count],
+            used: count,
             datagram_len,
             read_at: Duration::ZERO,
         }
@@ -256,22 +268,25 @@ impl BatchReceiver {
     /// # Errors
     /// Returns the OS error; [`io::ErrorKind::WouldBlock`] if the queue is empty.
     pub fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
-        let datagrams = self.data.chunks_exact_mut(self.datagram_len);
-        let buffers = datagrams.zip(&mut self.iovecs).zip(self.names.iter_mut().zip(&mut self.controls));
-        for (header, ((data, iovec), (name, control))) in self.headers.iter_mut().zip(buffers) {
-            iovec.iov_base = data.as_mut_ptr().cast();
-            iovec.iov_len = data.len();
+        for (at, header) in self.headers.iter_mut().enumerate().take(self.used) {
+            // `as_mut_ptr` creates no reference, so the pointers of the other headers stay valid.
+            let data = self.data.as_mut_ptr().wrapping_add(at * self.datagram_len);
+            let iovec = self.iovecs.as_mut_ptr().wrapping_add(at);
+            // SAFETY: there is one `iovec` for each header.
+            unsafe { iovec.write(iovec { iov_base: data.cast(), iov_len: self.datagram_len }) };
             let header = &mut header.msg_hdr;
             header.msg_iov = iovec;
             header.msg_iovlen = 1;
-            header.msg_name = name.as_mut_ptr().cast();
+            header.msg_name = self.names.as_mut_ptr().wrapping_add(at).cast();
             header.msg_namelen = NAME_LEN as libc::socklen_t;
-            header.msg_control = control.as_mut_ptr().cast();
+            header.msg_control = self.controls.as_mut_ptr().wrapping_add(at).cast();
             header.msg_controllen = CONTROL_LEN as _;
         }
+        // The kernel may also change the header after the last one that it fills.
+        self.used = 1;
         let count = self.headers.len() as libc::c_uint;
-        // SAFETY: `headers` holds `count` headers, whose pointers and lengths were just set to buffers that live in
-        // `self`, which is borrowed mutably for the whole call.
+        // SAFETY: `headers` holds `count` headers, whose pointers and lengths describe buffers that live in `self`,
+        // which is borrowed mutably for the whole call.
         let received = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
@@ -282,6 +297,7 @@ impl BatchReceiver {
             )
         };
         let received = usize::try_from(received).map_err(|_| io::Error::last_os_error())?;
+        self.used += received;
         self.read_at = clock_gettime(ClockId::Realtime).try_into().unwrap_or_default();
         Ok(received)
     }

@@ -8,7 +8,7 @@ use super::*;
 
 impl From<SocketAddr> for Endpoint {
     fn from(addr: SocketAddr) -> Self {
-        let addr = SockAddr::from(addr);
+        let addr = socket2::SockAddr::from(addr);
         // SAFETY: the pointer is to a `sockaddr_storage`, which socket2 has zeroed and which is longer than a name.
         let name = unsafe { addr.as_ptr().cast::<[u8; NAME_LEN]>().read() };
         Self { name, name_len: addr.len() as u8, local: None }

@@ -5,12 +5,10 @@ use std::collections::VecDeque;
 use hyper::Request;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::response;
-use tidings_protocol::query::ScrapeQuery;
 use tidings_telemetry::outcome::Action;
 
 use crate::frontend::http::connection::MAX_HEADER_BYTES;
-use crate::frontend::http::plain_head::PlainHead;
-use crate::frontend::http::service::action_of;
+use crate::frontend::http::plain_head::{PlainHead, plain_action};
 
 /// Enough for a client behind a CDN and a proxy.
 const MAX_HEADERS: usize = 32;
@@ -55,13 +53,7 @@ impl TrackerRequest {
         let mut request = Request::new(String::new());
         *request.method_mut() = head.method.parse().ok()?;
         *request.uri_mut() = head.target.parse().ok()?;
-        let action = action_of(request.uri().path());
-        let query = request.uri().query().unwrap_or_default().as_bytes();
-        let names_torrents = || ScrapeQuery::parse(query, 1).is_ok_and(|query| !query.info_hashes.is_empty());
-        let is_served_here = action == Action::Announce || (action == Action::Scrape && names_torrents());
-        if !is_served_here {
-            return None;
-        }
+        let action = plain_action(request.uri().path(), request.uri().query().unwrap_or_default())?;
         request.headers_mut().reserve(head.headers.len());
         for header in head.headers {
             let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
