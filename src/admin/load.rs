@@ -16,7 +16,7 @@ use tidings_telemetry::histogram::{BOUNDS_MICROS, HistogramSnapshot};
 use tidings_telemetry::outcome::{Action, Outcome, Reason};
 use tidings_telemetry::trace::Transport;
 use tidings_tracker::outcomes::Outcomes;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 
 use super::context::Context;
 
@@ -247,10 +247,7 @@ impl Reading {
 
 /// Feeds the node's `LoadMeter` until the context is dropped.
 pub async fn measure(context: Weak<Context>) {
-    let mut ticks = interval(READING_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for reading in 0u64.. {
-        ticks.tick().await;
         let Some(context) = context.upgrade() else { return };
         let counters = read(&context);
         context.load.add(counters);
@@ -258,6 +255,9 @@ pub async fn measure(context: Weak<Context>) {
         if reading.is_multiple_of(OBJECTIVES_STRIDE) {
             context.load.add_objectives(read_objectives(&context));
         }
+        let pause = context.clock.until_tick(READING_INTERVAL);
+        drop(context);
+        sleep(pause).await;
     }
 }
 

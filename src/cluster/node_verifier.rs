@@ -185,7 +185,8 @@ impl NodeVerifier {
 
     /// Whether a CRL revokes the local node's certificate.
     pub fn is_own_revoked(&self) -> bool {
-        self.is_revoked(&self.own, &self.id)
+        // This is polled, and most clusters never revoke a node.
+        !self.lists.load().is_empty() && self.is_revoked(&self.own, &self.id)
     }
 
     /// Whether a CRL revokes a certificate of node `id`, or the certificate is malformed.

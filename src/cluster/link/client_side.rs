@@ -142,12 +142,16 @@ impl<'a> ClientSide<'a> {
         was_late || self.channel.path.promptness.is_suspected.load(Relaxed)
     }
 
-    fn ping_check_interval(&self, now: Instant) -> Duration {
+    fn ping_check_after(&self, now: Instant) -> Instant {
         let Channel { limits, path, .. } = self.channel;
-        match self.has_breaker() && self.was_late(WATCH_PERIOD, now) && !path.is_distant() {
-            true => WATCH_INTERVAL.min(limits.ping_interval),
-            false => limits.ping_interval,
+        if !self.has_breaker() {
+            return now + limits.ping_interval;
         }
+        if self.was_late(WATCH_PERIOD, now) && !path.is_distant() {
+            return now + WATCH_INTERVAL.min(limits.ping_interval);
+        }
+        let phase = now.duration_since(limits.ping_origin).as_nanos() % limits.ping_interval.as_nanos();
+        now + (limits.ping_interval - Duration::from_nanos_u128(phase))
     }
 
     fn keepalive_interval(&self) -> Duration {
@@ -164,7 +168,8 @@ impl<'a> ClientSide<'a> {
             // A packet that follows a lost one triggers fast retransmit, which is quicker than TCP's timers.
             self.channel.pending.len() > 0 && now >= self.received_at + self.channel.limits.ping_interval
         };
-        is_in_doubt || now >= self.keepalive_at
+        // The next check would miss the time by more than this one.
+        is_in_doubt || now + self.channel.limits.ping_interval / 2 >= self.keepalive_at
     }
 
     fn send_ping(&mut self, now: Instant) {
@@ -324,7 +329,7 @@ impl Role for ClientSide<'_> {
             if self.has_breaker() {
                 path.promptness.add_local_delay(now - self.next_ping_check);
             }
-            self.next_ping_check = now + self.ping_check_interval(now);
+            self.next_ping_check = self.ping_check_after(now);
             if self.has_breaker() && path.is_distant() && silent > path.median_round_trip() {
                 // A pong on another connection tells packet loss from a failure. No tracked ping has this id.
                 self.deltas.queue_ping(0);

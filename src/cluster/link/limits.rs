@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 pub use crate::rpc::Class;
 
 /// Size limits and timeouts of links. Only tests override the defaults.
@@ -38,6 +40,9 @@ pub struct LinkLimits {
     pub connect_timeout: Duration,
     /// Interval between pings while a connection waits for a reply.
     pub ping_interval: Duration,
+    /// Request connections decide on their pings at multiples of `ping_interval` after this, so that they share their
+    /// wake-ups with each other and with other periodic work.
+    pub ping_origin: Instant,
     /// A ping unanswered for this long opens the circuit breaker if requests are in flight and the link is silent.
     pub ping_timeout: Duration,
     /// An outbound connection is closed when a ping is unanswered and nothing is received for this long.
@@ -70,6 +75,7 @@ impl Default for LinkLimits {
             handshake_timeout: Duration::from_secs(5),
             connect_timeout: Duration::from_secs(2),
             ping_interval: Duration::from_millis(250),
+            ping_origin: Instant::now(),
             ping_timeout: Duration::from_millis(400),
             idle_timeout: Duration::from_secs(3),
             inbound_idle_timeout: Duration::from_secs(30),

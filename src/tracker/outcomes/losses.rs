@@ -14,6 +14,8 @@ use crate::net::kernel_queue;
 use crate::net::outbox::{Outbox, Unsent};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Polls between readings of the UDP counters while there is no backlog. Only a thread that stalls loses datagrams then.
+const QUIET_POLLS: u32 = 4;
 
 impl Outcomes {
     /// Records that a client has just gone without service `count` times, with one trace.
@@ -81,10 +83,15 @@ impl KernelLosses {
         let mut receive_overflows = Counter::default();
         let mut listen_overflows = Counter::default();
         let mut had_overflows = false;
-        loop {
+        for poll in (0..QUIET_POLLS).cycle() {
             let sample = self.outcomes.backlog.take();
+            let is_due = poll == 0 || had_overflows || sample.datagrams > 0;
             // A socket also counts datagrams with a wrong checksum, which anyone can send.
-            let overflows = receive_overflows.advance(kernel_queue::receive_overflows()).unwrap_or(u64::MAX);
+            let overflows = if is_due {
+                receive_overflows.advance(kernel_queue::receive_overflows()).unwrap_or(u64::MAX)
+            } else {
+                0
+            };
             // Listing the sockets takes the kernel far longer than reading a counter.
             if overflows > 0 {
                 for (family, drops) in [Family::V4, Family::V6].into_iter().zip(&mut drops) {

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
-use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version};
+use chitchat::{
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, ProtocolVersion, Version,
+};
 use tidings_common::clock::Uptime;
 
-use super::MembershipConfig;
+use super::{LocalState, MembershipConfig};
 use crate::membership::advertised::Advertised;
 use crate::membership::member::NodeId;
 use crate::membership::view::{GossipId, ObservedNode};
@@ -28,7 +30,7 @@ const DEAD_NODE_GRACE: Duration = Duration::from_secs(20);
 const DELETED_KEY_GRACE: Duration = DEAD_NODE_GRACE;
 
 pub(super) const FACTS_DIGEST: &str = "facts";
-/// Whether the node has access lists, as `true` or `false`. Nodes before 0.5.0 neither publish nor read this key.
+/// Whether the node has access lists, as `true` or `false`.
 pub(super) const HAS_LISTS: &str = "lists";
 
 /// Time for which a dead node is listed and contacted, at least.
@@ -39,6 +41,12 @@ pub(super) struct Gossiper {
     pub(super) handle: ChitchatHandle,
     /// Version of the local state after the last write.
     written: Version,
+    /// The local state of that write.
+    published: Option<LocalState>,
+    /// The other nodes, as of the last call of [`Self::read_changes`].
+    pub(super) observed: Vec<ObservedNode>,
+    /// The versions of all node states at that time, and whether their nodes were alive.
+    versions: Vec<(ChitchatId, [Version; 2], bool)>,
 }
 
 /// Starts gossip with the nodes known from an earlier run. `generation` must exceed all earlier generations.
@@ -73,23 +81,44 @@ pub(super) async fn start(
     // Each new key raises the version by one.
     let written = own.len() as Version;
     let handle = chitchat::spawn_chitchat(chitchat, own, transport).await?;
-    Ok(Gossiper { handle, written })
+    Ok(Gossiper { handle, written, published: None, observed: Vec::new(), versions: Vec::new() })
 }
 
 impl Gossiper {
     /// Publishes the local state. This node must be its only writer, so if the state has changed since the last call,
     /// nothing is written and the result is false.
-    pub(super) fn write(&mut self, chitchat: &mut Chitchat, own: Vec<(String, String)>) -> bool {
+    pub(super) fn write(&mut self, chitchat: &mut Chitchat, own: &LocalState) -> bool {
         let state = chitchat.self_node_state();
         // Keys are never deleted, so any other modification shows in one of these two versions.
         if (state.last_gc_version(), state.max_version()) != (0, self.written) {
             return false;
         }
-        for (key, value) in own {
-            state.set(key, value);
+        if self.published.as_ref() != Some(own) {
+            for (key, value) in own.to_keys() {
+                state.set(key, value);
+            }
+            self.written = state.max_version();
+            self.published = Some(own.clone());
         }
-        self.written = state.max_version();
         true
+    }
+
+    /// Updates [`Self::observed`], and returns whether anything but heartbeats has changed. Only then are states parsed.
+    pub(super) fn read_changes(&mut self, chitchat: &Chitchat) -> bool {
+        let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+        let states = chitchat.node_states().iter();
+        let versions =
+            states.map(|(id, state)| (id.clone(), [state.last_gc_version(), state.max_version()], live.contains(id)));
+        let versions: Vec<_> = versions.collect();
+        if versions != self.versions {
+            self.versions = versions;
+            self.observed = observations(chitchat, &live);
+            return true;
+        }
+        for (node, (_, state)) in self.observed.iter_mut().zip(other_states(chitchat)) {
+            node.heartbeat = state.heartbeat().into();
+        }
+        false
     }
 }
 
@@ -110,10 +139,12 @@ pub(super) fn without_lists(chitchat: &Chitchat) -> BTreeSet<NodeId> {
 }
 
 /// Returns all node states except the local node's current generation.
-pub(super) fn observations(chitchat: &Chitchat) -> Vec<ObservedNode> {
-    let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-    let others = chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id());
-    others
+fn other_states(chitchat: &Chitchat) -> impl Iterator<Item = (&ChitchatId, &NodeState)> {
+    chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id())
+}
+
+fn observations(chitchat: &Chitchat, live: &HashSet<&ChitchatId>) -> Vec<ObservedNode> {
+    other_states(chitchat)
         .map(|(id, state)| ObservedNode {
             start: GossipId { id: id.node_id.clone(), generation: id.generation_id, gossip: id.gossip_advertise_addr },
             alive: live.contains(id),

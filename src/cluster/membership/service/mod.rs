@@ -290,6 +290,7 @@ impl SharedMembership {
 }
 
 /// The state to advertise. Only the worker writes it to gossip.
+#[derive(Clone, PartialEq)]
 struct LocalState {
     advertised: Advertised,
     /// The gossip address by which other nodes reach this one.

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, observations, start, without_lists};
+use super::gossiper::{DeadNodes, Gossiper, Heartbeats, facts_digests, start, without_lists};
 use super::{MembershipConfig, Seed, SharedMembership, seeds};
 use crate::membership::conflict::Conflict;
 use crate::membership::events::diff;
@@ -197,25 +197,24 @@ impl Worker {
                 "this node was paused; temporarily suspending failure detection"
             );
         }
-        let (own, keys) = {
-            let own = self.shared.own.lock();
-            (own.advertised.clone(), own.to_keys())
-        };
-        let (mut observed, revoked) = {
-            let chitchat = gossip.handle.chitchat();
-            let mut chitchat = chitchat.lock().await;
-            if !gossip.write(&mut chitchat, keys) {
-                return false;
-            }
+        let own = self.shared.own.lock().clone();
+        let chitchat = gossip.handle.chitchat();
+        let mut chitchat = chitchat.lock().await;
+        if !gossip.write(&mut chitchat, &own) {
+            return false;
+        }
+        if gossip.read_changes(&chitchat) {
             *self.shared.facts_digests.lock() = facts_digests(&chitchat);
             *self.shared.without_lists.lock() = without_lists(&chitchat);
-            (observations(&chitchat), revocations::collect(&chitchat))
-        };
-        self.shared.revoked.send_if_modified(|before| {
-            let changed = *before != revoked;
-            *before = revoked;
-            changed
-        });
+            let revoked = revocations::collect(&chitchat);
+            self.shared.revoked.send_if_modified(|before| {
+                let changed = *before != revoked;
+                *before = revoked;
+                changed
+            });
+        }
+        drop(chitchat);
+        let mut observed = gossip.observed.clone();
         self.heartbeats.update(&mut observed, self.config.gossip_interval, now);
         self.dead_nodes.update(&mut observed, now);
         self.live_addrs = observed.iter().filter(|node| node.alive).map(|node| node.start.gossip).collect();
@@ -224,7 +223,7 @@ impl Worker {
         if !hold {
             self.view.set_clocks(self.config.clocks.readings(self.clock.uptime()));
         }
-        let (members, conflict) = self.view.update(&observed, &own, &before, hold, now);
+        let (members, conflict) = self.view.update(&observed, &own.advertised, &before, hold, now);
 
         let live = members.0.iter().filter(|member| member.alive).count();
         {

@@ -114,6 +114,9 @@ impl Cluster {
             webtorrent.register_service(&services);
         }
         let hello = identity.hello(&settings.cluster.name);
+        // The pings then share the wake-ups of the threads' ticks.
+        let ping_origin = tokio::time::Instant::now().checked_sub(clock.uptime().since_start());
+        let limits = LinkLimits { ping_origin: ping_origin.unwrap_or(limits.ping_origin), ..limits };
         let config = LinkConfig { hello, security, limits };
         let addr = identity.link;
         let links = Links::start(addr, config, net, clock.clone(), services.clone()).await;
