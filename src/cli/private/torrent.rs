@@ -97,7 +97,10 @@ impl Action {
             }
             Self::Import { file } => {
                 let key = |it: &TorrentSpec| Some(format!("info hash {}", it.info_hash.to_ascii_lowercase()));
-                common.post_all("torrents", &read_lines(&file, tidings_api::MAX_TORRENTS, key)?, &mut saved)?;
+                let mut torrents = read_lines(&file, tidings_api::MAX_TORRENTS, key)?;
+                // Each batch then makes the node copy only a small part of its table.
+                torrents.sort_by_cached_key(key);
+                common.post_all("torrents", &torrents, &mut saved)?;
                 common.show(&saved, |saved| summary("Imported", saved.len()))
             }
         }

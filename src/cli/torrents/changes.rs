@@ -25,7 +25,10 @@ pub(crate) fn describe(node: &AdminArgs, torrents: &[Torrent], note: &Note) -> R
         from_file: torrent.is_from_file(),
         downloads: None,
     };
-    send(node, &torrents.iter().filter(|torrent| torrent.has_details()).map(change).collect::<Vec<_>>(), note)
+    let mut described: Vec<_> = torrents.iter().filter(|torrent| torrent.has_details()).collect();
+    // For each batch, the node copies the parts of its table that change. In any other order, that would be all of them.
+    described.sort_by_key(|torrent| torrent.info_hash);
+    send(node, &described.into_iter().map(change).collect::<Vec<_>>(), note)
 }
 
 pub(super) fn set_counts(node: &AdminArgs, counts: &[(InfoHash, u32)], note: &Note) -> Result<(), Failure> {
@@ -46,7 +49,7 @@ fn send(node: &AdminArgs, changes: &[TorrentChange], note: &Note) -> Result<(), 
         });
         sent.map_err(|failure| match number * BATCH_LEN {
             0 => failure,
-            done => Failure::Unfinished(anyhow!("{failure}; the first {done} torrents were saved")),
+            done => Failure::Unfinished(anyhow!("{failure}; {done} of the torrents were saved")),
         })?;
     }
     Ok(())
