@@ -4,6 +4,7 @@
 
 mod collector;
 mod private;
+mod sizes;
 mod torrents;
 mod traces;
 mod viewers;
@@ -44,6 +45,8 @@ enum Name {
     Webtorrent,
     /// Memory of long lists, and time to list 100,000 torrents with their counts.
     Torrents,
+    /// Imports, commands and the rarer requests, at their usual size and at ten times that.
+    Sizes,
 }
 
 fn main() -> Result<()> {
@@ -64,6 +67,7 @@ fn main() -> Result<()> {
         match name {
             Name::Traces => traces::run(rounds.unwrap_or(9)),
             Name::Private => private::run(),
+            Name::Sizes => sizes::run()?,
             Name::Torrents => torrents::run_all()?,
             Name::Webtorrent => webtorrent::run(rounds.unwrap_or(3)),
         }

@@ -15,7 +15,7 @@ pub struct Args {
     /// Number of rounds. Results are medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: u32,
-    /// Servers to measure [default: all]
+    /// Servers to measure [default: all but those of PREVIOUS_BINARY]
     #[arg(long, value_enum, value_delimiter = ',')]
     pub servers: Vec<Subject>,
     /// Workloads to run [default: all]
@@ -37,9 +37,9 @@ pub struct Args {
 /// The roles in which the benchmark executes itself.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum Helper {
-    /// Answer UDP requests without looking anything up.
+    /// Answer UDP and HTTP requests without looking anything up.
     #[command(hide = true)]
-    BareUdp {
+    Bare {
         /// Listen address.
         listen: SocketAddrV4,
         /// Peers in every announce reply.

@@ -1,4 +1,4 @@
-//! Renders the README's figures as an SVG bar chart for light and dark themes.
+//! Renders the main figures as an SVG bar chart for light and dark themes.
 
 use crate::docs::{self, HEADLINES};
 use crate::report::{Figure, Report};
@@ -25,7 +25,7 @@ pub fn svg(report: &Report) -> String {
             Figure::Absent | Figure::Failed => 0.0,
         };
         let longest = workload.subjects().iter().map(|&subject| value(subject)).fold(f64::EPSILON, f64::max);
-        for &subject in workload.subjects() {
+        for subject in workload.subjects().iter().copied().filter(|subject| !subject.is_previous()) {
             let length = (WIDTH - LABEL_WIDTH - VALUE_WIDTH) * value(subject) / longest;
             let middle = y + BAR_HEIGHT / 2.0 + 5.0;
             body += &format!(
@@ -52,8 +52,8 @@ pub fn svg(report: &Report) -> String {
 
 fn colour(subject: Subject) -> &'static str {
     match subject {
-        Subject::Tidings | Subject::TidingsNoPause | Subject::TidingsCluster => "#0f766e",
-        Subject::Aquatic | Subject::Opentracker => "#7c8ea3",
-        Subject::Bare | Subject::BarePausing => "#c9a227",
+        _ if subject.is_tidings() => "#0f766e",
+        _ if subject.is_bare() => "#c9a227",
+        _ => "#7c8ea3",
     }
 }

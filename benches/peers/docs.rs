@@ -3,11 +3,11 @@
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
+use crate::chart;
 use crate::report::{Figure, Outcome, Report};
 use crate::subject::Subject;
 use crate::tools::root;
-use crate::workload::{Metric, Workload, thousands};
-use crate::{chart, memory, paced, vanished};
+use crate::workload::{Metric, Workload};
 
 const README: &str = "README.md";
 const PAGE: &str = "docs/results/performance.md";
@@ -15,20 +15,18 @@ const CHART: &str = "docs/results/performance.svg";
 /// The files that [`write()`] changes.
 pub const FILES: [&str; 3] = [README, PAGE, CHART];
 
-/// The columns of the README's table, and the groups of the chart.
-pub const HEADLINES: [(&str, Workload, Metric); 9] = [
+/// The groups of the chart.
+pub const HEADLINES: [(&str, Workload, Metric); 7] = [
     ("Live peers per reply", Workload::Vanished, Metric::LivePeers),
-    ("UDP announce, µs", Workload::Paced, Metric::CpuPerAnnounce),
-    ("UDP p99, ms", Workload::Paced, Metric::P99),
-    ("Busy HTTP, µs", Workload::Http, Metric::CpuPerAnnounce),
-    ("Light HTTP, µs", Workload::HttpSlow, Metric::CpuPerAnnounce),
-    ("Light HTTP, kept open, µs", Workload::HttpKept, Metric::CpuPerAnnounce),
+    ("UDP announce at 200 a second, µs", Workload::Light, Metric::UdpAnnounce),
+    ("HTTP announce at 200 a second, µs", Workload::Light, Metric::HttpAnnounce),
+    ("UDP announce at 10,000 a second, µs", Workload::Paced, Metric::CpuPerAnnounce),
+    ("HTTP announce at full speed, µs", Workload::Http, Metric::CpuPerAnnounce),
     ("Memory, MB", Workload::Memory, Metric::Memory),
-    ("UDP, bytes", Workload::Traffic, Metric::UdpBytes),
-    ("HTTP, bytes", Workload::Traffic, Metric::HttpBytes),
+    ("UDP announce, bytes", Workload::Traffic, Metric::UdpBytes),
 ];
 
-/// Updates the table in the README, the results page and its chart.
+/// Updates the figures in the README, the results page and its chart.
 pub fn write(report: &Report) -> Result<()> {
     report.check_publishable()?;
     let environment = &report.environment;
@@ -47,46 +45,34 @@ pub fn write(report: &Report) -> Result<()> {
     std::fs::write(root().join(CHART), chart::svg(report)).with_context(|| format!("cannot write {CHART}"))
 }
 
-/// Renders the README's table.
+/// Renders the README's figures.
 pub fn summary(report: &Report) -> String {
-    let mut text = header(&HEADLINES.map(|(heading, ..)| heading));
-    for &subject in Subject::value_variants().iter().filter(|subject| !subject.is_bare()) {
-        let cells = HEADLINES.map(|(_, workload, metric)| median(report.figure(workload, subject, metric), metric));
-        text += &format!("| {subject} | {} |\n", cells.join(" | "));
-    }
-    text += &format!(
-        "\n*Live peers* is how many of the {} peers in a reply were still online, about 40 minutes after {} of the torrent's\n\
-         {} peers had vanished. UDP was measured with {} clients per second. *Busy HTTP* is full speed, with a new\n\
-         connection for each announce. *Light HTTP* is {} clients per second, which close their connections or keep them open.\n\
-         *Memory* is how much the server grew when it stored {} peers. The last two columns show the bytes sent per\n\
-         announce.\n\n{}.\n",
-        vanished::LIVE_PEERS,
-        vanished::PEERS - vanished::LIVE_PEERS,
-        thousands(vanished::PEERS),
-        thousands(paced::HIGH_RATE),
-        crate::kept::RATE,
-        thousands(memory::PEERS),
-        report.environment.summary()
-    );
-    text
+    let both = |workload, metric| {
+        [Subject::Tidings, Subject::Opentracker].map(|it| median(report.figure(workload, it, metric), metric))
+    };
+    let [busy, their_busy] = both(Workload::Paced, Metric::CpuPerAnnounce);
+    let [p99, _] = both(Workload::Paced, Metric::P99);
+    let [light, their_light] = both(Workload::Light, Metric::UdpAnnounce);
+    let [memory, their_memory] = both(Workload::Memory, Metric::Memory);
+    let [live, their_live] = both(Workload::Vanished, Metric::LivePeers);
+    format!(
+        "- On a busy node, a UDP announce takes [{busy} µs of CPU time]({PAGE}#paced-udp-clients), and\n  \
+         {their_busy} µs with opentracker. Batching raises the p99 latency to {p99} ms.\n\
+         - On a quiet node, it takes [{light} µs]({PAGE}#a-usual-load), and {their_light} µs with opentracker.\n\
+         - Two million peers take [{memory} MB of memory]({PAGE}#memory), and {their_memory} MB with opentracker.\n\
+         - After most of a swarm has vanished, [{live} of the 50 peers]({PAGE}#live-peers) in a reply are\n  \
+         live, and {their_live} with opentracker.\n"
+    )
 }
 
 /// Renders every figure of a workload, and the reason for each failure.
 pub fn table(report: &Report, workload: Workload) -> String {
-    let mut text = match workload {
-        Workload::Paced => format!("At {} clients per second:\n\n", thousands(paced::HIGH_RATE)),
-        Workload::PacedSlow => format!("At {} clients per second:\n\n", thousands(paced::LOW_RATE)),
-        Workload::HttpSlow => {
-            format!("At {} clients per second that ask to close their connection:\n\n", crate::kept::RATE)
-        }
-        Workload::HttpKept => format!("At {} clients per second that leave it open:\n\n", crate::kept::RATE),
-        Workload::Saturated | Workload::Http | Workload::Memory | Workload::Traffic | Workload::Vanished => {
-            String::new()
-        }
-    };
     let metrics = workload.metrics();
-    text += &header(&Vec::from_iter(metrics.iter().map(|metric| metric.heading())));
+    let mut text = header(&Vec::from_iter(metrics.iter().map(|metric| metric.heading())));
     for &subject in workload.subjects() {
+        if !report.trials.iter().any(|(trial, _)| (trial.workload, trial.subject) == (workload, subject)) {
+            continue;
+        }
         let cells = metrics.iter().map(|&metric| median_and_range(report.figure(workload, subject, metric), metric));
         text += &format!("| {subject} | {} |\n", Vec::from_iter(cells).join(" | "));
     }

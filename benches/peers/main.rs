@@ -1,17 +1,18 @@
 //! `cargo bench --bench peers`: compares Tidings with aquatic, opentracker and a bare responder on pinned cores.
 //!
 //! A run is a list of trials. Each starts one server on core 0, loads it from core 1 and stops it, so a failure costs
-//! only that trial. `docs/results/performance.md` describes the method.
+//! only that trial, or those that take turns with it. `docs/results/performance.md` describes the method.
 
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 mod args;
+mod bare_http;
 mod bare_udp;
 mod chart;
 mod docs;
 mod environment;
 mod http;
-mod kept;
+mod light;
 mod memory;
 mod paced;
 mod paced_client;
@@ -36,13 +37,16 @@ use tidings_testkit::pinned::LOAD_CORE;
 use crate::args::{Args, Helper};
 use crate::environment::Environment;
 use crate::report::{Outcome, Report, Trial};
+use crate::subject::Subject;
 use crate::tools::Tools;
 use crate::workload::Workload;
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = match args.helper {
-        Some(Helper::BareUdp { listen, peers, batch_delay }) => bare_udp::run(listen, peers, batch_delay),
+        Some(Helper::Bare { listen, peers, batch_delay }) => {
+            bare_http::spawn(listen, peers).map_err(Into::into).and_then(|()| bare_udp::run(listen, peers, batch_delay))
+        }
         None => bench(&args),
     };
     match result {
@@ -65,6 +69,7 @@ fn bench(args: &Args) -> Result<()> {
         }
     }
     println!("\n{}", docs::summary(&report));
+    let report = report.without_previous();
     if args.write_docs {
         docs::write(&report)?;
     }
@@ -79,7 +84,10 @@ fn measure(args: &Args) -> Result<Report> {
         environment.check_clean()?;
     }
     let mut trials = Trial::all(args.rounds);
-    trials.retain(|trial| args.servers.is_empty() || args.servers.contains(&trial.subject));
+    trials.retain(|trial| match args.servers.as_slice() {
+        [] => !trial.subject.is_previous(),
+        servers => servers.contains(&trial.subject),
+    });
     trials.retain(|trial| args.workloads.is_empty() || args.workloads.contains(&trial.workload));
     let tools = Tools::prepare(trials.iter().flat_map(|trial| trial.workload.programs(trial.subject)))?;
 
@@ -92,30 +100,35 @@ fn measure(args: &Args) -> Result<Report> {
     eprintln!("saving the samples to {}", samples.display());
     let mut report = Report { environment, rounds: args.rounds, trials: Vec::new() };
     let began = Instant::now();
-    for (index, &trial) in trials.iter().enumerate() {
-        let Trial { round, workload, subject } = trial;
+    for group in trials.chunk_by(|a, b| (a.round, a.workload) == (b.round, b.workload) && a.workload.takes_turns()) {
+        let Trial { round, workload, .. } = group[0];
         let seconds = began.elapsed().as_secs();
-        eprint!("[{}/{}, {seconds} s] round {round}, {}, {subject}: ", index + 1, trials.len(), workload.name());
-        let outcome = run(&tools, trial, report.bare_peers(workload));
-        match &outcome {
-            Outcome::Measured(sample) => eprintln!("{sample:.2?}"),
-            Outcome::Unavailable(reason) | Outcome::Failed(reason) => eprintln!("FAILED: {reason}"),
+        eprintln!("[{}/{}, {seconds} s] round {round}, {}", report.trials.len() + 1, trials.len(), workload.name());
+        let subjects: Vec<Subject> = group.iter().map(|trial| trial.subject).collect();
+        for (&trial, outcome) in group.iter().zip(run(&tools, workload, &subjects, report.bare_peers(workload))) {
+            match &outcome {
+                Outcome::Measured(sample) => eprintln!("  {}: {sample:.2?}", trial.subject),
+                Outcome::Unavailable(reason) | Outcome::Failed(reason) => {
+                    eprintln!("  {} FAILED: {reason}", trial.subject)
+                }
+            }
+            report.trials.push((trial, outcome));
         }
-        report.trials.push((trial, outcome));
         report.save(&samples)?;
     }
     Ok(report)
 }
 
-fn run(tools: &Tools, trial: Trial, bare_peers: usize) -> Outcome {
-    for program in trial.workload.programs(trial.subject) {
+/// Returns the outcome for each of the `subjects`.
+fn run(tools: &Tools, workload: Workload, subjects: &[Subject], bare_peers: usize) -> Vec<Outcome> {
+    for program in subjects.iter().flat_map(|subject| workload.programs(*subject)) {
         if let Err(error) = tools.path(program) {
-            return Outcome::Unavailable(reason(&error));
+            return vec![Outcome::Unavailable(reason(&error)); subjects.len()];
         }
     }
-    match trial.workload.measure(tools, trial.subject, bare_peers) {
-        Ok(sample) => Outcome::Measured(sample),
-        Err(error) => Outcome::Failed(reason(&error)),
+    match workload.measure(tools, subjects, bare_peers) {
+        Ok(samples) => samples.into_iter().map(Outcome::Measured).collect(),
+        Err(error) => vec![Outcome::Failed(reason(&error)); subjects.len()],
     }
 }
 

@@ -35,7 +35,7 @@ impl Trial {
 }
 
 /// How a trial ended.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Clone, Deserialize, Serialize)]
 pub enum Outcome {
     Measured(Sample),
     /// An external program is missing, for this reason.
@@ -71,6 +71,12 @@ impl Report {
         Ok(serde_json::from_slice(&json)?)
     }
 
+    /// Drops the trials of the previous release, whose figures the documentation does not keep.
+    pub fn without_previous(mut self) -> Self {
+        self.trials.retain(|(trial, _)| !trial.subject.is_previous());
+        self
+    }
+
     pub fn save(&self, path: &Path) -> Result<()> {
         let json = serde_json::to_string_pretty(self)?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))
@@ -78,7 +84,8 @@ impl Report {
 
     /// Fails unless the run has every trial, and its commit describes what was measured.
     pub fn check_publishable(&self) -> Result<()> {
-        ensure!(self.trials.len() == Trial::all(self.rounds).len(), "the run is incomplete");
+        let required = Trial::all(self.rounds).into_iter().filter(|trial| !trial.subject.is_previous());
+        ensure!(self.trials.len() == required.count(), "the run is incomplete");
         self.environment.check_clean()
     }
 

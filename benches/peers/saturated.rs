@@ -11,21 +11,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use tidings_testkit::pinned::{LOAD_CORE, Pinned};
 
-use crate::servers::{Server, Setup, Sources, Transport};
+use crate::servers::{Server, Setup, Sources, Storage, Transport};
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
 use crate::workload::{Metric, Sample};
 
-/// A tenth of the load tester's default, which shortens the fill.
-const TORRENTS: u32 = 100_000;
-/// As many per torrent as by default.
-const PEERS: u32 = 200_000;
+/// The load tester's default, with a million torrents.
+const PEERS: u32 = 2_000_000;
 /// The load tester reports every 5 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
-const FILL_TIMEOUT: Duration = Duration::from_secs(30);
+const FILL_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub fn measure(tools: &Tools, subject: Subject, bare_peers: usize) -> Result<Sample> {
-    let setup = Setup { transport: Transport::Udp, sources: Sources::Few, bare_peers };
+    let setup = Setup { transport: Transport::Udp, sources: Sources::Few, storage: Storage::Memory, bare_peers };
     let mut server = Server::start(tools, subject, setup)?;
     let mut load = LoadTester::start(tools, &server)?;
 
@@ -79,9 +77,6 @@ impl LoadTester {
     fn start(tools: &Tools, server: &Server) -> Result<Self> {
         let args = tools.configure(Program::AquaticLoadTest, |config| {
             config.insert("server_address".to_owned(), server.address().to_string().into());
-            let requests = config.get_mut("requests")?.as_table_mut()?;
-            *requests.get_mut("number_of_torrents")? = i64::from(TORRENTS).into();
-            *requests.get_mut("number_of_peers")? = i64::from(PEERS).into();
             Some(())
         })?;
         let program = tools.path(Program::AquaticLoadTest)?;

@@ -3,9 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
 use tidings_config::Settings;
 use tidings_testkit::cluster::readiness;
 use tidings_testkit::http;
@@ -37,11 +39,28 @@ pub enum Sources {
     Few,
 }
 
+/// Where Tidings keeps its peers.
+#[derive(Debug, Clone, Copy)]
+pub enum Storage {
+    /// As the other trackers do.
+    Memory,
+    /// Also in a data directory, as by default.
+    Disk,
+}
+
+/// How the nodes of a cluster are placed.
+#[derive(Debug, Clone, Copy)]
+enum Layout {
+    OneRegion,
+    ThreeRegions,
+}
+
 /// How a workload needs its server.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
     pub transport: Transport,
     pub sources: Sources,
+    pub storage: Storage,
     /// Peers in each reply of a bare responder.
     pub bare_peers: usize,
 }
@@ -55,10 +74,12 @@ pub struct Server {
 impl Server {
     /// Starts `subject` and waits until it answers.
     pub fn start(tools: &Tools, subject: Subject, setup: Setup) -> Result<Self> {
+        let binary = if subject.is_previous() { tools.path(Program::Previous)? } else { &tools.tidings };
         let nodes = match subject {
-            Subject::Tidings => vec![tidings(tools, "tidings", setup, &[])?],
-            Subject::TidingsNoPause => vec![tidings(tools, "tidings", setup, &["announce.batch_delay=0s".into()])?],
-            Subject::TidingsCluster => cluster(tools, setup)?,
+            Subject::Tidings | Subject::Previous => vec![tidings(tools, binary, setup, &[])?],
+            Subject::TidingsNoPause => vec![tidings(tools, binary, setup, &["announce.batch_delay=0s".into()])?],
+            Subject::TidingsCluster => cluster(tools, binary, setup, Layout::OneRegion)?,
+            Subject::TidingsRegions | Subject::PreviousRegions => cluster(tools, binary, setup, Layout::ThreeRegions)?,
             Subject::Aquatic => vec![aquatic(tools)?],
             Subject::Opentracker => vec![opentracker(tools, setup.transport, &[])?],
             Subject::Bare => vec![bare(tools, setup.bare_peers, Duration::ZERO)?],
@@ -69,12 +90,12 @@ impl Server {
 
     /// Starts one node of Tidings or opentracker, for which a second stands for a minute.
     pub fn start_in_fast_motion(tools: &Tools, subject: Subject) -> Result<Self> {
-        let setup = Setup { transport: Transport::Udp, sources: Sources::Few, bare_peers: 0 };
+        let setup = Setup { transport: Transport::Udp, sources: Sources::Few, storage: Storage::Memory, bare_peers: 0 };
         let node = if subject == Subject::Opentracker {
             let library = format!("LD_PRELOAD={}", tools.path(Program::Faketime)?.display());
             opentracker(tools, setup.transport, &[library, "FAKETIME=+0 x60".into()])?
         } else {
-            tidings(tools, "tidings", setup, &["announce.interval=30s".into(), "announce.peer_ttl=60s".into()])?
+            tidings(tools, &tools.tidings, setup, &["announce.interval=30s".into(), "announce.peer_ttl=60s".into()])?
         };
         Ok(Self { nodes: vec![node] })
     }
@@ -111,12 +132,14 @@ impl Server {
 struct Node {
     process: Pinned,
     address: SocketAddrV4,
+    /// They are removed once the process has been killed.
+    dirs: Vec<Rc<TempDir>>,
 }
 
 impl Node {
     fn spawn(tools: &Tools, name: &str, program: &Path, args: &[String], address: SocketAddrV4) -> Result<Self> {
         let process = Pinned::spawn(SERVER_CORE, name, &tools.work, program, args, Stdio::null())?;
-        Ok(Self { process, address })
+        Ok(Self { process, address, dirs: Vec::new() })
     }
 
     fn answering(mut self, transport: Transport) -> Result<Self> {
@@ -133,7 +156,7 @@ impl Node {
 }
 
 /// Starts one node of Tidings. `overrides` replace the settings with the same keys.
-fn tidings(tools: &Tools, name: &str, setup: Setup, overrides: &[String]) -> Result<Node> {
+fn tidings(tools: &Tools, binary: &Path, setup: Setup, overrides: &[String]) -> Result<Node> {
     let address = free_address()?;
     let limit = match setup.sources {
         // Loopback clients would otherwise bypass the rate limits, which public ones do not.
@@ -141,11 +164,16 @@ fn tidings(tools: &Tools, name: &str, setup: Setup, overrides: &[String]) -> Res
         // A host could otherwise fill only a small part of the node.
         Sources::Few => "limits.max_peers_per_host=1000000000",
     };
+    let dir = tempfile::tempdir_in(&tools.work)?;
+    let data_dir = match setup.storage {
+        Storage::Memory => "off".into(),
+        Storage::Disk => dir.path().join("data"),
+    };
     let settings = [
         format!("announce.udp_listen=[\"{address}\"]"),
         format!("announce.http_listen=[\"{address}\"]"),
         "admin.listen=127.0.0.1:0".to_owned(),
-        "node.data_dir=off".to_owned(),
+        format!("node.data_dir={}", data_dir.display()),
         limit.to_owned(),
     ];
     let mut args = vec!["serve".to_owned()];
@@ -153,15 +181,15 @@ fn tidings(tools: &Tools, name: &str, setup: Setup, overrides: &[String]) -> Res
         args.extend(["--set".to_owned(), setting.clone()]);
     }
     // Unlike a TCP handshake, a UDP reply shows that the node serves.
-    Node::spawn(tools, name, &tools.tidings, &args, address)?.answering(Transport::Udp)
+    let node = Node::spawn(tools, &format!("tidings-{}", address.port()), binary, &args, address)?;
+    Node { dirs: vec![Rc::new(dir)], ..node }.answering(Transport::Udp)
 }
 
 /// Starts three nodes of Tidings, and waits until they hold their partitions.
-fn cluster(tools: &Tools, setup: Setup) -> Result<Vec<Node>> {
-    let keys_dir = tools.work.join("keys");
-    // Left by an earlier round.
-    let _ = std::fs::remove_dir_all(&keys_dir);
-    let mut init = Command::new(&tools.tidings);
+fn cluster(tools: &Tools, binary: &Path, setup: Setup, layout: Layout) -> Result<Vec<Node>> {
+    let dir = Rc::new(tempfile::tempdir_in(&tools.work)?);
+    let keys_dir = dir.path().join("keys");
+    let mut init = Command::new(binary);
     init.args(["cluster", "keys", "init"]).arg(&keys_dir).args(NODES.map(|id| format!("--node={id}")));
     let output = init.output()?;
     ensure!(output.status.success(), "cannot create keys: {}", String::from_utf8_lossy(&output.stderr));
@@ -174,15 +202,22 @@ fn cluster(tools: &Tools, setup: Setup) -> Result<Vec<Node>> {
         let admin = free_address()?;
         seeds.push(internal.to_string());
         admins.push(admin);
+        let region = match layout {
+            Layout::OneRegion => "all",
+            Layout::ThreeRegions => id,
+        };
         let settings = [
             format!("node.id={id}"),
+            format!("node.region={region}"),
             format!("admin.listen={admin}"),
             format!("cluster.gossip_listen={internal}"),
             format!("cluster.rpc_listen={internal}"),
             format!("cluster.seeds={seeds:?}"),
-            format!("cluster.keys_dir=keys/{id}"),
+            format!("cluster.keys_dir={}", keys_dir.join(id).display()),
         ];
-        nodes.push(tidings(tools, id, setup, &settings)?);
+        let mut node = tidings(tools, binary, setup, &settings)?;
+        node.dirs.push(dir.clone());
+        nodes.push(node);
     }
     wait_until("the nodes hold their partitions", || Ok(admins.iter().copied().all(is_settled)))?;
     Ok(nodes)
@@ -214,7 +249,7 @@ fn opentracker(tools: &Tools, transport: Transport, environment: &[String]) -> R
 fn bare(tools: &Tools, peers: usize, batch_delay: Duration) -> Result<Node> {
     let address = free_address()?;
     let delay = humantime::format_duration(batch_delay).to_string();
-    let args = ["bare-udp".to_owned(), address.to_string(), peers.to_string(), delay];
+    let args = ["bare".to_owned(), address.to_string(), peers.to_string(), delay];
     Node::spawn(tools, "bare", &std::env::current_exe()?, &args, address)?.answering(Transport::Udp)
 }
 

@@ -14,6 +14,12 @@ pub enum Subject {
     TidingsNoPause,
     /// Three nodes in one region.
     TidingsCluster,
+    /// Three nodes in three regions.
+    TidingsRegions,
+    /// One node of the release that PREVIOUS_BINARY names.
+    Previous,
+    /// Three such nodes in three regions.
+    PreviousRegions,
     Aquatic,
     Opentracker,
     /// Sends constant replies at once.
@@ -24,7 +30,11 @@ pub enum Subject {
 
 impl Subject {
     pub fn is_tidings(self) -> bool {
-        matches!(self, Self::Tidings | Self::TidingsNoPause | Self::TidingsCluster)
+        matches!(self, Self::Tidings | Self::TidingsNoPause | Self::TidingsCluster | Self::TidingsRegions)
+    }
+
+    pub fn is_previous(self) -> bool {
+        matches!(self, Self::Previous | Self::PreviousRegions)
     }
 
     /// Whether the server keeps no state and looks nothing up.
@@ -39,6 +49,9 @@ impl fmt::Display for Subject {
             Self::Tidings => "Tidings",
             Self::TidingsNoPause => "Tidings, no pause",
             Self::TidingsCluster => "Tidings, three nodes",
+            Self::TidingsRegions => "Tidings, three regions",
+            Self::Previous => "Previous release",
+            Self::PreviousRegions => "Previous release, three regions",
             Self::Aquatic => "aquatic",
             Self::Opentracker => "opentracker",
             Self::Bare => "Bare responder",

@@ -17,6 +17,8 @@ pub enum Program {
     Faketime,
     Nft,
     Opentracker,
+    /// Another build of Tidings.
+    Previous,
     Wrk,
 }
 
@@ -31,6 +33,10 @@ impl Program {
             }
             Self::Nft => find("nft"),
             Self::Opentracker => find("opentracker"),
+            Self::Previous => {
+                let path = std::env::var_os("PREVIOUS_BINARY").context("PREVIOUS_BINARY is not set")?;
+                std::fs::canonicalize(path).context("cannot find PREVIOUS_BINARY")
+            }
             Self::Wrk => find("wrk"),
         }
     }
@@ -107,8 +113,7 @@ pub fn target() -> PathBuf {
 /// Builds the binary as it is published. The one that `cargo bench` builds has the features of the dev-dependencies.
 fn build_tidings() -> Result<PathBuf> {
     eprintln!("building tidings with the release profile");
-    let mut build = Command::new(env!("CARGO"));
-    build.current_dir(root());
+    let mut build = Command::new(root().join("deploy/docker/build"));
     // `cargo bench` sets these. Build scripts that watch them would run again.
     for (key, _) in std::env::vars_os() {
         let name = key.to_string_lossy();
@@ -116,10 +121,8 @@ fn build_tidings() -> Result<PathBuf> {
             build.env_remove(&key);
         }
     }
-    build.args(["build", "--release", "--locked", "--bin", "tidings"]);
-    build.args(["--package", "tidings", "--features", "edge,kafka,unit3d"]);
-    ensure!(build.arg("--target-dir").arg(target()).status()?.success(), "cannot build tidings");
-    Ok(target().join("release/tidings"))
+    ensure!(build.arg("--files").env("CARGO_TARGET_DIR", target()).status()?.success(), "cannot build tidings");
+    Ok(target().join("image/tidings"))
 }
 
 /// Finds a program that `tests/setup` has unpacked, or that is in `PATH`.

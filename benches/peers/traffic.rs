@@ -13,7 +13,7 @@ use tidings_testkit::udp_client::{Announce, Client, STARTED, STOPPED, leecher};
 
 use crate::paced_client::info_hash;
 use crate::population::{self, address};
-use crate::servers::{Server, Setup, Sources, Transport};
+use crate::servers::{Server, Setup, Sources, Storage, Transport};
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
 use crate::workload::{Metric, Sample};
@@ -28,8 +28,11 @@ const ANNOUNCES: u32 = 20_000;
 /// Measures `subject`. Needs root, to count packets.
 pub fn measure(tools: &Tools, subject: Subject) -> Result<Sample> {
     tools.write_whitelist((0..TORRENTS).map(info_hash))?;
-    let server =
-        Server::start(tools, subject, Setup { transport: Transport::Udp, sources: Sources::Few, bare_peers: 0 })?;
+    let server = Server::start(
+        tools,
+        subject,
+        Setup { transport: Transport::Udp, sources: Sources::Few, storage: Storage::Memory, bare_peers: 0 },
+    )?;
     let tracker = SocketAddr::from(server.address());
     for host in 0..HOSTS {
         Client::from_address(tracker, address(host)).announce_all(32, PORTS.map(|port| peer(host, port)));

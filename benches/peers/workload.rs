@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::subject::Subject;
 use crate::tools::{Program, Tools};
-use crate::{http, kept, memory, paced, saturated, traffic, vanished};
+use crate::{http, light, memory, paced, saturated, traffic, vanished};
 
 /// The peers that every announce asks for. It is also the default of aquatic's load tester.
 pub const PEERS_WANTED: usize = 30;
@@ -19,18 +19,16 @@ pub type Sample = BTreeMap<Metric, f64>;
 /// A table of the results page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
 pub enum Workload {
+    /// Each kind of request at the rate of a usual tracker.
+    Light,
+    /// Announces at that rate on three hosts in three regions.
+    Regions,
     /// UDP clients at a high rate.
     Paced,
-    /// UDP clients at a low rate.
-    PacedSlow,
     /// As many UDP requests as aquatic's load tester can send.
     Saturated,
     /// HTTP announces from wrk, with a connection each.
     Http,
-    /// HTTP clients at a low rate that ask to close their connection.
-    HttpSlow,
-    /// HTTP clients at a low rate that leave their connection open.
-    HttpKept,
     /// Resident memory with two million peers.
     Memory,
     /// Bytes sent per announce.
@@ -43,12 +41,11 @@ impl Workload {
     /// Returns the name on the command line and in the markers of the results page.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Light => "light",
+            Self::Regions => "regions",
             Self::Paced => "paced",
-            Self::PacedSlow => "paced-slow",
             Self::Saturated => "saturated",
             Self::Http => "http",
-            Self::HttpSlow => "http-slow",
-            Self::HttpKept => "http-kept",
             Self::Memory => "memory",
             Self::Traffic => "traffic",
             Self::Vanished => "vanished",
@@ -57,25 +54,44 @@ impl Workload {
 
     /// Returns the servers to measure. Tidings comes first, because the bare responders copy its reply size.
     pub fn subjects(self) -> &'static [Subject] {
+        use Subject::*;
         match self {
-            Self::Paced | Self::PacedSlow => Subject::value_variants(),
-            Self::Saturated => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Aquatic, Subject::Bare],
-            Self::Http => &[Subject::Tidings, Subject::TidingsNoPause, Subject::Opentracker],
-            Self::Memory => &[Subject::Tidings, Subject::Aquatic, Subject::Opentracker],
-            Self::HttpSlow | Self::HttpKept | Self::Traffic | Self::Vanished => {
-                &[Subject::Tidings, Subject::Opentracker]
+            Self::Light => &[Tidings, Previous, Opentracker, Bare],
+            Self::Regions => &[TidingsRegions, PreviousRegions, Opentracker],
+            Self::Paced => {
+                &[Tidings, Previous, TidingsNoPause, TidingsCluster, Aquatic, Opentracker, Bare, BarePausing]
             }
+            Self::Saturated => &[Tidings, Previous, Aquatic, Bare],
+            Self::Http => &[Tidings, Previous, Opentracker, Bare],
+            Self::Memory => &[Tidings, Previous, Aquatic, Opentracker],
+            Self::Traffic | Self::Vanished => &[Tidings, Opentracker],
         }
+    }
+
+    /// Whether all servers run at once, and get their load in turns.
+    pub fn takes_turns(self) -> bool {
+        matches!(self, Self::Light | Self::Regions)
     }
 
     /// Returns the columns of the workload's table.
     pub fn metrics(self) -> &'static [Metric] {
         use Metric::*;
         match self {
-            Self::Paced | Self::PacedSlow => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
+            Self::Light => &[
+                UdpAnnounce,
+                UdpScrape1,
+                UdpScrape60,
+                HttpAnnounce,
+                HttpKept,
+                HttpScrape1,
+                HttpScrape50,
+                Idle,
+                PeersPerReply,
+            ],
+            Self::Regions => &[UdpAnnounce, HttpAnnounce, Idle, PeersPerReply],
+            Self::Paced => &[CpuPerAnnounce, P50, P99, PeersPerReply, Unanswered],
             Self::Saturated => &[CpuPerReply, RepliesPerSecond, Busy, PeersPerReply, Unanswered, Errors],
             Self::Http => &[CpuPerAnnounce, P99, RepliesPerSecond, Busy, PeersPerReply, Errors, Resets],
-            Self::HttpSlow | Self::HttpKept => &[CpuPerAnnounce, Growth],
             Self::Memory => &[EmptyMemory, PairsMemory, Memory],
             Self::Traffic => &[UdpBytes, HttpBytes],
             Self::Vanished => &[LivePeers],
@@ -89,37 +105,46 @@ impl Workload {
             Self::Http => Some(Program::Wrk),
             Self::Traffic => Some(Program::Nft),
             Self::Vanished => Some(Program::Faketime),
-            Self::Paced | Self::PacedSlow | Self::HttpSlow | Self::HttpKept | Self::Memory => None,
+            Self::Light | Self::Regions | Self::Paced | Self::Memory => None,
         };
         let server = match subject {
             Subject::Aquatic => Some(Program::Aquatic),
             Subject::Opentracker => Some(Program::Opentracker),
+            Subject::Previous | Subject::PreviousRegions => Some(Program::Previous),
             _ => None,
         };
         load.into_iter().chain(server)
     }
 
-    /// Starts `subject`, measures it and stops it. A bare responder puts `bare_peers` peers into each reply.
-    pub fn measure(self, tools: &Tools, subject: Subject, bare_peers: usize) -> Result<Sample> {
-        let sample = match self {
-            Self::Paced => paced::measure(tools, subject, bare_peers, paced::HIGH_RATE),
-            Self::PacedSlow => paced::measure(tools, subject, bare_peers, paced::LOW_RATE),
-            Self::Saturated => saturated::measure(tools, subject, bare_peers),
-            Self::Http => http::measure(tools, subject),
-            Self::HttpSlow => kept::measure(tools, subject, kept::CLOSED_SECONDS, "Connection: close\r\n"),
-            Self::HttpKept => kept::measure(tools, subject, kept::KEPT_SECONDS, ""),
-            Self::Memory => memory::measure(tools, subject),
-            Self::Traffic => traffic::measure(tools, subject),
-            Self::Vanished => vanished::measure(tools, subject),
-        }?;
-        ensure!(sample.values().all(|value| value.is_finite()), "nothing was measured: {sample:?}");
-        Ok(sample)
+    /// Starts the `subjects`, measures them and stops them. There is only one, unless they [take turns](Self::takes_turns).
+    /// A bare responder puts `bare_peers` peers into each reply.
+    pub fn measure(self, tools: &Tools, subjects: &[Subject], bare_peers: usize) -> Result<Vec<Sample>> {
+        let subject = subjects[0];
+        let samples = match self {
+            Self::Light | Self::Regions => light::measure(tools, subjects, self.metrics())?,
+            Self::Paced => vec![paced::measure(tools, subject, bare_peers)?],
+            Self::Saturated => vec![saturated::measure(tools, subject, bare_peers)?],
+            Self::Http => vec![http::measure(tools, subject)?],
+            Self::Memory => vec![memory::measure(tools, subject)?],
+            Self::Traffic => vec![traffic::measure(tools, subject)?],
+            Self::Vanished => vec![vanished::measure(tools, subject)?],
+        };
+        ensure!(samples.iter().flat_map(Sample::values).all(|it| it.is_finite()), "nothing was measured: {samples:?}");
+        Ok(samples)
     }
 }
 
 /// A column of a table. [`Metric::heading`] gives its unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Metric {
+    UdpAnnounce,
+    UdpScrape1,
+    UdpScrape60,
+    HttpAnnounce,
+    HttpKept,
+    HttpScrape1,
+    HttpScrape50,
+    Idle,
     CpuPerAnnounce,
     CpuPerReply,
     P50,
@@ -130,7 +155,6 @@ pub enum Metric {
     Unanswered,
     Errors,
     Resets,
-    Growth,
     EmptyMemory,
     PairsMemory,
     Memory,
@@ -142,6 +166,14 @@ pub enum Metric {
 impl Metric {
     pub fn heading(self) -> &'static str {
         match self {
+            Self::UdpAnnounce => "UDP announce, µs",
+            Self::UdpScrape1 => "UDP scrape, µs",
+            Self::UdpScrape60 => "Of 60 torrents, µs",
+            Self::HttpAnnounce => "HTTP announce, µs",
+            Self::HttpKept => "Kept open, µs",
+            Self::HttpScrape1 => "HTTP scrape, µs",
+            Self::HttpScrape50 => "Of 50 torrents, µs",
+            Self::Idle => "Idle, ms a second",
             Self::CpuPerAnnounce => "CPU per announce, µs",
             Self::CpuPerReply => "CPU per reply, µs",
             Self::P50 => "p50, ms",
@@ -152,7 +184,6 @@ impl Metric {
             Self::Unanswered => "Unanswered, %",
             Self::Errors => "Errors",
             Self::Resets => "Resets",
-            Self::Growth => "Growth, MB",
             Self::EmptyMemory => "Empty, MB",
             Self::PairsMemory => "Growth with swarms of two, MB",
             Self::Memory => "Growth with swarms of all sizes, MB",
@@ -169,6 +200,7 @@ impl Metric {
                 thousands(value.round() as u32)
             }
             Self::P50 | Self::P99 | Self::Unanswered => format!("{value:.2}"),
+            _ if value >= 100.0 => format!("{value:.0}"),
             _ => format!("{value:.1}"),
         }
     }
