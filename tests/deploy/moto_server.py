@@ -1,7 +1,7 @@
 """Runs moto 5.2 with two gaps filled that the AWS provider depends on.
 
 moto garbles the IPv6 block of a subnet, and forgets the elastic addresses of a load balancer
-(findings/moto-load-balancer-addresses.sh).
+(tests/findings/moto-load-balancer-addresses.sh).
 """
 
 from moto.ec2.models.subnets import Subnet

@@ -60,7 +60,7 @@ fn compare(cluster: &Cluster, node: &str, oracle: &Oracle) -> [u64; 2] {
 }
 
 /// Returns the events that the broker withholds from a reader that resumes at `checkpoint`, one per line. See
-/// findings/tansu-memory-fetch-within-batch.sh.
+/// tests/findings/tansu-memory-fetch-within-batch.sh.
 fn withheld_events(broker: &Broker, network: &Network, checkpoint: &Path) -> String {
     let checkpoint: Value = serde_json::from_slice(&fs::read(checkpoint).unwrap()).unwrap();
     let mut withheld = BTreeMap::new();

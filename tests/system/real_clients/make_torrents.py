@@ -25,6 +25,6 @@ for version, flags in enumerate([lt.create_torrent.v1_only, lt.create_torrent.v2
     options = ["--meta-version", str(version), "--out", f"{torrents}/{file.name}.torrent", "--announce", *urls]
     subprocess.run(["torrentfile", "create", file, *options], check=True)
 
-# libtorrent cannot seed it with this key; see findings/torrentfile-v2-length.sh.
+# libtorrent cannot seed it with this key; see tests/findings/torrentfile-v2-length.sh.
 v2 = Path(torrents, "torrentfile-2.torrent")
 v2.write_bytes(v2.read_bytes().replace(b"6:lengthi262144e12:meta version", b"12:meta version"))

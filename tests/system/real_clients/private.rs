@@ -137,6 +137,6 @@ fn transmission_to_aria2() {
 #[test]
 #[ignore = "acceptance"]
 fn each_client_seeds_and_downloads() {
-    // aria2 cannot download from rtorrent: see findings/aria2-late-bitfield-rtorrent.sh.
+    // aria2 cannot download from rtorrent: see tests/findings/aria2-late-bitfield-rtorrent.sh.
     transfer(&[[Libtorrent, Aria2], [Aria2, Transmission], [Transmission, Rtorrent], [Rtorrent, Libtorrent]]);
 }
