@@ -57,33 +57,24 @@ lint() (
     step "end of the lints"
 )
 
-# Prints the filterset of the gate: everything but the ignored tests of tests/it and tests/system, of which it has those
-# that plant a bug and those of tests/gate.txt.
+# Prints the filterset of the gate. A filterset cannot ask whether a test is ignored, so this one names those that are.
+# Tests that plant a bug stay in, except for the floods of abuse::charges, each of which takes both cores.
 gate() {
-    local filter="all()" ignored tests name reason binary part
-    ignored=$(ignored_tests) || return
-    tests=$(list_tests 'binary(it) | binary(system)') || return
-    while read -r name reason; do
-        if [[ $reason != *fault-injection* ]] && grep -qxF "$name" <<<"$tests"; then filter+=" - test(=$name)"; fi
-    done <<<"$ignored"
-    # Each of these floods takes both cores, so they are left to the scenario abuse-charges.
-    filter="($filter - test(abuse::charges::))"
-    while read -r binary part; do
-        [[ $tests == *"$part"* ]] || fail "tests/gate.txt: no test matches $part"
-        filter+=" | $(filterset "$binary" "$part")"
-    done < <(rows tests/gate.txt)
-    echo "$filter"
+    local ignored
+    ignored=$(ignored_tests 'not default()') || return
+    echo "default() | (all() - test(abuse::charges::)$(awk '!/ fault-injection/ { printf " - test(=%s)", $1 }' <<<"$ignored"))"
 }
 
-# Usage: check_scenarios GATE
-# Fails if a test is run neither by the gate nor by a scenario.
-check_scenarios() {
-    local filter="not ($1)" binary parts orphans
-    while read -r _ binary parts _; do
-        [[ $binary == - ]] || filter+=" - $(filterset "$binary" "$parts")"
-    done < <(rows tests/scenarios.txt)
-    orphans=$(list_tests "$filter")
-    [[ -z $orphans ]] || fail "add these tests to tests/scenarios.txt:"$'\n'"$orphans"
+# Usage: check_profiles GATE
+# Fails if the gate names a test that does not exist, or if a test is run neither by the gate nor by a scenario.
+check_profiles() {
+    local tests part orphans
+    tests=$(list_tests 'default() & (binary(it) | binary(system))')
+    while read -r part; do
+        [[ $tests == *"$part"* ]] || fail ".config/nextest.toml: no test matches $part"
+    done < <(grep -oP '^    [| ] \K[\w:]+$' .config/nextest.toml)
+    orphans=$(list_tests "not ($1) - ($(scenarios | cut -f 3 | paste -sd '|'))")
+    [[ -z $orphans ]] || fail "add these tests to a profile in .config/nextest.toml:"$'\n'"$orphans"
 }
 
 # Usage: build [COMMAND]
@@ -114,7 +105,7 @@ run_gate() {
     step "documentation tests"
     cargo_test test --quiet --doc
     filter=$(gate)
-    check_scenarios "$filter"
+    check_profiles "$filter"
     step tests
     run_short_forms "$filter" || status=$?
     step "rest of the lints"

@@ -4,6 +4,8 @@
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 FEATURES=edge,fault-injection,unit3d
 export PATH="$TARGET/tools:$TARGET/tools/bin:$PATH:/usr/sbin:/sbin"
+# The test binaries, and the profile of .config/nextest.toml whose filter is `default()` in a filterset.
+targets=(--tests) profile=gate
 left_out=()
 
 # Usage: cargo_test SUBCOMMAND [ARGUMENT...]
@@ -14,8 +16,8 @@ cargo_test() {
 
 # Usage: nextest list|run [ARGUMENT...]
 nextest() {
-    cargo nextest "$1" --locked --workspace --features "$FEATURES" --config tests/optimised.toml --tests \
-        --run-ignored all "${@:2}"
+    cargo nextest "$1" --locked --workspace --features "$FEATURES" --config tests/optimised.toml "${targets[@]}" \
+        --profile "$profile" --ignore-default-filter --run-ignored all "${@:2}"
 }
 
 # Returns whether this machine meets a test requirement.
@@ -34,29 +36,39 @@ has() {
     esac &>/dev/null
 }
 
-# Prints the rows of a table, without comments, blank lines, groups and lists of paths or scenarios.
-rows() {
-    grep -vE '^($|[#[@!=])' "$1"
+# Usage: unmet NEED...
+# Prints the requirements that this machine does not meet.
+unmet() {
+    local need missing=
+    for need; do has "$need" || missing+=", $need"; done
+    echo "${missing#, }"
 }
 
-# Prints "NAME REASON" for each ignored test. libtest prints a reason only when asked to run the test.
-ignored_tests() {
-    local names
-    names=$(cargo_test test --quiet --tests -- --list --ignored | sed -n 's/: test$//p') || return
-    # shellcheck disable=SC2086
-    cargo_test test --quiet --tests -- --format pretty --color never --exact $names |
-        sed -nE 's/^test (\S+) .*ignored, /\1 /p'
-}
-
-# Usage: filterset BINARY PART[,PART...]
-filterset() {
-    echo "(binary($1) & (test(${2//,/) | test(})))"
+# Prints the group, name, filterset and description of each scenario, separated by tabs.
+scenarios() {
+    awk -F '[.]default-filter = "|" # ' -v OFS='\t' '
+        sub(/^# Group /, "") { group = $0 }
+        NF == 3 { print group, $1, $2, $3 }
+    ' .config/nextest.toml
 }
 
 # Usage: list_tests FILTERSET
 # Prints the names of the matching tests.
 list_tests() {
     nextest list --cargo-quiet --message-format oneline --filterset "$1" | cut -d ' ' -f 2
+}
+
+# Usage: ignored_tests FILTERSET
+# Prints "NAME REASON" for the matching tests that are ignored, without commas. libtest prints a reason only when asked to
+# run the test. Only the full scale builds the previous release, so a test that needs it has no short form.
+ignored_tests() {
+    local selected names
+    selected=$(list_tests "$1") || return
+    names=$(cargo_test test --quiet "${targets[@]}" -- --list --ignored | sed -n 's/: test$//p') || return
+    names=$(grep -xFf <(echo "$selected") <<<"$names") || return 0
+    # shellcheck disable=SC2086
+    cargo_test test --quiet "${targets[@]}" -- --format pretty --color never --exact $names |
+        sed -nE 's/needs .*PREVIOUS_BINARY.*/acceptance/; s/,//g; s/^test (\S+) .*ignored /\1 /p'
 }
 
 # Builds `tidings` without its optional features, for the tests that need `tidings-core`. Only the command line is compiled again.
@@ -87,10 +99,8 @@ remove_stale_namespaces() {
 
 # Usage: run_short_forms FILTERSET [NEXTEST_ARGUMENT...]
 # Runs the matching tests in parallel against the test build. Those that this machine cannot run go into `left_out`.
-# Sets `scheduled` to a line "BINARY TEST" for each test that is to run.
 run_short_forms() {
-    local filter="($1)" selected ignored name kind needs need missing
-    local -A is_met
+    local filter="($1)" ignored name kind needs missing
     has cargo-nextest || fail "cannot install cargo-nextest; see $TARGET/setup-logs"
     ulimit -n "$(ulimit -Hn)"
     if has root && has ip; then remove_stale_namespaces; fi
@@ -100,20 +110,13 @@ run_short_forms() {
         build_test_image || exit
     fi
 
-    selected=$(list_tests "$filter") || exit
-    ignored=$(ignored_tests) || exit
+    ignored=$(ignored_tests "$filter") || exit
     while read -r name kind needs; do
-        grep -qxF "$name" <<<"$selected" || continue
-        missing=
-        for need in ${needs//,/}; do
-            [[ -v is_met[$need] ]] || is_met[$need]=$(has "$need" && echo true || echo false)
-            ${is_met[$need]} || missing+=", $need"
-        done
-        [[ -z $missing ]] || left_out+=("$name: needs ${missing#, }")
+        # shellcheck disable=SC2086
+        missing=$(unmet $needs)
+        [[ -z $missing ]] || left_out+=("$name: needs $missing")
         [[ -z $missing && $kind != acceptance ]] || filter+=" - test(=$name)"
     done <<<"$ignored"
-    # shellcheck disable=SC2034
-    scheduled=$(nextest list --cargo-quiet --message-format oneline --filterset "$filter" | sed -E 's/^\S*:://') || exit
     nextest run --filterset "$filter" "${@:2}"
 }
 

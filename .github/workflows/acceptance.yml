@@ -51,7 +51,7 @@ jobs:
         with:
           name: short-forms
           path: |
-            target/nextest/default/junit.xml
+            target/nextest/gate/junit.xml
             target/setup-logs
 
   groups:
