@@ -169,3 +169,26 @@ fn bans_follow_blocked_networks_but_no_other_list() {
     change(AclName::BlockedNetworks, AclAction::Remove, "0.0.0.0/0");
     assert_eq!(hidden(), [false, true, false]);
 }
+
+#[test]
+fn frozen_lists_of_a_join_are_merged() {
+    let write = || {
+        let (issuer, _) = open(None, WallClock::at(START));
+        issuer.metadata.mark_complete().unwrap();
+        let entries = vec!["01".repeat(20)];
+        let (author, reason) = ("ann".into(), "abuse".into());
+        let request = AclRequest { action: AclAction::Add, entries, author, reason, dry_run: false, replacement: None };
+        issuer.acls.get(AclName::DeniedTorrents).update(request).unwrap();
+        issuer.export_lists().unwrap()
+    };
+    let format = tidings_common::frozen::Format::new("tables", tidings_common::format::NEWEST);
+    format.current("join-lists.bin", write);
+    for sample in format.samples("join-lists.bin") {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("join")).unwrap();
+        std::fs::write(dir.path().join("join/lists"), sample.bytes).unwrap();
+        let (tables, access) = open(Some(dir.path()), WallClock::at(START));
+        tables.import_joined_lists().unwrap();
+        assert_eq!([1, 2].map(|byte| access.lists().permits(&InfoHash([byte; 20]))), [false, true]);
+    }
+}

@@ -1,5 +1,7 @@
 //! A history for the samples of the ledger. Every optional part is present, and neighbouring fields differ.
 
+use tidings_common::format::NEWEST;
+use tidings_common::frozen::Format;
 use tidings_protocol::Event;
 
 use super::{AccountHistory, Announce, Archive};
@@ -9,7 +11,7 @@ use crate::entry::{Client, Counters, Factors, LedgerTime, UploadRate};
 use crate::observation::Observation;
 use crate::seeding::Period;
 use crate::stream::{Baseline, Dip, Run, Stream};
-use crate::tiers::Tiers;
+use crate::tiers::{Tier, Tiers};
 
 pub(crate) const EVENTS: [Event; 5] = [Event::Started, Event::None, Event::Paused, Event::Completed, Event::Stopped];
 
@@ -87,4 +89,16 @@ pub(crate) fn history() -> AccountHistory {
         receipt = Some(new);
     }
     AccountHistory { archive: Some(Box::new(archive())), announces }
+}
+
+#[test]
+fn offsets_of_tiers_are_written_as_released() {
+    let mut history = history();
+    let tier = |url: u16| Tier { url, offset: Counters::new(50 + u64::from(url), 61, 62) };
+    history.archive.as_mut().unwrap().account.streams[0].tiers = Tiers(vec![tier(1), tier(u16::MAX)]);
+    let format = Format::new("ledger", NEWEST);
+    format.assert_unchanged("tiers.bin", history.encode());
+    for sample in format.samples("tiers.bin") {
+        assert_eq!(AccountHistory::decode(&sample.bytes).as_ref(), Some(&history));
+    }
 }
