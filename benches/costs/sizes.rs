@@ -80,6 +80,8 @@ fn measure_public(dir: &Path, size: usize, costs: &mut Vec<Cost>) -> Result<()> 
         Ipv4Addr::new(11 + a % 80, b, c, d).to_string()
     })?;
     it.fill();
+    // The node is still writing its snapshot.
+    std::thread::sleep(Duration::from_secs(10));
 
     let [addr, admin] = [it.node.http[0], it.node.admin];
     let config = Arc::new(tls::trusting(&dir.join("cert.pem")));

@@ -26,8 +26,10 @@ const RATE: f64 = 200.0;
 const TORRENTS: u32 = 20_000;
 /// Hosts that each seed a share of the torrents before the measurement.
 const SEEDERS: u32 = 200;
+/// Further peers of each of them, in torrents of all sizes.
+const PEERS_PER_SEEDER: u16 = 500;
 /// About as many as the trackers return.
-const BARE_PEERS: usize = 5;
+const BARE_PEERS: usize = 20;
 /// No multiple of a server's timers, so that no periodic work falls into the same part of each turn.
 const TURN: Duration = Duration::from_millis(1_300);
 const TURNS: u32 = 2;
@@ -133,12 +135,17 @@ fn cpu_seconds(all: &mut [Contender], work: impl FnOnce(&mut [Contender]) -> Res
 }
 
 impl Contender {
-    /// Gives each torrent a seeder.
+    /// Gives each torrent a seeder, and the popular ones many more.
     fn fill(server: Server) -> Self {
         for host in 0..SEEDERS {
             let torrents = (host..TORRENTS).step_by(SEEDERS as usize);
             let seeders = torrents.map(|torrent| Announce { info_hash: info_hash(torrent), left: 0, ..leecher(6881) });
-            Client::from_address(server.address().into(), population::address(host)).announce_all(25, seeders);
+            let more = (0..PEERS_PER_SEEDER).map(|number| {
+                let torrent = population::torrent(u64::from(host + 1) << 32 | u64::from(number), TORRENTS);
+                Announce { info_hash: info_hash(torrent), left: 0, ..leecher(7000 + number) }
+            });
+            Client::from_address(server.address().into(), population::address(host))
+                .announce_all(25, seeders.chain(more));
         }
         let random = StdRng::seed_from_u64(1);
         Self { server, random, clients: 0, kept: Vec::new(), announces: 0, peers: 0, idle: 0.0, sample: Sample::new() }

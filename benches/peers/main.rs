@@ -121,15 +121,16 @@ fn measure(args: &Args) -> Result<Report> {
 
 /// Returns the outcome for each of the `subjects`.
 fn run(tools: &Tools, workload: Workload, subjects: &[Subject], bare_peers: usize) -> Vec<Outcome> {
-    for program in subjects.iter().flat_map(|subject| workload.programs(*subject)) {
-        if let Err(error) = tools.path(program) {
-            return vec![Outcome::Unavailable(reason(&error)); subjects.len()];
-        }
-    }
-    match workload.measure(tools, subjects, bare_peers) {
-        Ok(samples) => samples.into_iter().map(Outcome::Measured).collect(),
-        Err(error) => vec![Outcome::Failed(reason(&error)); subjects.len()],
-    }
+    let obstacle = |subject: Subject| workload.programs(subject).find_map(|program| tools.path(program).err());
+    let available: Vec<Subject> = subjects.iter().copied().filter(|subject| obstacle(*subject).is_none()).collect();
+    let measured = if available.is_empty() { Ok(Vec::new()) } else { workload.measure(tools, &available, bare_peers) };
+    let mut samples = measured.map(Vec::into_iter);
+    let outcome = |subject: &Subject| match (obstacle(*subject), &mut samples) {
+        (Some(error), _) => Outcome::Unavailable(reason(&error)),
+        (None, Ok(samples)) => Outcome::Measured(samples.next().unwrap_or_default()),
+        (None, Err(error)) => Outcome::Failed(reason(error)),
+    };
+    subjects.iter().map(outcome).collect()
 }
 
 /// Formats an error for the results page: on one line, and without the paths of this machine.

@@ -35,7 +35,7 @@ impl Trial {
 }
 
 /// How a trial ended.
-#[derive(Debug, Clone, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub enum Outcome {
     Measured(Sample),
     /// An external program is missing, for this reason.

@@ -2,13 +2,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "waits for processes in real time")]
 
-use std::ffi::OsStr;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 
 use crate::process::Run;
 
@@ -28,6 +30,8 @@ pub struct Pinned {
     child: Child,
     name: String,
     log: PathBuf,
+    /// The last reading of each thread, in nanoseconds. The kernel forgets a thread that exits.
+    scheduled: Mutex<BTreeMap<OsString, u64>>,
 }
 
 impl Pinned {
@@ -60,7 +64,7 @@ impl Pinned {
             .stderr(stderr)
             .spawn()
             .context("cannot run taskset, which pins servers to a core (Debian: apt-get install util-linux)")?;
-        Ok(Self { child, name: name.to_owned(), log })
+        Ok(Self { child, name: name.to_owned(), log, scheduled: Mutex::default() })
     }
 
     /// Takes the child's standard output, if it is piped.
@@ -94,15 +98,17 @@ impl Pinned {
         }
     }
 
-    /// Returns the CPU time of the child's threads, in seconds. Threads that have exited are left out.
+    /// Returns the CPU time of the child's threads, in seconds. A thread that has exited counts as of the last call.
     pub fn scheduled_seconds(&self) -> Result<f64> {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id()))
             .with_context(|| format!("{} has exited", self.name))?;
         let nanos = |thread: std::fs::DirEntry| {
             let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-            text.split(' ').next()?.parse::<u64>().ok()
+            Some((thread.file_name(), text.split(' ').next()?.parse::<u64>().ok()?))
         };
-        Ok(Duration::from_nanos(threads.flatten().filter_map(nanos).sum()).as_secs_f64())
+        let mut scheduled = self.scheduled.lock();
+        scheduled.extend(threads.flatten().filter_map(nanos));
+        Ok(Duration::from_nanos(scheduled.values().sum()).as_secs_f64())
     }
 
     /// Returns the child's resident memory in bytes.
