@@ -97,6 +97,11 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// Returns the number of peers and tombstones.
+    pub const fn records(self) -> usize {
+        self.leechers + self.partial_seeds + self.seeders + self.stopped
+    }
+
     /// Returns the counter for `role`.
     pub(super) fn role(&mut self, role: Role) -> &mut usize {
         match role {

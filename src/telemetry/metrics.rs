@@ -85,7 +85,7 @@ pub const UDP_RECEIVE_QUEUE_LIMIT: Metric = gauge(
 pub const EVENT_LOOP_LAG: Metric = histogram(
     "tidings_event_loop_lag_seconds",
     &["thread"],
-    "Event loop lag, sampled 50 times per second with millisecond resolution; 4 times on an idle thread.",
+    "Event loop lag, sampled 4 to 50 times per second, depending on the load, with millisecond resolution.",
 );
 pub const ACTIVE_THREADS: Metric =
     gauge("tidings_active_threads", &[], "Serving threads that the present load needs, up to announce.threads.");

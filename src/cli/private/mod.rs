@@ -124,7 +124,7 @@ impl Common {
             let result = self.post::<Vec<T>>(resource, &serde_json::json!({ resource: batch }));
             saved.extend(result.map_err(|failure| match number * BATCH_LEN {
                 0 => failure,
-                done => Failure::Unfinished(anyhow!("{failure}; {done} of the {resource} were saved")),
+                done => Failure::Unfinished(anyhow!("{failure}; the first {done} {resource} were saved")),
             })?);
             bar.inc(batch.len() as u64);
         }

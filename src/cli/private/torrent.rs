@@ -43,7 +43,8 @@ pub(super) enum Action {
     /// Register torrents from a file with one JSON object per line
     ///
     /// Each object has the field info_hash, and optionally hybrid_info_hash, id, upload_factor and download_factor. A
-    /// removed torrent is refused, unless its record has "reinstate": true.
+    /// removed torrent is refused, unless its record has "reinstate": true. Torrents are saved and shown in the order of
+    /// their info hashes.
     Import {
         /// The file, or - for standard input
         file: PathBuf,

@@ -49,7 +49,7 @@ fn send(node: &AdminArgs, changes: &[TorrentChange], note: &Note) -> Result<(), 
         });
         sent.map_err(|failure| match number * BATCH_LEN {
             0 => failure,
-            done => Failure::Unfinished(anyhow!("{failure}; {done} of the torrents were saved")),
+            done => Failure::Unfinished(anyhow!("{failure}; the {done} lowest info hashes were saved")),
         })?;
     }
     Ok(())

@@ -366,10 +366,16 @@ fn bodies_that_wait_for_an_http_2_window_are_charged() {
 fn short_path_replies_as_hyper_does() {
     let tracker = Tracker::new();
     tracker.get(&target(2));
-    for target in [target(1), format!("{}&compact=0", target(1)), "/announce?port=1001".into()] {
+    for target in [
+        target(1),
+        format!("{}&compact=0", target(1)),
+        "/announce?port=1001".into(),
+        format!("/scrape?info_hash={HASH}"),
+        format!("/scrape?info_hash={HASH}&info_hash=x"),
+    ] {
         for ending in ["HTTP/1.0\r\n", "HTTP/1.1\r\nConnection: close\r\n"] {
-            // The short path leaves a request with a length to hyper.
-            let [short, long] = ["", "content-length: 0\r\n"].map(|header| {
+            // The short path leaves a request with this header to hyper.
+            let [short, long] = ["", "upgrade: none\r\n"].map(|header| {
                 let mut client = tracker.connect();
                 let reply = client.exchange(format!("GET {target} {ending}{header}\r\n"));
                 assert_eq!(client.rest(), b"");

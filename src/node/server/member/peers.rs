@@ -22,7 +22,7 @@ use crate::server::Cluster;
 /// Time for two rounds of gossip, which tell the other nodes that this one is stopping. A node that misses them takes the
 /// stop for a crash. No record depends on this delay.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
-/// Owners queue changes for their region at each tick, and those for other regions at every fifth.
+/// Owners queue changes for their region within 20 ms, and those for other regions within 100 ms.
 const BATCHING_DELAY: Duration = Duration::from_millis(150);
 /// Maximum wait of each step after the frontends have stopped, before the allowance for distant links.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -4,16 +4,17 @@
 //! target `http_head` checks that.
 
 use httparse::{Header, Request, Status};
+use tidings_protocol::query::ScrapeQuery;
 use tidings_telemetry::outcome::Action;
 
-use super::scrape::names_torrents;
 use super::service::action_of;
 
 /// Returns the type of an announce or of a scrape of given torrents, whose replies are short, and otherwise `None`.
 pub(super) fn plain_action(path: &str, query: &str) -> Option<Action> {
+    let names_torrents = || ScrapeQuery::parse(query.as_bytes(), 1).is_ok_and(|query| !query.info_hashes.is_empty());
     match action_of(path) {
         Action::Announce => Some(Action::Announce),
-        Action::Scrape if names_torrents(query.as_bytes()) => Some(Action::Scrape),
+        Action::Scrape if names_torrents() => Some(Action::Scrape),
         _ => None,
     }
 }

@@ -22,11 +22,8 @@ const TYPICAL_ENTRY_BYTES: usize = 96;
 pub(super) struct HttpScrape {
     exchange: Exchange,
     info_hashes: Vec<InfoHash>,
-}
-
-/// Whether a scrape with this query is one of given torrents.
-pub(super) fn names_torrents(query: &[u8]) -> bool {
-    ScrapeQuery::parse(query, 1).is_ok_and(|query| !query.info_hashes.is_empty())
+    /// Whether it is of all torrents.
+    is_full: bool,
 }
 
 /// Admits and serves a scrape, and records its outcome.
@@ -37,11 +34,11 @@ pub(super) async fn serve(
     query: &[u8],
 ) -> Result<ReplyBody, Refusal> {
     let mut scrape = HttpScrape::admit(context, sender, query)?;
-    let (body, exchange) = if names_torrents(query) {
-        scrape.serve(context).await.map(|(body, exchange)| (ReplyBody::Full(body.into()), exchange))?
-    } else {
+    let (body, exchange) = if scrape.is_full {
         let body = all(context, connection.clone(), sender.caller.ip).await;
         (body.inspect_err(|refusal| scrape.refuse(*refusal))?, scrape.exchange)
+    } else {
+        scrape.serve(context).await.map(|(body, exchange)| (ReplyBody::Full(body.into()), exchange))?
     };
     exchange.finish();
     Ok(body)
@@ -54,8 +51,9 @@ impl HttpScrape {
             Ok(query) => query.info_hashes,
             Err(error) => return Err(context.gate().refuse(sender, Action::Scrape, None, error.into())),
         };
+        let is_full = info_hashes.is_empty();
         let exchange = context.gate().admit(sender, Operation::Scrape(&mut info_hashes))?;
-        Ok(Self { exchange, info_hashes })
+        Ok(Self { exchange, info_hashes, is_full })
     }
 
     /// Serves a scrape of given torrents. Returns its bencoded reply, and the exchange to finish once that is written.

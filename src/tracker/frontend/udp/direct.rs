@@ -124,8 +124,8 @@ impl UdpFrontend {
         self.outbox.flush();
         // The service manager may have kept the socket of an overloaded process.
         resize_receive_buffer(&self.sockets[self.index], self.overload.buffer());
-        // While a socket is registered for polling, the kernel wakes the poller for every datagram sent through it,
-        // which costs a busy tracker 4 % of its CPU time. Busy sockets are therefore deregistered until they drain.
+        // While a socket is registered for polling, the kernel takes the poller's lock for every datagram that passes
+        // through it. Busy sockets are therefore deregistered until they drain.
         let mut rounds: u32 = 0;
         let mut full_rounds = 0;
         let mut backlog_began = None;

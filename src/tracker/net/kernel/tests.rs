@@ -96,3 +96,25 @@ fn send_to_port_zero_fails() {
     assert!(sender.send(socket.as_fd(), [(&b"x"[..], &to)].into_iter()).is_err());
     assert_eq!(sender.send(socket.as_fd(), std::iter::empty()).unwrap(), 0);
 }
+
+#[test]
+fn earlier_batch_does_not_limit_the_next() {
+    let server = crate::net::bind::udp("0.0.0.0:0".parse().unwrap(), false).unwrap();
+    let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut receiver = BatchReceiver::new(4, 8);
+    // The timestamps make the later control messages longer than the earlier ones.
+    for (count, has_timestamps) in [(3, false), (0, false), (1, true), (4, true), (2, true)] {
+        if has_timestamps {
+            enable_timestamps(server.as_fd()).unwrap();
+        }
+        for number in 0..count {
+            client.send_to(&[count, number], ("127.0.0.1", server.local_addr().unwrap().port())).unwrap();
+        }
+        assert_eq!(receiver.receive(server.as_fd()).unwrap_or(0), usize::from(count));
+        for number in 0..count {
+            let (data, from) = receiver.datagram(number.into());
+            assert_eq!((data, from.remote()), (&[count, number][..], client.local_addr().ok()));
+            assert!(from.local.is_some(), "datagram {number} of {count} has lost its destination");
+        }
+    }
+}

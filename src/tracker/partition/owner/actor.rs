@@ -16,7 +16,7 @@ use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, health_check};
 use tidings_swarm::{
     AppliedAnnounce, ConfirmedClaim, HlcTime, KeyedHash, Layout, Limit, PartitionCount, Quota, Record, Reply,
-    Requester, Role, Second, SwarmKey,
+    Requester, Role, Second, SwarmKey, Totals,
 };
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
@@ -136,8 +136,10 @@ impl Actor for Owner {
                 state.handle_announces(batch, outbox, now);
                 if state.announces_since_tick >= ANNOUNCES_PER_TICK {
                     event_loop.tick_soon();
-                } else if let Some(replication) = &state.common.replication {
-                    event_loop.tick_by(replication.next_flush(&state.cross_region));
+                } else if let Some(replication) = &state.common.replication
+                    && let Some(due) = replication.next_flush(&state.cross_region)
+                {
+                    event_loop.tick_by(due);
                 }
             }
             OwnerMessage::Deltas(deltas) => {
@@ -238,7 +240,8 @@ impl OwnerState {
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
         self.announces_since_tick = 0;
-        let totals = self.partitions.totals();
+        let records = |partitions: &Partitions| partitions.totals().map(Totals::records).iter().sum::<usize>();
+        let records_before = records(&self.partitions);
         for layout in Layout::ALL {
             with_layout!(layout, F => self.settle_claims::<F>(now));
         }
@@ -259,7 +262,7 @@ impl OwnerState {
         self.partitions.v4.take_download_changes(&mut self.partitions.v6, count);
         self.partitions.user_v4.take_download_changes(&mut self.partitions.user_v6, count);
         // Expiry and hiding advance by the tick.
-        if self.partitions.totals() != totals || !is_filtered {
+        if records(&self.partitions) + MASS_EXPIRY <= records_before || !is_filtered {
             event_loop.tick_soon();
         }
         *self.status.totals.lock() = self.partitions.totals();
@@ -281,16 +284,22 @@ impl OwnerState {
         }
     }
 
-    /// Loads the swarms of a scrape, so that their cache misses overlap.
+    /// Loads the IPv4 swarms of a scrape, so that their cache misses overlap.
     fn prefetch_swarms(&self, keys: &[SwarmKey]) {
+        if keys.len() == 1 {
+            return;
+        }
         for SwarmKey { hash, info_hash } in keys {
             self.partitions.v4.prefetch_swarm(*hash, info_hash);
+            self.partitions.user_v4.prefetch_swarm(*hash, info_hash);
         }
     }
 }
 
 /// Announces after which a tick is due even if no replica waits for them. Ticks are how a thread notices its load.
 const ANNOUNCES_PER_TICK: usize = 64;
+/// Records that one tick must remove for the next to come early, so that a mass expiry advances in small steps.
+const MASS_EXPIRY: usize = 32;
 /// Older announces are dropped. Their clients have given up, and their peers would get a new lease of life.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// Minimum queue wait that gets a span. Shorter waits are normal and show as a gap in the trace.

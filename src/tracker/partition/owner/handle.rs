@@ -72,7 +72,7 @@ pub struct HiddenSeeder {
 
 impl OwnerStatus {
     #[inline]
-    pub(super) fn set_needs_flush(&self, needs_flush: bool) {
+    pub(crate) fn set_needs_flush(&self, needs_flush: bool) {
         if self.needs_flush.swap(needs_flush, Relaxed) != needs_flush
             && needs_flush
             && let Some(writer) = self.idle_writer.lock().take()
@@ -82,11 +82,7 @@ impl OwnerStatus {
     }
 
     fn records(&self) -> usize {
-        self.totals
-            .lock()
-            .iter()
-            .map(|totals| totals.leechers + totals.partial_seeds + totals.seeders + totals.stopped)
-            .sum()
+        self.totals.lock().map(Totals::records).iter().sum()
     }
 }
 

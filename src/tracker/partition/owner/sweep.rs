@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tidings_common::clock::{Now, Uptime};
-use tidings_swarm::{AddressFamily, Layout, Second, Store, Totals};
+use tidings_swarm::{AddressFamily, Layout, Second, Store};
 
 use super::partitions::Partitions;
 use crate::partition::{StoredFamily, with_layout};
@@ -72,8 +72,7 @@ impl Sweep {
 
 impl Passes {
     fn step<F: AddressFamily>(&mut self, store: &mut Store<F>, now: Now, elapsed: Duration) {
-        let Totals { leechers, partial_seeds, seeders, stopped, .. } = store.totals();
-        self.records = self.records.max(leechers + partial_seeds + seeders + stopped);
+        self.records = self.records.max(store.totals().records());
         let share = self.records as u128 * elapsed.as_millis() / PASS_DURATION.as_millis();
         if store.sweep((share as usize).max(MIN_RECORDS), Second::new(now.uptime.as_secs())) {
             *self = Self { began: now.uptime, complete: self.began, records: 0 };

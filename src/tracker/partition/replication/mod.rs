@@ -1,5 +1,5 @@
-//! Delta replication. Each replica in the region receives a batch at most every 20 ms, and one node of each other
-//! region every 100 ms.
+//! Delta replication. Each replica in the region is sent a change within 20 ms, and one node of each other region
+//! within 100 ms.
 
 mod coalesce;
 mod queue;
@@ -125,9 +125,12 @@ impl Replication {
         table.indexes().any(|node| node != table.me() && table.is_in_own_region(node))
     }
 
-    /// Returns the uptime by which an owner with new changes needs a tick.
-    pub(crate) fn next_flush(&self, cross_region: &CrossRegion) -> Uptime {
-        if self.has_neighbours() { Uptime::ZERO } else { cross_region.due }
+    /// Returns the uptime by which an owner with new changes needs a tick, unless no other node could want them.
+    pub(crate) fn next_flush(&self, cross_region: &CrossRegion) -> Option<Uptime> {
+        if self.routes.load().table.is_alone() {
+            return None;
+        }
+        Some(if self.has_neighbours() { Uptime::ZERO } else { cross_region.due })
     }
 
     /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.

@@ -173,7 +173,7 @@ impl Context {
 
 /// Returns the number of peers and tombstones.
 fn records(totals: Totals) -> u64 {
-    (totals.leechers + totals.partial_seeds + totals.seeders + totals.stopped) as u64
+    totals.records() as u64
 }
 
 /// Runs a closure on an owner and blocks for its result; `None` if the owner fails.

@@ -489,3 +489,18 @@ fn old_snapshot_expires_completely() {
     assert_eq!(after.load(&file), 100);
     assert_eq!(after.contents(), Default::default());
 }
+
+#[test]
+fn first_change_ends_the_pause_of_an_idle_writer() {
+    use tidings_common::clock::{Clock, SystemClock};
+
+    let control = std::sync::Arc::new(super::Control::default());
+    let status = crate::partition::OwnerStatus::default();
+    *status.idle_writer.lock() = Some(control.clone());
+    status.set_needs_flush(false);
+    assert!(status.idle_writer.lock().is_some());
+    status.set_needs_flush(true);
+    let clock = SystemClock::start();
+    control.wait(std::time::Duration::from_secs(60));
+    assert!(clock.uptime().as_secs() < 60);
+}
