@@ -56,6 +56,8 @@ pub(super) struct LazyStream {
     is_corked: bool,
     /// Whether the socket has the options of a connection that exchanges several messages.
     is_interactive: bool,
+    /// Whether the driver has reported room to send. Until its next turn, it reports none for a new registration.
+    was_writable: bool,
 }
 
 impl LazyStream {
@@ -68,6 +70,7 @@ impl LazyStream {
             has_written: false,
             is_corked: true,
             is_interactive: false,
+            was_writable: false,
         }
     }
 
@@ -90,6 +93,24 @@ impl LazyStream {
             let _ = socket.set_tcp_quickack(true);
         }
         Ok(Pin::new(stream))
+    }
+
+    /// Sends `slices` by `write`. A socket that has room must not look stalled, for which its connection is charged.
+    fn poll_send(
+        &mut self,
+        slices: &[io::IoSlice<'_>],
+        write: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let written = write(self.interactive()?);
+        self.was_writable |= written.is_ready();
+        if !self.was_writable
+            && let Some(stream) = &self.registered
+            && let Some(sent) =
+                unless_blocked(SockRef::from(stream).send_vectored_with_flags(slices, libc::MSG_NOSIGNAL))
+        {
+            return Poll::Ready(sent);
+        }
+        written
     }
 }
 
@@ -162,7 +183,7 @@ impl AsyncWrite for LazyStream {
         {
             return Poll::Ready(sent);
         }
-        self.interactive()?.poll_write(cx, bytes)
+        self.poll_send(&[io::IoSlice::new(bytes)], |stream| stream.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -170,14 +191,13 @@ impl AsyncWrite for LazyStream {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // A stream that has just been registered is not yet writable, and TLS tries only once to send an alert.
         if !std::mem::replace(&mut self.has_written, true)
             && let Some(socket) = &self.socket
             && let Some(sent) = unless_blocked(socket.send_vectored_with_flags(slices, libc::MSG_NOSIGNAL))
         {
             return Poll::Ready(sent);
         }
-        self.interactive()?.poll_write_vectored(cx, slices)
+        self.poll_send(slices, |stream| stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
