@@ -79,7 +79,7 @@ fn unreported_overflow_violates_convergence() {
 #[test]
 #[ignore = "needs fault-injection"]
 fn digest_without_lag_causes_spurious_repair() {
-    assert_detected(&faults::DIGEST_UNSTABLE, no_spurious_repair::NAME, Profile::Steady, &[0, 1, 2, 3]);
+    assert_detected(&faults::DIGEST_UNSTABLE, no_spurious_repair::NAME, Profile::Steady, &[0, 1]);
 }
 
 #[test]

@@ -91,6 +91,8 @@ pub struct OwnerState {
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     announces_since_tick: usize,
+    /// No announce came before the last tick, so the next one is published at once.
+    was_idle: bool,
     sweep: Sweep,
     hiding: Hiding,
     torrents: TorrentCount,
@@ -134,7 +136,7 @@ impl Actor for Owner {
             OwnerMessage::Announces(batch) => {
                 state.announces_since_tick += batch.requests.len();
                 state.handle_announces(batch, outbox, now);
-                if state.announces_since_tick >= ANNOUNCES_PER_TICK {
+                if state.was_idle || state.announces_since_tick >= ANNOUNCES_PER_TICK {
                     event_loop.tick_soon();
                 } else if let Some(replication) = &state.common.replication
                     && let Some(due) = replication.next_flush(&state.cross_region)
@@ -221,6 +223,7 @@ impl OwnerState {
             applied: Vec::new(),
             cross_region: CrossRegion::default(),
             announces_since_tick: 0,
+            was_idle: true,
             sweep,
             hiding: Hiding::default(),
             torrents: TorrentCount::default(),
@@ -239,7 +242,7 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
-        self.announces_since_tick = 0;
+        self.was_idle = std::mem::take(&mut self.announces_since_tick) == 0;
         let records = |partitions: &Partitions| partitions.totals().map(Totals::records).iter().sum::<usize>();
         let records_before = records(&self.partitions);
         for layout in Layout::ALL {
