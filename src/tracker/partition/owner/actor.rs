@@ -91,8 +91,6 @@ pub struct OwnerState {
     /// Deltas buffered for other regions.
     cross_region: CrossRegion,
     announces_since_tick: usize,
-    /// No announce came before the last tick, so the next one is published at once.
-    was_idle: bool,
     sweep: Sweep,
     hiding: Hiding,
     torrents: TorrentCount,
@@ -136,7 +134,7 @@ impl Actor for Owner {
             OwnerMessage::Announces(batch) => {
                 state.announces_since_tick += batch.requests.len();
                 state.handle_announces(batch, outbox, now);
-                if state.was_idle || state.announces_since_tick >= ANNOUNCES_PER_TICK {
+                if state.announces_since_tick >= ANNOUNCES_PER_TICK {
                     event_loop.tick_soon();
                 } else if let Some(replication) = &state.common.replication
                     && let Some(due) = replication.next_flush(&state.cross_region)
@@ -146,11 +144,9 @@ impl Actor for Owner {
             }
             OwnerMessage::Deltas(deltas) => {
                 deltas.merge(&mut state.partitions, state.common.hash, now);
+                // Only changes that are relayed need a tick.
                 if state.common.replication.as_ref().is_some_and(|replication| replication.has_neighbours()) {
                     event_loop.tick_soon();
-                } else {
-                    // There is nobody to relay the changes to, so they need no tick.
-                    *state.status.totals.lock() = state.partitions.totals();
                 }
             }
             OwnerMessage::Scrape(keys, reply) => {
@@ -180,6 +176,7 @@ impl Actor for Owner {
             }
         }
         state.common.announce_clock.observe(state.partitions.hlc.last(), now.wall_millis);
+        *state.status.totals.lock() = state.partitions.totals();
         state.status.set_needs_flush(state.partitions.log.needs_flush());
         state.status.in_flight.fetch_sub(weight, Relaxed);
         Ok(())
@@ -223,7 +220,6 @@ impl OwnerState {
             applied: Vec::new(),
             cross_region: CrossRegion::default(),
             announces_since_tick: 0,
-            was_idle: true,
             sweep,
             hiding: Hiding::default(),
             torrents: TorrentCount::default(),
@@ -242,7 +238,7 @@ impl OwnerState {
     }
 
     fn tick(&mut self, event_loop: &EventLoop, now: Now) {
-        self.was_idle = std::mem::take(&mut self.announces_since_tick) == 0;
+        self.announces_since_tick = 0;
         let records = |partitions: &Partitions| partitions.totals().map(Totals::records).iter().sum::<usize>();
         let records_before = records(&self.partitions);
         for layout in Layout::ALL {
@@ -268,7 +264,6 @@ impl OwnerState {
         if records(&self.partitions) + MASS_EXPIRY <= records_before || !is_filtered {
             event_loop.tick_soon();
         }
-        *self.status.totals.lock() = self.partitions.totals();
     }
 
     /// Counts the downloads of unknown peers that have turned out to be credible.

@@ -47,7 +47,7 @@ pub struct OwnerStatus {
     pub(crate) needs_flush: AtomicBool,
     /// The snapshot thread, if it sleeps until there are such changes.
     pub(crate) idle_writer: Mutex<Option<Arc<snapshot::Control>>>,
-    /// IPv4 and IPv6 totals as of the owner's last tick, or later.
+    /// IPv4 and IPv6 totals as of the owner's last message.
     pub totals: Mutex<[Totals; 2]>,
     /// Torrents with peers in either address family; an estimate if there are thousands.
     pub torrents: AtomicUsize,
@@ -287,12 +287,12 @@ impl Owners {
         timeout(VISIT_TIMEOUT, receiver).await.ok()?.ok()
     }
 
-    /// Returns the number of records, including tombstones, at the owners' last tick.
+    /// Returns the number of records, including tombstones.
     pub(crate) fn records(&self) -> usize {
         self.load().iter().map(|handle| handle.status.records()).sum()
     }
 
-    /// Whether any owner had a live peer at its last tick.
+    /// Whether any owner has a live peer.
     pub fn has_peers(&self) -> bool {
         let is_used = |it: &Totals| it.leechers + it.partial_seeds + it.seeders > 0;
         self.load().iter().any(|handle| handle.status.totals.lock().iter().any(is_used))
