@@ -3,9 +3,13 @@
 //! `PREVIOUS_BINARY` names the release. Without it, a copy of the binary under test stands in.
 
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::sleep;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -17,6 +21,7 @@ use tidings_testkit::load::Load;
 use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::network::Network;
 use tidings_testkit::process::Run;
+use tidings_testkit::route::Route;
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
 use super::rebalancing::population;
@@ -43,8 +48,7 @@ impl Rollout {
     }
 
     /// Like [`Self::start`], with settings that may draw a warning.
-    fn launch(cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
-        let mut cluster = cluster.routine();
+    fn launch(mut cluster: Cluster, nodes: &'static [&'static str], figures: &Figures) -> Self {
         let previous = std::env::var_os("PREVIOUS_BINARY").map_or_else(binary, PathBuf::from);
         figures.note("release", previous.display());
         let release = cluster.dir.path().join("release");
@@ -127,13 +131,110 @@ impl Rollout {
     }
 }
 
+/// Work that a thread repeats during a rollout.
+struct Repeated<T> {
+    is_finished: Arc<AtomicBool>,
+    thread: JoinHandle<T>,
+}
+
+impl<T: Default + Send + 'static> Repeated<T> {
+    fn start(mut step: impl FnMut(&mut T) + Send + 'static) -> Self {
+        let is_finished = Arc::new(AtomicBool::new(false));
+        let flag = Arc::downgrade(&is_finished);
+        let thread = spawn(move || {
+            let mut result = T::default();
+            while flag.upgrade().is_some_and(|flag| !flag.load(Relaxed)) {
+                step(&mut result);
+            }
+            result
+        });
+        Self { is_finished, thread }
+    }
+
+    fn finish(self) -> T {
+        self.is_finished.store(true, Relaxed);
+        self.thread.join().unwrap()
+    }
+}
+
+/// One client for each node, which keeps asking it for an unlisted torrent with an unknown passkey.
+struct Strangers(Vec<Repeated<[u32; 2]>>);
+
+impl Strangers {
+    fn start(cluster: &Cluster, nodes: &[&str]) -> Self {
+        let start = |node: &&str| {
+            let addr = cluster.announce(node);
+            let target = http::announce_target(
+                &[0x57; 20],
+                6881,
+                &format!("&uploaded=0&downloaded=0&passkey={}", "5".repeat(32)),
+            );
+            Repeated::start(move |[refused, served]: &mut [u32; 2]| {
+                match http::try_get(addr, &target) {
+                    Ok(reply) if reply.is_served() => *served += 1,
+                    Ok(_) => *refused += 1,
+                    // The node is restarting.
+                    Err(_) => {}
+                }
+                sleep(Duration::from_millis(5));
+            })
+        };
+        Self(nodes.iter().map(start).collect())
+    }
+
+    fn assert_never_served(self) {
+        for [refused, served] in self.0.into_iter().map(Repeated::finish) {
+            assert!(served == 0 && refused > 0, "a stranger was served {served} times, and refused {refused} times");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn closed_cluster_loses_no_peers_and_serves_no_stranger() {
+    const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+    const TORRENTS: u32 = 100;
+    let torrent = |number: u32| [0x80 + (number % TORRENTS) as u8; 20];
+    let listed: Vec<_> = (0..TORRENTS).map(torrent).collect();
+    let settings = ["acl.mode=allow"];
+    let mut rollout =
+        Rollout::launch(Cluster::new(Network::loopback(), &settings).routine(), &NODES, &Figures::default());
+    let hashes = Vec::from_iter(listed.iter().map(hex::encode)).join(" ");
+    rollout.cluster.try_run("eu-1", &format!("acl add allowed-torrents {hashes}"), "").unwrap();
+
+    let strangers = Strangers::start(&rollout.cluster, &NODES);
+    let addrs = NODES.map(|node| rollout.cluster.announce(node));
+    // Each peer announces only once, so that no later announce hides its loss.
+    let members = Repeated::start(move |peers: &mut u32| {
+        let request = format!("GET {}", http::announce_target(&torrent(*peers), 6881, "&numwant=1"));
+        let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 32, 0, 0).to_bits() + 17 * *peers);
+        let send = |addr: &SocketAddr| http::exchange(Route::to(*addr).source(source).tcp()?, &request, "", b"");
+        let mut urls = addrs.iter().cycle().skip(*peers as usize % addrs.len());
+        wait_until("a member is served", || {
+            urls.by_ref().take(addrs.len()).any(|addr| send(addr).is_ok_and(|reply| reply.is_served()))
+        });
+        *peers += 1;
+    });
+    rollout.roll(|_, _| {});
+    for setting in ["acl.mode=allow", "announce.interval=20m"] {
+        rollout.cluster.try_run("eu-1", &format!("config set {setting}"), "").unwrap();
+    }
+    rollout.roll(|_, _| {});
+    let peers = members.finish();
+    strangers.assert_never_served();
+    for addr in addrs {
+        let leechers = || http::scrape(addr, &listed).iter().map(|[_, _, leechers]| leechers).sum::<u32>();
+        assert_converges(&format!("the peers at {addr}"), peers, leechers);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn public_cluster_loses_no_peers() {
     /// Gets a finished download through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
     let mut figures = Figures::default();
-    let cluster = Cluster::new(Network::loopback(), &[]);
+    let cluster = Cluster::new(Network::loopback(), &[]).routine();
     let mut rollout = Rollout::start(cluster, &SIX_NODES, &figures);
     let mut seeders: u16 = 0;
     // Each direction has its own swarms, so that no announce of the rollback hides a loss in the upgrade.
@@ -164,7 +265,7 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
     const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
     let figures = Figures::default();
     let settings = ["private.checkpoint_interval=5s", "limits.max_swarm_peers_per_host=10000"];
-    let mut rollout = Rollout::start(Cluster::private(Network::loopback(), &[], &settings), &NODES, &figures);
+    let mut rollout = Rollout::start(Cluster::private(Network::loopback(), &[], &settings).routine(), &NODES, &figures);
     let active_users = choose(8, 1000);
     rollout.cluster.populate("eu-1", active_users, 100);
 
@@ -173,6 +274,7 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
     for (direction, torrents) in [("upgrade", 1..=50), ("rollback", 51..=100)] {
         figures.note("direction", direction);
         let load = PrivateLoad::start(&rollout.cluster, &NODES, active_users, torrents);
+        let strangers = Strangers::start(&rollout.cluster, &NODES);
         rollout.roll(|cluster, writer| {
             last_user += 1;
             let user =
@@ -181,11 +283,15 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
             accounts.insert((last_user, 1), [0, 0]);
             cluster.wait_for_user(last_user, 1);
         });
+        strangers.assert_never_served();
         accounts.extend(load.finish(&figures));
         wait_until_healthy(&rollout.cluster, "eu-1");
         for node in NODES {
             let what = format!("the users and totals of {node} after the {direction}");
             assert_converges(&what, totals_of(&accounts), || totals_on(&rollout.cluster, node));
+        }
+        if direction == "upgrade" {
+            rollout.cluster.try_run("eu-1", "config set announce.interval=20m", "").unwrap();
         }
     }
 }
@@ -193,6 +299,7 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
 #[test]
 #[ignore = "needs PREVIOUS_BINARY"]
 fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster() {
+    // A start that the cluster refuses is no routine work, and may show as a lost node in the traces.
     let mut rollout = Rollout::start(Cluster::new(Network::loopback(), &[]), &["eu-1", "us-1"], &Figures::default());
     // The stand-in for the release knows stored settings.
     let is_older =
@@ -207,6 +314,7 @@ fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster()
     cluster.wait_ready();
     cluster.try_run("eu-1", "config set acl.mode=allow", "").unwrap();
 
+    let strangers = Strangers::start(cluster, &["eu-1", "us-1"]);
     cluster.stop("us-1");
     cluster.binary = previous;
     let disk = format!("node.data_dir={}", cluster.data_dir("us-1").display());
@@ -219,6 +327,9 @@ fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster()
     cluster.binary.clone_from(&rollout.next);
     cluster.launch("us-1", &[]);
     cluster.wait_ready();
+    wait_until("us-1 answers", || http::try_get(cluster.announce("us-1"), "/").is_ok());
+    sleep(Duration::from_millis(500));
+    strangers.assert_never_served();
     cluster.try_run("eu-1", "config set acl.mode=off", "").unwrap();
     wait_until("us-1 is open", || !cluster.data_dir("us-1").join("format-version.2").exists());
 }
@@ -229,7 +340,8 @@ fn download_counts_carry_over_and_grow_during_the_upgrade() {
     const REGION_NODES: [&str; 3] = ["eu-1", "us-1", "ap-1"];
     let nodes = REGION_NODES;
     let settings = ["acl.mode=allow", "announce.interval=5s", "announce.min_interval=1s", "announce.peer_ttl=10s"];
-    let mut rollout = Rollout::launch(Cluster::new(Network::loopback(), &settings), &REGION_NODES, &Figures::default());
+    let mut rollout =
+        Rollout::launch(Cluster::new(Network::loopback(), &settings).routine(), &REGION_NODES, &Figures::default());
     let cluster = &mut rollout.cluster;
     let [idle, busy] = [[1; 20], [2; 20]];
     cluster
