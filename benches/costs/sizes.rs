@@ -116,7 +116,7 @@ fn measure_private(dir: &Path, size: usize, costs: &mut Vec<Cost>) -> Result<()>
     let addr = it.node.http[0];
     it.request("Private announce, with its own sync", |_, hash| {
         let target = Announce { info_hash: hash.0, ..leecher(6881) }.target();
-        let reply = http::get(addr, &format!("/{}{target}", passkey(hash)));
+        let reply = http::get(addr, &format!("/{}{target}&uploaded=0&downloaded=0", passkey(hash)));
         ensure!(reply.is_served(), "unexpected reply {}", reply.text());
         Ok(())
     })

@@ -56,12 +56,12 @@ pub fn summary(report: &Report) -> String {
     let [memory, their_memory] = both(Workload::Memory, Metric::Memory);
     let [live, their_live] = both(Workload::Vanished, Metric::LivePeers);
     format!(
-        "- On a busy node, a UDP announce takes [{busy} µs of CPU time]({PAGE}#paced-udp-clients), and\n  \
-         {their_busy} µs with opentracker. Batching raises the p99 latency to {p99} ms.\n\
-         - On a quiet node, it takes [{light} µs]({PAGE}#a-usual-load), and {their_light} µs with opentracker.\n\
-         - Two million peers take [{memory} MB of memory]({PAGE}#memory), and {their_memory} MB with opentracker.\n\
+        "- On a busy node, a UDP announce takes [{busy} µs of CPU time]({PAGE}#paced-udp-clients), against\n  \
+         {their_busy} µs for opentracker. Requests are then read in batches, so 99% of replies take up to {p99} ms.\n\
+         - On a quiet node, it takes [{light} µs]({PAGE}#a-usual-load), against {their_light} µs.\n\
+         - Two million peers take [{memory} MB of memory]({PAGE}#memory), against {their_memory} MB.\n\
          - After most of a swarm has vanished, [{live} of the 50 peers]({PAGE}#live-peers) in a reply are\n  \
-         live, and {their_live} with opentracker.\n"
+         live, against {their_live}.\n"
     )
 }
 
