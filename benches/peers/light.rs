@@ -32,10 +32,13 @@ const PEERS_PER_SEEDER: u16 = 500;
 const BARE_PEERS: usize = 20;
 /// No multiple of a server's timers, so that no periodic work falls into the same part of each turn.
 const TURN: Duration = Duration::from_millis(1_300);
-const TURNS: u32 = 2;
+const TURNS: u32 = 3;
 /// Time after which a cluster without changes has slowed its timers.
 const SETTLING: Duration = Duration::from_secs(7);
-const IDLE_WINDOW: Duration = Duration::from_secs(6);
+/// The period of a node's slowest regular checks.
+const IDLE_WINDOW: Duration = Duration::from_secs(2);
+/// Their median leaves out what the fill still causes, which would otherwise be subtracted from every request.
+const IDLE_WINDOWS: usize = 5;
 /// Time for the work that a request leaves behind, of which closing its connection comes last.
 const AFTERMATH: Duration = Duration::from_secs(3);
 
@@ -85,14 +88,7 @@ pub fn measure(tools: &Tools, subjects: &[Subject], metrics: &[Metric]) -> Resul
         all.push(Contender::fill(Server::start(tools, subject, setup)?));
     }
     sleep(SETTLING);
-    let (spent, elapsed) = cpu_seconds(&mut all, |_| {
-        sleep(IDLE_WINDOW);
-        Ok(())
-    })?;
-    for (it, spent) in all.iter_mut().zip(spent) {
-        it.idle = spent / elapsed;
-        it.sample.insert(Metric::Idle, 1e3 * it.idle);
-    }
+    measure_idle(&mut all)?;
     for (metric, request) in REQUESTS.into_iter().filter(|(metric, _)| metrics.contains(metric)) {
         measure_request(&mut all, metric, request)?;
     }
@@ -100,6 +96,23 @@ pub fn measure(tools: &Tools, subjects: &[Subject], metrics: &[Metric]) -> Resul
         it.sample.insert(Metric::PeersPerReply, it.peers as f64 / f64::from(it.announces));
     }
     Ok(all.into_iter().map(|it| it.sample).collect())
+}
+
+fn measure_idle(all: &mut [Contender]) -> Result<()> {
+    let mut windows = Vec::new();
+    for _ in 0..IDLE_WINDOWS {
+        windows.push(cpu_seconds(all, |_| {
+            sleep(IDLE_WINDOW);
+            Ok(())
+        })?);
+    }
+    for (at, it) in all.iter_mut().enumerate() {
+        let mut rates: Vec<f64> = windows.iter().map(|(spent, elapsed)| spent[at] / elapsed).collect();
+        rates.sort_by(f64::total_cmp);
+        it.idle = rates[IDLE_WINDOWS / 2];
+        it.sample.insert(Metric::Idle, 1e3 * it.idle);
+    }
+    Ok(())
 }
 
 fn measure_request(all: &mut [Contender], metric: Metric, request: Request) -> Result<()> {
