@@ -9,6 +9,7 @@
 //! outweigh anything that one stranger sends. Without a header, crowds at public addresses count only if nobody else arrives.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -74,9 +75,16 @@ pub(crate) struct Arrival {
 
 #[derive(Default)]
 struct Sample {
-    sources: Mutex<HashMap<IpAddr, Source>>,
+    sources: Mutex<Sources>,
     /// The uptime in seconds until which announces are ignored.
     paused_until: AtomicU64,
+}
+
+#[derive(Default)]
+struct Sources {
+    by_address: HashMap<IpAddr, Source>,
+    /// It stands until a client comes, leaves or expires. A full sample takes milliseconds to count.
+    census: Option<Arc<Census>>,
 }
 
 struct Source {
@@ -104,6 +112,24 @@ struct Census {
     /// The front with the most clients, and whether those have a header.
     largest: Option<(IpAddr, bool)>,
     torrents: HashSet<InfoHash>,
+    /// When the client that expires first was last heard from.
+    oldest: Option<Uptime>,
+}
+
+impl Sources {
+    /// Forgets the clients that have been silent for longer than `lifetime`, and counts the others.
+    fn census(&mut self, lifetime: Duration, now: Uptime) -> Arc<Census> {
+        let is_active = |seen| now.duration_since(seen) <= lifetime;
+        self.census.take_if(|census| !census.oldest.is_none_or(is_active));
+        let count = || {
+            self.by_address.retain(|_, source| {
+                source.clients.retain(|client| is_active(client.seen));
+                !source.clients.is_empty()
+            });
+            Arc::new(Census::of(&self.by_address))
+        };
+        self.census.get_or_insert_with(count).clone()
+    }
 }
 
 impl Client {
@@ -134,7 +160,8 @@ impl Source {
 
 impl Census {
     fn of(sources: &HashMap<IpAddr, Source>) -> Self {
-        let mut census = Self::default();
+        let oldest = sources.values().flat_map(|source| &source.clients).map(|client| client.seen).min();
+        let mut census = Self { oldest, ..Self::default() };
         let mut by_prefix = HashMap::<u64, usize>::default();
         let mut most = 0;
         let has_direct_host = sources.values().any(|source| source.proxied() == 0 && source.crowd() == 0);
@@ -225,37 +252,35 @@ impl SharedAddresses {
     fn update(&self, Arrival { caller, host, .. }: Arrival, now: Uptime, change: impl FnOnce(&mut Vec<Client>)) {
         // No announce waits for this, and the next one will do as well.
         let Some(mut sources) = self.sample(caller, now).and_then(|sample| sample.sources.try_lock()) else { return };
-        if sources.len() < MAX_SOURCES || sources.contains_key(&caller.ip) {
-            change(
-                &mut sources.entry(caller.ip).or_insert(Source { prefix: host.prefix, clients: Vec::new() }).clients,
-            );
+        let Sources { by_address, census } = &mut *sources;
+        if by_address.len() < MAX_SOURCES || by_address.contains_key(&caller.ip) {
+            let source = by_address.entry(caller.ip).or_insert(Source { prefix: host.prefix, clients: Vec::new() });
+            let before = source.clients.len();
+            change(&mut source.clients);
+            if before == 0 || source.clients.len() != before {
+                *census = None;
+            }
         }
     }
 
     /// Forgets the clients that are no longer active, and returns the paths on which the others have lost their addresses.
     pub fn judge(&self, now: Uptime) -> Vec<SharedAddress> {
         let censuses = self.samples.each_ref().map(|sample| {
-            let mut sources = sample.sources.lock();
-            sources.retain(|_, source| {
-                let lifetime = Duration::from_millis(self.lifetime.load(Relaxed));
-                source.clients.retain(|client| now.duration_since(client.seen) <= lifetime);
-                !source.clients.is_empty()
-            });
-            let census = Census::of(&sources);
+            let census = sample.sources.lock().census(Duration::from_millis(self.lifetime.load(Relaxed)), now);
             if census.direct_hosts >= ENOUGH_HOSTS && !census.is_behind_fronts() {
                 sample.paused_until.store((now + PAUSE).as_secs(), Relaxed);
             }
             census
         });
-        let working = censuses.iter().filter(|census| !census.is_behind_fronts());
-        let served: HashSet<_> = working.flat_map(|census| &census.torrents).collect();
+        let working = || censuses.iter().filter(|census| !census.is_behind_fronts()).map(|census| &census.torrents);
         let mut found = Vec::new();
         for ((transport, family), census) in PATHS.into_iter().zip(&censuses) {
             let Some((ip, has_header)) = census.largest.filter(|_| census.is_behind_fronts()) else { continue };
             let private_ip = is_private(ip).then_some(ip);
             // A stranger has no private address, and is alone on a path that the tracker's torrents do not use.
-            let has_clients = served.is_empty() || census.torrents.iter().any(|torrent| served.contains(torrent));
-            if private_ip.is_some() || has_clients {
+            let has_clients =
+                || working().all(HashSet::is_empty) || working().any(|served| !served.is_disjoint(&census.torrents));
+            if private_ip.is_some() || has_clients() {
                 found.push(SharedAddress { transport, family, private_ip, has_header });
             }
         }
