@@ -25,9 +25,9 @@ use crate::workload::{Metric, PEERS_WANTED, Sample};
 const RATE: f64 = 200.0;
 const TORRENTS: u32 = 20_000;
 /// Hosts that each seed a share of the torrents before the measurement.
-const SEEDERS: u32 = 200;
-/// Further peers of each of them, in torrents of all sizes.
-const PEERS_PER_SEEDER: u16 = 500;
+const SEEDERS: u32 = 1_000;
+/// Further torrents that each of them picks by their popularity.
+const PICKS_PER_SEEDER: u32 = 100;
 /// About as many as the trackers return.
 const BARE_PEERS: usize = 20;
 /// No multiple of a server's timers, so that no periodic work falls into the same part of each turn.
@@ -153,12 +153,12 @@ impl Contender {
         for host in 0..SEEDERS {
             let torrents = (host..TORRENTS).step_by(SEEDERS as usize);
             let seeders = torrents.map(|torrent| Announce { info_hash: info_hash(torrent), left: 0, ..leecher(6881) });
-            let more = (0..PEERS_PER_SEEDER).map(|number| {
+            let more = (0..PICKS_PER_SEEDER).map(|number| {
                 let torrent = population::torrent(u64::from(host + 1) << 32 | u64::from(number), TORRENTS);
-                Announce { info_hash: info_hash(torrent), left: 0, ..leecher(7000 + number) }
+                Announce { info_hash: info_hash(torrent), left: 0, ..leecher(6881) }
             });
             Client::from_address(server.address().into(), population::address(host))
-                .announce_all(25, seeders.chain(more));
+                .announce_all(60, seeders.chain(more));
         }
         let random = StdRng::seed_from_u64(1);
         Self { server, random, clients: 0, kept: Vec::new(), announces: 0, peers: 0, idle: 0.0, sample: Sample::new() }
