@@ -12,10 +12,7 @@ pub struct Dashboard {
 
 macro_rules! dashboard {
     ($file_name:literal) => {
-        Dashboard {
-            file_name: $file_name,
-            json: include_str!(concat!("../../../deploy/observability/dashboards/", $file_name)),
-        }
+        Dashboard { file_name: $file_name, json: include_str!(concat!("dashboards/", $file_name)) }
     };
 }
 
