@@ -493,7 +493,7 @@ groups:
       severity: ticket
     annotations:
       summary: "{{ $labels.instance }} is shedding load"
-      description: "Its partition owners are at the in-flight limit. Clients retry or use another tracker."
+      description: "Its owner actors are at the in-flight limit. Clients retry or use another tracker."
       runbook_url: "http://127.0.0.1:7070/runbook#tidingsloadshedding"
   - alert: TidingsUdpDrops
     expr: |-

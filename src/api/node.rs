@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Response of `GET /api/v1/node`. Counts are as of each owner's last tick.
+/// Response of `GET /api/v1/node`. Counts are as of each owner actor's last tick.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct NodeReport {
     /// The node's `node.id`.
@@ -108,7 +108,7 @@ pub struct LimitsReport {
     pub max_peers_per_host: usize,
     /// Maximum number of peers of one host in one swarm.
     pub max_swarm_peers_per_host: u32,
-    /// Maximum number of pending requests for one owner.
+    /// Maximum number of pending requests for one owner actor.
     pub max_in_flight_per_owner: usize,
     /// Maximum number of open HTTP tracker connections.
     pub max_http_connections: usize,

@@ -379,7 +379,7 @@ pub struct Limits {
     /// least 1260.
     #[serde(with = "size")]
     pub max_udp_reply_size: usize,
-    /// Maximum number of requests in flight per partition owner. Excess requests are dropped (UDP) or rejected (HTTP).
+    /// Maximum number of requests in flight per owner actor. Excess requests are dropped (UDP) or rejected (HTTP).
     pub max_in_flight: usize,
     /// Maximum number of swarms on this node; 0 derives the limit from the available memory, up to 20 million.
     pub max_swarms: usize,

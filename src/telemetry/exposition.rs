@@ -192,7 +192,7 @@ mod tests {
         };
         assert_eq!(
             text(Format::Prometheus),
-            "# HELP tidings_owner_restarts_total Partition owners restarted after a panic.\n\
+            "# HELP tidings_owner_restarts_total Owner actors restarted after a panic.\n\
              # TYPE tidings_owner_restarts_total counter\n\
              tidings_owner_restarts_total 3000000000\n\
              # HELP tidings_build_info Build information; always 1.\n\
@@ -201,7 +201,7 @@ mod tests {
         );
         assert_eq!(
             text(Format::OpenMetrics),
-            "# HELP tidings_owner_restarts Partition owners restarted after a panic.\n\
+            "# HELP tidings_owner_restarts Owner actors restarted after a panic.\n\
              # TYPE tidings_owner_restarts counter\n\
              tidings_owner_restarts_total 3000000000\n\
              # HELP tidings_build_info Build information; always 1.\n\

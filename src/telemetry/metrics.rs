@@ -67,7 +67,7 @@ pub const ANNOUNCE_DURATION: Metric = histogram(
 pub const REQUESTS_SHED: Metric = counter(
     "tidings_requests_shed_total",
     &[],
-    "Requests shed because their partition owner reached its in-flight limit.",
+    "Requests shed because their owner actor reached its in-flight limit.",
 );
 pub const UDP_REPLIES: Metric = counter("tidings_udp_replies_total", &[], "UDP replies sent.");
 
@@ -134,17 +134,17 @@ pub const TOMBSTONES: Metric =
 pub const RECORDS_EXPIRED: Metric = counter(
     "tidings_records_expired_total",
     &["owner"],
-    "Peers and tombstones expired. Resets when the owner restarts.",
+    "Peers and tombstones expired. Resets when the owner actor restarts.",
 );
 pub const PEERS_REJECTED: Metric = counter(
     "tidings_peers_rejected_total",
     &["owner"],
-    "New peers served but not stored because of a capacity limit. Resets when the owner restarts.",
+    "New peers served but not stored because of a capacity limit. Resets when the owner actor restarts.",
 );
 pub const HOST_PEERS_REJECTED: Metric = counter(
     "tidings_host_peers_rejected_total",
     &["owner"],
-    "New peers served but not stored because of a per-host limit. Resets when the owner restarts.",
+    "New peers served but not stored because of a per-host limit. Resets when the owner actor restarts.",
 );
 pub const LIMIT_REACHED: Metric =
     gauge("tidings_limit_reached", &["limit"], "1 while the node is within 1% of its swarm or peer limit.");
@@ -166,13 +166,13 @@ pub const WORKER_FAILURES: Metric =
     counter("tidings_worker_failures_total", &["worker"], "Panics and unexpected exits of a background worker.");
 
 pub const OWNER_RESTARTS: Metric =
-    counter("tidings_owner_restarts_total", &[], "Partition owners restarted after a panic.");
+    counter("tidings_owner_restarts_total", &[], "Owner actors restarted after a panic.");
 pub const OWNER_IN_FLIGHT: Metric =
-    gauge("tidings_owner_requests_in_flight", &["owner"], "Requests in flight to a partition owner.");
+    gauge("tidings_owner_requests_in_flight", &["owner"], "Requests in flight to an owner actor.");
 pub const OWNER_IN_FLIGHT_LIMIT: Metric = gauge(
     "tidings_owner_requests_in_flight_limit",
     &[],
-    "Maximum requests in flight to one owner; requests above it are shed (limits.max_in_flight).",
+    "Maximum requests in flight to one owner actor; requests above it are shed (limits.max_in_flight).",
 );
 
 pub const SNAPSHOT_TIMESTAMP: Metric = gauge(
@@ -191,7 +191,7 @@ pub const SNAPSHOT_ERRORS: Metric =
 pub const SNAPSHOT_RESTORED_RECORDS: Metric = counter(
     "tidings_snapshot_restored_records_total",
     &[],
-    "Peers and tombstones restored from snapshots, at startup or after an owner restart.",
+    "Peers and tombstones restored from snapshots, at startup or after an owner actor restarts.",
 );
 pub const SNAPSHOT_CORRUPT_FILES: Metric =
     counter("tidings_snapshot_corrupt_files_total", &[], "Corrupt snapshot files quarantined.");

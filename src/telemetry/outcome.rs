@@ -158,7 +158,7 @@ reasons! {
     UnexpectedAnswer, "unexpected_answer", Invalid, Noise, "the WebTorrent answer matches no offer that its socket was sent in the last two minutes";
     FloodDropped, "flood_dropped", Invalid, Noise, "a datagram was dropped because the receive queue was full, and by estimate belonged to the burst or flood that had filled it";
     Cancelled, "cancelled", Invalid, Noise, "the client went away before the reply";
-    Overloaded, "overloaded", Failed, Fault, "a queue on the node was full, or an owner was too busy to answer a scrape";
+    Overloaded, "overloaded", Failed, Fault, "a queue on the node was full, or an owner actor was too busy to answer a scrape";
     TooManyHandshakes, "too_many_handshakes", Failed, Fault, "its TLS handshake could not begin within 2 s, because the thread was busy with others";
     NoCertificate, "no_certificate", Failed, Fault, "the node has no TLS certificate yet: tls.shared is set, but none has been shared with it";
     AcceptFailed, "accept_failed", Failed, Fault, "the node could not accept a connection, usually because it has reached its limit on open files (LimitNOFILE)";
@@ -172,7 +172,7 @@ reasons! {
     Timeout, "timeout", Failed, Fault, "the owner did not reply in time";
     Loading, "loading", Failed, Fault, "the node was still loading the access lists, or the users and torrents";
     Unrecorded, "unrecorded", Failed, Fault, "no node could store the announce for accounting";
-    Lost, "lost", Failed, Fault, "its owner crashed or the node stopped";
+    Lost, "lost", Failed, Fault, "its owner actor crashed or the node stopped";
 }
 
 impl Reason {

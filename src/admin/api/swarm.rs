@@ -39,7 +39,7 @@ pub(super) async fn get_swarm(state: SharedState, Segment(hex): Segment) -> Resu
     responses(
         (status = OK, body = Vec<RegionCounts>),
         (status = BAD_REQUEST, description = "Not 1 to 100 info hashes, separated by commas"),
-        (status = SERVICE_UNAVAILABLE, description = "An owner is unavailable"),
+        (status = SERVICE_UNAVAILABLE, description = "An owner actor is unavailable"),
     )
 )]
 pub(super) async fn get_counts(state: SharedState, Segment(list): Segment) -> Result<Response, ApiError> {

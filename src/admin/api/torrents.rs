@@ -39,7 +39,7 @@ use crate::torrents::{self, Viewer};
         (status = OK, body = TorrentsPage),
         AuthResponses,
         (status = BAD_REQUEST, description = "Invalid query"),
-        (status = SERVICE_UNAVAILABLE, description = "The node lacks the lists, or an owner is unavailable"),
+        (status = SERVICE_UNAVAILABLE, description = "The node lacks the lists, or an owner actor is unavailable"),
     )
 )]
 pub(super) async fn list_torrents(

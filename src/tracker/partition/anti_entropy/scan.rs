@@ -26,7 +26,7 @@ pub const SCAN_STEP: usize = 2_048;
 
 /// The owner of a partition has stopped or does not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("local partition owner is unavailable")]
+#[error("local owner actor is unavailable")]
 pub struct OwnerUnavailable;
 
 impl From<OwnerUnavailable> for RejectReason {

@@ -97,7 +97,7 @@ pub struct OwnerHandle {
 
 /// The owner is at its limit, or has just failed and has not been replaced yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("partition owner is overloaded")]
+#[error("owner actor is overloaded")]
 pub struct Overloaded;
 
 impl OwnerHandle {

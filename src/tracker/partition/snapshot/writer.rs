@@ -36,7 +36,7 @@ enum WriteError {
     /// Only the new file is affected, for example because the disk has no room for a second copy.
     #[error("cannot write to node.data_dir: {0}")]
     Compaction(io::Error),
-    #[error("a partition owner failed or timed out")]
+    #[error("an owner actor failed or timed out")]
     Owner,
 }
 
@@ -206,13 +206,13 @@ impl SnapshotWriter {
         let mut restored = if failures < MAX_FAILED_RESTORES {
             let restored = restore(context, handles, Some(owner));
             let peers = restored.counts.kept;
-            tracing::info!(event = "owner_refilled", owner, peers, "refilled a partition owner from its snapshot");
+            tracing::info!(event = "owner_refilled", owner, peers, "refilled an owner actor from its snapshot");
             restored
         } else {
             tracing::error!(
                 event = "refill_abandoned",
                 owner,
-                "partition owner keeps crashing while loading its snapshot; starting empty",
+                "owner actor keeps crashing while loading its snapshot; starting empty",
             );
             // On failure, the next compaction overwrites the file.
             let _ = context.dir.quarantine(owner, context.clock.now().wall_millis);

@@ -136,7 +136,7 @@ impl Actor for Supervisor {
         if let Some(at) = state.actors.iter().position(|actor| *actor == Some(cell.get_id())) {
             state.actors[at] = None;
             let requests = state.arguments.owners.load()[at].status().in_flight.load(Relaxed);
-            tracing::error!(event = "owner_failed", owner = at, requests, %error, "partition owner failed; restarting");
+            tracing::error!(event = "owner_failed", owner = at, requests, %error, "owner actor failed; restarting");
             myself.send_after(RESTART_DELAY, move || SupervisorMessage::Restart(OwnerIndex(at)));
         }
         Ok(())
