@@ -51,13 +51,14 @@ pub fn summary(report: &Report) -> String {
         [Subject::Tidings, Subject::Opentracker].map(|it| median(report.figure(workload, it, metric), metric))
     };
     let [busy, their_busy] = both(Workload::Paced, Metric::CpuPerAnnounce);
-    let [p99, _] = both(Workload::Paced, Metric::P99);
+    let [p99, their_p99] = both(Workload::Paced, Metric::P99);
     let [light, their_light] = both(Workload::Light, Metric::UdpAnnounce);
     let [memory, their_memory] = both(Workload::Memory, Metric::Memory);
     let [live, their_live] = both(Workload::Vanished, Metric::LivePeers);
     format!(
         "- On a busy node, a UDP announce takes [{busy} µs of CPU time]({PAGE}#paced-udp-clients), against\n  \
-         {their_busy} µs for opentracker. Requests are then read in batches, so 99% of replies take up to {p99} ms.\n\
+         {their_busy} µs for opentracker. The price is latency: its 99th percentile is {p99} ms, against \
+         {their_p99} ms.\n\
          - On a quiet node, it takes [{light} µs]({PAGE}#a-usual-load), against {their_light} µs.\n\
          - Two million peers take [{memory} MB of memory]({PAGE}#memory), against {their_memory} MB.\n\
          - After most of a swarm has vanished, [{live} of the 50 peers]({PAGE}#live-peers) in a reply are\n  \
