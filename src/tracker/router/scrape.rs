@@ -58,10 +58,11 @@ impl<'a> Scrape<'a> {
             let mut here = Vec::new();
             let mut by_node: BTreeMap<NodeIndex, Vec<ScrapeItem>> = BTreeMap::new();
             for swarm in swarms {
-                match routes.next(self.router.owners.partition(swarm.1.hash), &self.tried) {
+                let partition = self.router.owners.partition(swarm.1.hash);
+                match routes.next(partition, &self.tried) {
                     Route::Node(node, ..) => by_node.entry(node).or_default().push(swarm),
-                    Route::Here(_) if !self.tried.is_empty() => here.push(swarm),
-                    // Where this node is the first holder, its failure is that of the scrape.
+                    // By the time the other holders have replied, this node may have given the partition up.
+                    Route::Here(_) if routes.table.is_held_here(partition) => here.push(swarm),
                     Route::Here(_) | Route::NoHolder => scraped.missing.push(swarm),
                 }
             }

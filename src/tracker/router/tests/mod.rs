@@ -13,7 +13,7 @@ use tidings_cluster::{Member, Members, NodeId, PartitionSet, Placement, RoutingT
 use tidings_common::clock::SystemClock;
 use tidings_config::Settings;
 use tidings_protocol::{Announce, Audience, Counts, Event, Family, LocalNetworks, PeerAddr, Source};
-use tidings_swarm::{KeyedHash, PartitionCount};
+use tidings_swarm::{KeyedHash, Partition, PartitionCount};
 use tidings_telemetry::trace::BatchTimes;
 use tokio::sync::mpsc;
 
@@ -23,7 +23,7 @@ use crate::net::outbox::Outbox;
 use crate::partition::routes::RemoteHandle;
 use crate::partition::{AnnounceReplyTo, AnnounceRequest, DeltaQueue, OwnerStatus};
 
-const PARTITIONS: PartitionCount = PartitionCount::new(1);
+const PARTITIONS: PartitionCount = PartitionCount::new(2);
 /// Long enough never to expire in a passing test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -89,11 +89,13 @@ async fn node(id: &str) -> (Arc<Links>, mpsc::UnboundedReceiver<link::ReplyTo<Tr
 
 /// The routes of `a`, where each of `holders` holds all partitions.
 fn routes(links: Option<&Links>, members: &[&str], holders: &[&str]) -> Routes {
-    let member = |id: &&str| Member {
-        region: "eu".into(),
-        held: if holders.contains(id) { PartitionSet::all(PARTITIONS) } else { PartitionSet::default() },
-        ..Member::example(id)
-    };
+    let held = |id: &str| if holders.contains(&id) { PartitionSet::all(PARTITIONS) } else { PartitionSet::default() };
+    routes_with(links, members, held)
+}
+
+/// The routes of `a`, where each member has the partitions that `held` returns for it.
+fn routes_with(links: Option<&Links>, members: &[&str], held: impl Fn(&str) -> PartitionSet) -> Routes {
+    let member = |id: &&str| Member { region: "eu".into(), held: held(id), ..Member::example(id) };
     let members = Members(members.iter().map(member).collect());
     let placement = Placement::compute(&StableMembers::default(), PARTITIONS, 1);
     let remote = |member: &Member| {
@@ -214,6 +216,30 @@ async fn scrape_uses_the_stale_cache_if_no_holder_replies() {
     let fail_request = async { drop(next(&mut requests).await) };
     let (counts, ()) = tokio::join!(router.scrape_with_source(&[InfoHash([7; 20])]), fail_request);
     assert_eq!(counts, Ok((vec![known], tidings_protocol::Source::Stale)));
+}
+
+#[tokio::test]
+async fn scrape_is_not_stale_if_a_partition_is_given_up_while_another_holder_replies() {
+    let (a, _) = node("a").await;
+    let (b, mut requests) = node("b").await;
+    testing::connect(&a, &[("b", &b)]).await;
+    let one_each = |id: &str| PartitionSet::from_iter([Partition(u16::from(id == "b"))]);
+    let router = router(routes_with(Some(&a), &["a", "b"], one_each));
+    let (owner, _) = Empty::spawn(None, Empty, ()).await.unwrap();
+    router.owners.set(OwnerIndex(0), &OwnerHandle::new(owner, Arc::default(), usize::MAX));
+    let torrent_in = |partition| {
+        let mut torrents = (0..=u8::MAX).map(|byte| InfoHash([byte; 20]));
+        torrents.find(|torrent| router.owners.partition(router.owners.hash(torrent)) == Partition(partition)).unwrap()
+    };
+    let torrents = [0, 1].map(torrent_in);
+
+    let stop_and_reply = async {
+        let reply = next(&mut requests).await;
+        router.cluster.as_ref().unwrap().routes.store(Arc::new(routes(Some(&a), &["a", "b"], &["b"])));
+        reply.send(&TrackerReply::Counts(vec![[3, 0, 0, 0]]), true);
+    };
+    let (counts, ()) = tokio::join!(router.scrape_with_source(&torrents), stop_and_reply);
+    assert_eq!(counts, Ok((vec![Counts::default(), Counts { seeders: 3, ..Counts::default() }], Source::Primary)));
 }
 
 #[tokio::test]
