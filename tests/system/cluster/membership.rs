@@ -324,13 +324,14 @@ fn reports_mtu_black_hole() {
     }
     wait_until_healthy(&cluster, &NODES[..2]);
     iptables(&cluster, "us-1", "-A INPUT -p tcp --dport 7072 -m length --length 600:65535 -j DROP");
-    for port in 1001..=1010 {
+    // Eight clients at one private address would rightly be reported as `shared_address`.
+    for port in 1001..=1007 {
         announce(&cluster, "eu-1", port);
     }
     assert_diagnosed(&cluster, "eu-1", "us-1 responds to pings, but replication to it is stalled");
 
     iptables(&cluster, "us-1", "-F");
-    wait_until("us-1 has all peers", || announce(&cluster, "us-1", 11) == 200);
+    wait_until("us-1 has all peers", || announce(&cluster, "us-1", 11) == 140);
     wait_until_healthy(&cluster, &NODES[..2]);
 }
 
