@@ -36,7 +36,8 @@
 //! peers. `webtorrent_sweep.rs` has WebTorrent in every seed, and `webtorrent.rs` tests its timers.
 //!
 //! **Determinism.** A run uses one thread, virtual time and seeded randomness. chitchat uses system randomness, so most
-//! runs replace it with scripted gossip; the few runs that use it are not reproducible. Each node is the real member,
+//! runs replace it with scripted gossip; the few runs that use it are not reproducible. A few seeds also run slightly
+//! differently after other seeds in the same process, so they may fail only in a sweep. Each node is the real member,
 //! with its lifecycle, tables, partitions and ledger, on turmoil's TCP and a disk in memory.
 //!
 //! **Operators.** `lifecycle.rs` adds an operator, who changes lists or users, replaces disks and closes single ports.

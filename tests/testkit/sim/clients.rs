@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::invariants::{availability, durability, exact_counts, expiry};
 use super::oracle::{Op, ReturnedPeers, Route};
-use super::plan::{self, Burst, Plan, Profile, QUIET_PERIOD};
+use super::plan::{self, Burst, Plan, Profile};
 use super::tickets::{self, Payload};
 use super::{World, node};
 
@@ -97,7 +97,7 @@ impl Clients {
     /// Runs one client, which acts as a series of peers.
     async fn run_client(self: Arc<Self>, number: u32, mut random: SmallRng) {
         let plan = self.world.plan.clone();
-        let busy = plan.end.saturating_sub(QUIET_PERIOD);
+        let busy = plan.traffic_end();
         // Half the clients go silent when the faults end, so that later announces cannot mask a lost record.
         let until = if number.is_multiple_of(2) { plan.faults_end } else { busy };
         let (first, pause, renewal) = match plan.profile {
@@ -189,7 +189,7 @@ impl Clients {
         let plan = &self.world.plan;
         let mut random = SmallRng::seed_from_u64(plan.seed ^ 0x3a7c);
         sleep(Duration::from_secs(6)).await;
-        while self.world.now() < plan.end.saturating_sub(QUIET_PERIOD) && plan.profile != Profile::Steady {
+        while self.world.now() < plan.traffic_end() && plan.profile != Profile::Steady {
             let swarm = random.random_range(0..plan.swarms);
             let peer = Peer { swarm, number: (self.region as u32) << 20 | 0xfe000, seeder: false };
             self.announce(peer, Event::None, &mut random).await;

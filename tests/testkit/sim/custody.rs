@@ -134,6 +134,8 @@ pub async fn restore(world: &World, node: usize, owners: &Owners) {
 }
 
 /// Excuses the announces that only `node` had at the last census, or that it may have taken since.
+///
+/// An announce without a reply may have replaced the record of an acknowledged one, which is then lost together with it.
 pub fn excuse_loss(world: &World, node: usize) {
     let mut custody = world.custody.lock();
     let lost = custody.memories.remove(&node).unwrap_or_default();
@@ -153,9 +155,12 @@ pub fn excuse_loss(world: &World, node: usize) {
     for ((swarm, peer), ops) in &mut world.oracle.lock().ops {
         let key = (plan::info_hash(*swarm), *peer);
         let survivor = survivor(key);
-        for op in ops.iter_mut().filter(|op| survivor.is_none_or(|version| !version.reflects(op))) {
+        let mut is_successor_lost = false;
+        for op in ops.iter_mut().rev().filter(|op| survivor.is_none_or(|version| !version.reflects(op))) {
             let may_be_new = op.acked.is_none_or(|acked| acked >= custody.census_at);
-            op.is_excused |= may_be_new || lost.get(&key).is_some_and(|version| version.reflects(op));
+            let is_lost = lost.get(&key).is_some_and(|version| version.reflects(op));
+            op.is_excused |= may_be_new || is_lost || is_successor_lost;
+            is_successor_lost = op.acked.is_none() && (is_successor_lost || (is_lost && survivor.is_none()));
         }
     }
 }

@@ -51,11 +51,16 @@ impl Dump {
     }
 }
 
+/// Returns the Unix time in milliseconds from which stamps are digested. It is based on true time, so that nodes with
+/// skewed clocks digest the same records.
+pub fn digested_from(plan: &Plan) -> u64 {
+    EPOCH + plan.end.as_millis() - u64::from(TTL) * 500
+}
+
 /// Dumps a node at the end of `plan`. Returns `None` if an owner is unresponsive.
 pub async fn take(Running { owners, routes, status, .. }: &Running, plan: &Plan) -> Option<Dump> {
     let partitions = plan.partitions;
-    // Based on true time, so that nodes with skewed clocks digest the same records.
-    let from = EPOCH + plan.end.as_millis() - u64::from(TTL) * 500;
+    let from = digested_from(plan);
     let routes = routes.load_full();
     let mut copies = BTreeMap::new();
     for partition in 0..partitions {

@@ -60,6 +60,12 @@ impl Op {
         self.acked.unwrap_or(self.sent + CLIENT_TIMEOUT)
     }
 
+    /// Returns when it had its stamp. A paused node stamps an announce when it resumes, by the clock that it has then.
+    fn stamped(&self, faults: &FaultLog) -> Uptime {
+        let stalls = faults.stalls.iter().filter(|stall| stall.node == self.node && stall.from <= self.ended());
+        stalls.map(|stall| stall.until).fold(self.ended(), Uptime::max)
+    }
+
     /// Whether `later` may have been served by a holder to which this announce had not yet been replicated.
     pub fn may_be_unseen_by(&self, later: &Op, faults: &FaultLog) -> bool {
         let may_differ = self.route != Route::Direct
@@ -74,7 +80,14 @@ impl Op {
 /// the earlier announce, as it would otherwise ask for a later time.
 pub fn may_be_reordered(plan: &Plan, faults: &FaultLog, ops: &[Op]) -> bool {
     let mut pairs = ops.iter().zip(&ops[1..]);
-    pairs.any(|(one, next)| one.may_be_unseen_by(next, faults) && plan.has_skew(ops[0].sent, next.ended()))
+    pairs.any(|(one, next)| {
+        one.may_be_unseen_by(next, faults) && plan.has_skew(ops[0].sent, next.ended().max(one.stamped(faults)))
+    })
+}
+
+/// Whether clock skew may have affected the stamp of one of a peer's announces.
+pub fn has_skewed_stamps(plan: &Plan, faults: &FaultLog, ops: &[Op]) -> bool {
+    ops.iter().any(|op| plan.has_skew(ops[0].sent, op.stamped(faults)))
 }
 
 /// The announce history of every peer.

@@ -10,6 +10,7 @@ use turmoil::{Builder, Sim};
 
 use super::chaos::{self, Chaos, client_name};
 use super::dump::Dump;
+use super::invariants::convergence;
 use super::node::Command;
 use super::operator;
 use super::plan::{Event, Plan, Profile};
@@ -51,7 +52,8 @@ impl Simulation {
             .min_message_latency(Duration::from_millis(1))
             .max_message_latency(plan.local_latency)
             .tcp_capacity(4096)
-            .udp_capacity(1024)
+            // All clients of a region share one socket, and a node that resumes answers all their bursts at once.
+            .udp_capacity(4096)
             .build();
         for node in 0..plan.nodes.len() {
             chaos::add_node(&world, &mut sim, node);
@@ -108,14 +110,21 @@ impl Simulation {
                 break;
             }
         }
-        let mut taken = BTreeMap::new();
-        for (node, dump) in dumps.into_iter().flatten() {
-            match dump.lock().take() {
-                Some(dump) => _ = taken.insert(node, dump),
-                None => world.violated("run", format!("n{node} is down or unresponsive at the end of the run")),
-            }
-        }
+        let taken = take_dumps(&world, dumps.unwrap_or_default());
+        let lagging = convergence::check_final(&world, &taken);
         invariants::check_final(&world, &taken, &self.observed);
+        if !lagging.is_empty() {
+            self.run_until(plan.end + convergence::ROTATION_END);
+            let dumps = request_dumps(&world);
+            self.run_until(world.now() + Duration::from_secs(1));
+            convergence::check_lagging_counts(&world, &take_dumps(&world, dumps), &lagging);
+        }
+    }
+
+    fn run_until(&mut self, end: Uptime) {
+        while self.world.now() < end {
+            self.step();
+        }
     }
 }
 
@@ -154,4 +163,15 @@ fn request_dumps(world: &World) -> Dumps {
             (at, to)
         })
         .collect()
+}
+
+fn take_dumps(world: &World, dumps: Dumps) -> BTreeMap<usize, Dump> {
+    let mut taken = BTreeMap::new();
+    for (node, dump) in dumps {
+        match dump.lock().take() {
+            Some(dump) => _ = taken.insert(node, dump),
+            None => world.violated("run", format!("n{node} is down or unresponsive at the end of the run")),
+        }
+    }
+    taken
 }

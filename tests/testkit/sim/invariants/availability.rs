@@ -59,11 +59,17 @@ pub fn record_forward(world: &World, from: usize, to: usize) {
     }
 }
 
-/// Returns the time that a node may take for a request that it handles between two times.
+/// Returns the time that a node may take for a request whose attempts begin between two times. The allowance of one
+/// attempt lets the next begin that much later.
 fn max_latency(world: &World, node: usize, from: Uptime, to: Uptime) -> Duration {
     let nodes = world.nodes.lock();
-    let forwards = nodes[&node].distant_forwards.iter().filter(|(at, _)| (from..=to).contains(at));
-    MAX_LATENCY + 2 * forwards.map(|(_, allowance)| *allowance).max().unwrap_or_default()
+    let mut greatest = Duration::ZERO;
+    for &(at, allowance) in &nodes[&node].distant_forwards {
+        if (from..=to + greatest).contains(&at) {
+            greatest = greatest.max(allowance);
+        }
+    }
+    MAX_LATENCY + 2 * greatest
 }
 
 /// Checks a node's response. `shed` is set if the node shed load while it handled the request.

@@ -3,20 +3,40 @@
 //!
 //! Copies of a record may differ in age by a quarter of the TTL, so a record older than three quarters may have expired
 //! in only some copies. Such records and the counts of their swarms are not compared.
+//!
+//! A checksum of completed counts does not show which copy is ahead, so a region that lacks only a count finds out in its
+//! own regular comparisons. The run is extended for these. Within a region, counts get no more time than records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidings_api::MemberState;
-use tidings_swarm::{Partition, Role};
+use tidings_protocol::{Counts, InfoHash};
+use tidings_swarm::{EPOCH_MILLIS, Partition, Role};
 
 use crate::sim::World;
-use crate::sim::dump::{Dump, PartitionCopy};
+use crate::sim::dump::{Dump, PartitionCopy, digested_from};
 use crate::sim::plan::TTL;
 
 pub const NAME: &str = "convergence";
+/// Name under which the counts that needed an extended run are counted among the checks.
+pub const LAGGING_COUNTS: &str = "lagging counts";
 const MAX_COMPARED_AGE: u16 = TTL * 3 / 4 - 3;
+/// Time after the end of a plan by which a node has compared a partition with each of up to four partners since the
+/// faults. The peers of the final reads keep their swarms for longer.
+pub const ROTATION_END: Duration = Duration::from_secs(110);
 
-pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
+/// The greatest completed count of a swarm, which another region has yet to reach.
+pub struct LaggingCount {
+    partition: u16,
+    info_hash: InfoHash,
+    completed: u32,
+}
+
+/// Checks the copies at the end of a plan, and returns what is left for [`check_lagging_counts`].
+pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) -> Vec<LaggingCount> {
+    let region = |node: &usize| world.nodes.lock()[node].region;
+    let mut lagging = Vec::new();
     for (node, dump) in dumps {
         let ups = dump.status.members.iter().filter(|member| member.state == MemberState::Up).count();
         if ups != dumps.len() {
@@ -39,17 +59,74 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
             let differs = [differ(copy, other), differ(other, copy)].concat();
             if !differs.is_empty() {
                 world.violated(NAME, format!("partition {partition} on n{first} and n{node}: {}", differs.join("; ")));
-            } else if copy.digest != other.digest || copy.completed != other.completed {
-                let completed = [&copy.completed, &other.completed];
-                let message =
-                    format!("the digests of partition {partition} on n{first} and n{node} differ: {completed:?}");
-                world.violated(NAME, message);
+            } else if copy.digest != other.digest && !has_old_difference(world, copy, other) {
+                world.violated(NAME, format!("the digests of partition {partition} on n{first} and n{node} differ"));
+            }
+        }
+        for (at, (node, dump)) in holders.iter().enumerate() {
+            for (other, other_dump) in &holders[..at] {
+                let copies = [&dump.copies[&partition], &other_dump.copies[&partition]];
+                for info_hash in differing_counts(copies) {
+                    let [here, there] = copies.map(|copy| completed(copy, &info_hash));
+                    if region(node) == region(other) {
+                        let message =
+                            format!("{info_hash:?} has {here} completions on n{node} and {there} on n{other}");
+                        world.violated(NAME, message);
+                    } else {
+                        lagging.push(LaggingCount { partition, info_hash, completed: here.max(there) });
+                    }
+                }
+            }
+        }
+    }
+    lagging
+}
+
+/// Checks that all copies have reached the counts by [`ROTATION_END`].
+pub fn check_lagging_counts(world: &World, dumps: &BTreeMap<usize, Dump>, lagging: &[LaggingCount]) {
+    for LaggingCount { partition, info_hash, completed: greatest } in lagging {
+        for (node, dump) in dumps.iter().filter(|(_, dump)| dump.assigned.contains(Partition(*partition))) {
+            world.checked(LAGGING_COUNTS);
+            let count = completed(&dump.copies[partition], info_hash);
+            if count < *greatest {
+                world.violated(NAME, format!("{info_hash:?} stays at {count} of {greatest} completions on n{node}"));
             }
         }
     }
 }
 
-/// Describes the records and counts of `one` that are missing or different in `other`.
+fn completed(copy: &PartitionCopy, swarm: &InfoHash) -> u32 {
+    copy.counts.iter().filter(|((of, _), _)| of == swarm).map(|(_, counts)| counts.completed).sum()
+}
+
+/// Returns the swarms whose completed counts are compared and differ.
+fn differing_counts(copies: [&PartitionCopy; 2]) -> BTreeSet<InfoHash> {
+    let swarms = copies.iter().flat_map(|copy| copy.counts.keys()).map(|(info_hash, _)| *info_hash);
+    let is_digested = |swarm: &InfoHash| copies.iter().any(|copy| copy.completed.contains_key(swarm));
+    let compared = swarms.filter(|swarm| is_digested(swarm) || !copies.iter().any(|copy| is_old(copy, swarm)));
+    compared.filter(|swarm| completed(copies[0], swarm) != completed(copies[1], swarm)).collect()
+}
+
+/// Whether the digests cover a differing record that is too old to be compared. A fast clock has then stamped it.
+fn has_old_difference(world: &World, one: &PartitionCopy, other: &PartitionCopy) -> bool {
+    let first_epoch = digested_from(&world.plan) / EPOCH_MILLIS;
+    [(one, other), (other, one)].iter().any(|(one, other)| {
+        one.records.iter().any(|(key, held)| {
+            held.age >= MAX_COMPARED_AGE
+                && held.stamp.time().millis() / EPOCH_MILLIS >= first_epoch
+                && other.records.get(key).is_none_or(|theirs| theirs.stamp != held.stamp)
+        })
+    })
+}
+
+/// Whether a swarm has no peers, or one that may have expired in other copies.
+fn is_old(copy: &PartitionCopy, swarm: &InfoHash) -> bool {
+    let records = copy.records.iter().filter(|((of, _), _)| of == swarm);
+    let living: Vec<_> = records.filter(|(_, held)| held.role != Role::Stopped).collect();
+    living.is_empty() || living.iter().any(|(_, held)| held.age >= MAX_COMPARED_AGE)
+}
+
+/// Describes the records and peer counts of `one` that are missing or different in `other`.
 fn differ(one: &PartitionCopy, other: &PartitionCopy) -> Vec<String> {
     let mut differs = Vec::new();
     for ((info_hash, peer), held) in one.records.iter().filter(|(_, held)| held.age < MAX_COMPARED_AGE) {
@@ -67,14 +144,11 @@ fn differ(one: &PartitionCopy, other: &PartitionCopy) -> Vec<String> {
             differs.push(format!("{peer:?} is {} here, {theirs} there", ago(held)));
         }
     }
-    for ((info_hash, v6), counts) in &one.counts {
-        let old = |copy: &PartitionCopy| {
-            let of = copy.records.iter().filter(|((of, _), _)| of == info_hash);
-            let living: Vec<_> = of.filter(|(_, held)| held.role != Role::Stopped).collect();
-            living.is_empty() || living.iter().any(|(_, held)| held.age >= MAX_COMPARED_AGE)
-        };
-        if !old(one) && !old(other) && other.counts.get(&(*info_hash, *v6)) != Some(counts) {
-            differs.push(format!("{counts:?} here, {:?} there", other.counts.get(&(*info_hash, *v6))));
+    let peers = |counts: &Counts| Counts { completed: 0, ..*counts };
+    for (swarm @ (info_hash, _), counts) in &one.counts {
+        let theirs = other.counts.get(swarm);
+        if !is_old(one, info_hash) && !is_old(other, info_hash) && theirs.map(peers) != Some(peers(counts)) {
+            differs.push(format!("{counts:?} here, {theirs:?} there"));
         }
     }
     differs

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 
 use crate::sim::World;
 use crate::sim::dump::Dump;
+use crate::sim::oracle::has_skewed_stamps;
 use crate::sim::plan::info_hash;
 
 pub const NAME: &str = "last write wins";
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     let oracle = world.oracle.lock();
+    let faults = world.faults.lock();
     for ((swarm, peer), ops) in &oracle.ops {
         let Some(last) = ops.last().filter(|last| last.sent < world.plan.end) else { continue };
-        let Some(acked) = last.acked else { continue };
-        if last.is_excused || world.plan.has_skew(ops[0].sent, acked) {
+        if last.acked.is_none() || last.is_excused || has_skewed_stamps(&world.plan, &faults, ops) {
             continue;
         }
         let expected = last.role();

@@ -77,7 +77,6 @@ pub fn check_periodic(world: &World, observed: &mut Observations) {
 /// Checks the final state, long after the last fault.
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, observed: &Observations) {
     survival::check_final(world, dumps);
-    convergence::check_final(world, dumps);
     no_resurrection::check_final(world, dumps);
     availability::check_final(world);
     bounded_queues::check_final(world, dumps);

@@ -12,7 +12,8 @@ use tidings_swarm::Role;
 use super::durability::GUARANTEED_LIFETIME;
 use crate::sim::World;
 use crate::sim::dump::Dump;
-use crate::sim::oracle::{Op, alive};
+use crate::sim::faults::FaultLog;
+use crate::sim::oracle::{Op, alive, has_skewed_stamps};
 use crate::sim::plan::{Plan, Profile, info_hash, name};
 
 pub const NAME: &str = "survival";
@@ -30,7 +31,7 @@ pub fn check_exit(world: &World, node: usize, unconfirmed: u64) {
 
 pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
     for ((swarm, peer), ops) in &world.oracle.lock().ops {
-        let Some(last) = last_write(&world.plan, ops) else { continue };
+        let Some(last) = last_write(&world.plan, &world.faults.lock(), ops) else { continue };
         world.checked(WRITES);
         if last.is_excused {
             world.checked(EXCUSED_WRITES);
@@ -53,8 +54,8 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
 }
 
 /// Returns the acknowledged announce or stop that decides whether a peer is live at the end, if there is one.
-fn last_write<'a>(plan: &Plan, ops: &'a [Op]) -> Option<&'a Op> {
-    let last = ops.last().filter(|last| last.acked.is_some() && !plan.has_skew(ops[0].sent, last.ended()));
+fn last_write<'a>(plan: &Plan, faults: &FaultLog, ops: &'a [Op]) -> Option<&'a Op> {
+    let last = ops.last().filter(|last| last.acked.is_some() && !has_skewed_stamps(plan, faults, ops));
     let last = last.or_else(|| alive(ops))?;
     let has_expired = !last.stopped && plan.end >= last.sent + GUARANTEED_LIFETIME;
     (last.sent < plan.end && !has_expired && !plan.has_excess_skew(last.sent, plan.end)).then_some(last)

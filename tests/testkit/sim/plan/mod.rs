@@ -14,6 +14,7 @@ use tidings_common::clock::Uptime;
 use tidings_protocol::{InfoHash, PeerAddr};
 use tidings_swarm::MAX_SKEW;
 
+use super::faults::REPAIR_PERIOD;
 use super::node::OWNERS;
 use super::run::STEP;
 use super::sickness::{Scope, Sickness};
@@ -25,8 +26,10 @@ pub const TTL: u16 = 120;
 pub const LONGEST_TTL: u16 = 124;
 /// The end of the fault-free period at the start of a run.
 pub const WARMUP_END: Uptime = Uptime::from_secs(14);
-/// Period without client traffic before the final checks.
-pub const QUIET_PERIOD: Duration = Duration::from_secs(8);
+/// Usual period without client traffic before the final checks.
+const QUIET_PERIOD: Duration = Duration::from_secs(8);
+/// Size of the delta queues in the plans in which faults overflow them.
+const SMALL_HINT_BYTES: usize = 600;
 
 /// Time without lateness after which a suspected node begins to take ownership back. It doubles with each relapse.
 pub const PROBATION: Duration = Duration::from_secs(30);
@@ -276,7 +279,7 @@ impl Plan {
             disks: BTreeSet::new(),
             partitions: 16,
             replicas,
-            hint_bytes: if random.random_bool(0.2) { 600 } else { 64 << 10 },
+            hint_bytes: if random.random_bool(0.2) { SMALL_HINT_BYTES } else { 64 << 10 },
             gossip_loss: if random.random_bool(0.5) { 0.0 } else { 0.1 },
             local_latency: Duration::from_millis(random.random_range(2..40)),
             wan: Path::ideal(Duration::from_millis([60, 80, 140, 200][random.random_range(0..4_u64) as usize])),
@@ -583,6 +586,13 @@ impl Plan {
         self.events.iter().any(|&(at, event)| {
             matches!(event, Event::FailOwner { node: other, .. } if other == node) && (from..=to).contains(&at)
         })
+    }
+
+    /// Returns when the clients fall silent before the final checks.
+    pub fn traffic_end(&self) -> Uptime {
+        // Hurried clients overflow such a queue until they stop, and a repair across regions takes several comparisons.
+        let keeps_overflowing = self.profile == Profile::SickStorm && self.hint_bytes <= SMALL_HINT_BYTES;
+        self.end.saturating_sub(if keeps_overflowing { REPAIR_PERIOD } else { QUIET_PERIOD })
     }
 
     /// Whether clock skew can affect stamps issued between two times.
