@@ -66,7 +66,7 @@ use std::time::Duration;
 use tidings_cluster::link::VERSIONS;
 use tidings_common::clock::Uptime;
 use tidings_testkit::figures::choose;
-use tidings_testkit::sim::invariants::{self, stable_ownership, survival};
+use tidings_testkit::sim::invariants::{self, convergence, stable_ownership, survival};
 use tidings_testkit::sim::node::{EXITS, REPORTED_LOSSES};
 use tidings_testkit::sim::plan::{Event, NodeSpec, PROBATION, Plan, Profile, RETURN_PERIOD, WARMUP_END};
 use tidings_testkit::sim::run::{RunReport, run};
@@ -172,6 +172,9 @@ pub fn sweep(plan: fn(u64) -> Plan, count: u64, expected: &[&str]) {
     let first = env("SIM_FIRST").unwrap_or(SMOKE_SEEDS);
     let seeds: Vec<_> = (first..first + env("SIM_SEEDS").unwrap_or(count)).map(plan).collect();
     let checks = run_all(&seeds);
+    // Counts normally reach other regions with their deltas, or with the repair that follows a fault.
+    let extended = checks.get(convergence::EXTENDED_RUNS).copied().unwrap_or(0);
+    assert!(extended <= 1 + seeds.len() as u64 / 200, "a count lagged in {extended} runs");
     // A shorter manual sweep may not include every profile.
     if seeds.len() as u64 >= count.min(DEFAULT_SEEDS) {
         for name in expected {

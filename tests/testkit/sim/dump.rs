@@ -27,8 +27,15 @@ pub struct PartitionCopy {
     pub counts: BTreeMap<(InfoHash, bool), Counts>,
     /// Incremental checksum of the records stamped in the last half TTL of the run.
     pub digest: Checksum,
-    /// Nonzero completed counts of the swarms of those records.
-    pub completed: BTreeMap<InfoHash, u32>,
+    /// The swarms of those records.
+    pub digested_swarms: BTreeSet<InfoHash>,
+}
+
+impl PartitionCopy {
+    /// Returns the completed count of a swarm.
+    pub fn completions(&self, swarm: &InfoHash) -> u32 {
+        self.counts.iter().filter(|((of, _), _)| of == swarm).map(|(_, counts)| counts.completed).sum()
+    }
 }
 
 /// The partitions and status of one node.
@@ -74,9 +81,7 @@ pub async fn take(Running { owners, routes, status, .. }: &Running, plan: &Plan)
             collect(&held.v6, &mut copy, second, mine);
             copy.digest = checksum(held, Partition(partition), Window { from, to: u64::MAX }, false);
             let recent = copy.records.iter().filter(|(_, it)| it.stamp.time().millis() >= from);
-            let swarms: BTreeSet<InfoHash> = recent.map(|((info_hash, _), _)| *info_hash).collect();
-            let completed = copy.counts.iter().map(|((info_hash, _), counts)| (*info_hash, counts.completed));
-            copy.completed = completed.filter(|(info_hash, count)| *count > 0 && swarms.contains(info_hash)).collect();
+            copy.digested_swarms = recent.map(|((info_hash, _), _)| *info_hash).collect();
             copy
         });
         copies.insert(partition, copy.await?);

@@ -80,9 +80,7 @@ impl Op {
 /// the earlier announce, as it would otherwise ask for a later time.
 pub fn may_be_reordered(plan: &Plan, faults: &FaultLog, ops: &[Op]) -> bool {
     let mut pairs = ops.iter().zip(&ops[1..]);
-    pairs.any(|(one, next)| {
-        one.may_be_unseen_by(next, faults) && plan.has_skew(ops[0].sent, next.ended().max(one.stamped(faults)))
-    })
+    pairs.any(|(one, next)| one.may_be_unseen_by(next, faults) && plan.has_skew(ops[0].sent, next.ended()))
 }
 
 /// Whether clock skew may have affected the stamp of one of a peer's announces.

@@ -111,8 +111,7 @@ impl Simulation {
             }
         }
         let taken = take_dumps(&world, dumps.unwrap_or_default());
-        let lagging = convergence::check_final(&world, &taken);
-        invariants::check_final(&world, &taken, &self.observed);
+        let lagging = invariants::check_final(&world, &taken, &self.observed);
         if !lagging.is_empty() {
             self.run_until(plan.end + convergence::ROTATION_END);
             let dumps = request_dumps(&world);

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_api::MemberState;
+use tidings_common::clock::Uptime;
 use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{EPOCH_MILLIS, Partition, Role};
 
@@ -19,11 +20,11 @@ use crate::sim::dump::{Dump, PartitionCopy, digested_from};
 use crate::sim::plan::TTL;
 
 pub const NAME: &str = "convergence";
-/// Name under which the counts that needed an extended run are counted among the checks.
-pub const LAGGING_COUNTS: &str = "lagging counts";
+/// Name under which the runs that were extended for a count are counted among the checks.
+pub const EXTENDED_RUNS: &str = "extended runs";
 const MAX_COMPARED_AGE: u16 = TTL * 3 / 4 - 3;
-/// Time after the end of a plan by which a node has compared a partition with each of up to four partners since the
-/// faults. The peers of the final reads keep their swarms for longer.
+/// Time after the end of a plan for the regular comparisons, which take 45 s for each partner. It is nearly all the time
+/// for which the peers of the final reads keep their swarms.
 pub const ROTATION_END: Duration = Duration::from_secs(110);
 
 /// The greatest completed count of a swarm, which another region has yet to reach.
@@ -67,13 +68,14 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) -> Vec<LaggingC
             for (other, other_dump) in &holders[..at] {
                 let copies = [&dump.copies[&partition], &other_dump.copies[&partition]];
                 for info_hash in differing_counts(copies) {
-                    let [here, there] = copies.map(|copy| completed(copy, &info_hash));
+                    let [here, there] = copies.map(|copy| copy.completions(&info_hash));
                     if region(node) == region(other) {
                         let message =
                             format!("{info_hash:?} has {here} completions on n{node} and {there} on n{other}");
                         world.violated(NAME, message);
                     } else {
-                        lagging.push(LaggingCount { partition, info_hash, completed: here.max(there) });
+                        let counts = holders.iter().map(|(_, dump)| dump.copies[&partition].completions(&info_hash));
+                        lagging.push(LaggingCount { partition, info_hash, completed: counts.fold(0, u32::max) });
                     }
                 }
             }
@@ -82,33 +84,34 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) -> Vec<LaggingC
     lagging
 }
 
-/// Checks that all copies have reached the counts by [`ROTATION_END`].
+/// Checks that all copies have reached the counts, and no more, by [`ROTATION_END`].
 pub fn check_lagging_counts(world: &World, dumps: &BTreeMap<usize, Dump>, lagging: &[LaggingCount]) {
+    world.checked(EXTENDED_RUNS);
     for LaggingCount { partition, info_hash, completed: greatest } in lagging {
         for (node, dump) in dumps.iter().filter(|(_, dump)| dump.assigned.contains(Partition(*partition))) {
-            world.checked(LAGGING_COUNTS);
-            let count = completed(&dump.copies[partition], info_hash);
-            if count < *greatest {
-                world.violated(NAME, format!("{info_hash:?} stays at {count} of {greatest} completions on n{node}"));
+            let count = dump.copies[partition].completions(info_hash);
+            if count != *greatest {
+                world.violated(NAME, format!("{info_hash:?} has {count} completions on n{node}, not {greatest}"));
             }
         }
     }
 }
 
-fn completed(copy: &PartitionCopy, swarm: &InfoHash) -> u32 {
-    copy.counts.iter().filter(|((of, _), _)| of == swarm).map(|(_, counts)| counts.completed).sum()
-}
-
 /// Returns the swarms whose completed counts are compared and differ.
 fn differing_counts(copies: [&PartitionCopy; 2]) -> BTreeSet<InfoHash> {
     let swarms = copies.iter().flat_map(|copy| copy.counts.keys()).map(|(info_hash, _)| *info_hash);
-    let is_digested = |swarm: &InfoHash| copies.iter().any(|copy| copy.completed.contains_key(swarm));
+    let is_digested = |swarm: &InfoHash| {
+        copies.iter().any(|copy| copy.digested_swarms.contains(swarm) && copy.completions(swarm) > 0)
+    };
     let compared = swarms.filter(|swarm| is_digested(swarm) || !copies.iter().any(|copy| is_old(copy, swarm)));
-    compared.filter(|swarm| completed(copies[0], swarm) != completed(copies[1], swarm)).collect()
+    compared.filter(|swarm| copies[0].completions(swarm) != copies[1].completions(swarm)).collect()
 }
 
 /// Whether the digests cover a differing record that is too old to be compared. A fast clock has then stamped it.
 fn has_old_difference(world: &World, one: &PartitionCopy, other: &PartitionCopy) -> bool {
+    if !world.plan.has_skew(Uptime::ZERO, world.plan.end) {
+        return false;
+    }
     let first_epoch = digested_from(&world.plan) / EPOCH_MILLIS;
     [(one, other), (other, one)].iter().any(|(one, other)| {
         one.records.iter().any(|(key, held)| {

@@ -38,8 +38,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>) {
         let least = if is_lossless { least(world, swarm) } else { 0 };
         for (node, dump) in dumps {
             let Some(copy) = dump.held_copy(swarm) else { continue };
-            let counts = copy.counts.iter().filter(|((of, _), _)| *of == info_hash(swarm));
-            let count: u32 = counts.map(|(_, counts)| counts.completed).sum();
+            let count = copy.completions(&info_hash(swarm));
             world.checked(NAME);
             if least > 0 {
                 world.checked(FINAL_COUNTS);

@@ -74,9 +74,14 @@ pub fn check_periodic(world: &World, observed: &mut Observations) {
     no_spurious_repair::check(world);
 }
 
-/// Checks the final state, long after the last fault.
-pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, observed: &Observations) {
+/// Checks the final state, long after the last fault. Returns the counts for which the run must go on.
+pub fn check_final(
+    world: &World,
+    dumps: &BTreeMap<usize, Dump>,
+    observed: &Observations,
+) -> Vec<convergence::LaggingCount> {
     survival::check_final(world, dumps);
+    let lagging = convergence::check_final(world, dumps);
     no_resurrection::check_final(world, dumps);
     availability::check_final(world);
     bounded_queues::check_final(world, dumps);
@@ -89,6 +94,7 @@ pub fn check_final(world: &World, dumps: &BTreeMap<usize, Dump>, observed: &Obse
         super::accounting::check_final(world, dumps.keys().copied());
     }
     check_coverage(world);
+    lagging
 }
 
 /// Fails a run in which a core invariant was never evaluated. The remaining invariants depend on specific faults or
