@@ -79,8 +79,6 @@ pub enum Problem {
         name: String,
         hint: String,
     },
-    #[error("{0} no longer exists: remove it from the settings")]
-    Removed(String),
     /// A `TIDINGS_*` environment variable that matches no setting.
     #[error("unknown setting{hint}")]
     UnknownVariable { hint: String },

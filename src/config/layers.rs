@@ -24,10 +24,6 @@ pub(super) struct Assignment {
 /// `TIDINGS_*` variables that are not settings. `TIDINGS_IMAGE` belongs to the Compose file for production.
 const OTHER_VARIABLES: [&str; 4] = ["TIDINGS_CONFIG", "TIDINGS_IMAGE", "TIDINGS_LOG", "TIDINGS_LOG_FORMAT"];
 
-/// Settings that have been removed, by section and key. Their error suggests no other setting.
-const REMOVED: [(&str, &str); 3] =
-    [("cluster", "ack"), ("emergency", "region_loss_delay"), ("emergency", "region_loss_min_rate")];
-
 /// Reads a configuration file into assignments, in file order.
 pub(super) fn file(path: &Path) -> Result<Vec<Assignment>, Error> {
     let text = tidings_common::text::read_to_string(path)
@@ -149,19 +145,14 @@ pub(super) fn find_key(section: &Section, name: &str) -> Result<&'static str, Pr
         name: format!("{}.{name}", section.name),
         hint: suggest::key(section.name, name),
     })?;
-    refuse_removed(section.name, key).map(|()| key)
+    Ok(key)
 }
 
 fn find_variable(name: &str) -> Result<(&'static str, &'static str), Problem> {
     let found = known_keys().find(|(section, key)| suggest::variable_name(section, key) == name);
-    let (section, key) = found.ok_or_else(|| Problem::UnknownVariable { hint: suggest::variable(name) })?;
-    refuse_removed(section, key).map(|()| (section, key))
-}
-
-fn refuse_removed(section: &str, key: &str) -> Result<(), Problem> {
-    if REMOVED.contains(&(section, key)) { Err(Problem::Removed(format!("{section}.{key}"))) } else { Ok(()) }
+    found.ok_or_else(|| Problem::UnknownVariable { hint: suggest::variable(name) })
 }
 
 fn known_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
-    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key))).chain(REMOVED)
+    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key)))
 }

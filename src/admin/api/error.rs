@@ -56,10 +56,6 @@ pub enum ApiError {
     Cursor,
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    #[error(
-        "{0} runs the previous release, which would ignore the change; upgrade it, or remove it if it will not return"
-    )]
-    OlderMember(String),
     #[error("the cluster has no such node")]
     UnknownMember,
     #[error("{0} is running; to take it out of the cluster, run `tidings cluster leave` on it")]
@@ -125,7 +121,6 @@ impl ApiError {
             | Self::LeaveRefused(_)
             | Self::LeaveUnfinished(_)
             | Self::LeaveInterrupted
-            | Self::OlderMember(_)
             | Self::Unlisted(_)
             | Self::MemberRunning(_)
             | Self::MemberRejected(_) => StatusCode::CONFLICT,

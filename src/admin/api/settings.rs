@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use humantime::format_duration;
 use serde_json::Value;
 use tidings_api::{
-    Copies, MemberState, Setting, SettingChange, SettingsEffect, SettingsReport, SettingsRequest, ValueChange,
+    Copies, Setting, SettingChange, SettingsEffect, SettingsReport, SettingsRequest, ValueChange,
     check_note, setting_text,
 };
 use tidings_config::{ACL_MODE, AccessMode, Origin, STORABLE, Settings, otel_variables};
@@ -43,7 +43,6 @@ pub(super) async fn get_settings(state: SharedState) -> Response {
         (status = OK, body = SettingsEffect),
         AuthResponses,
         BodyResponses,
-        (status = CONFLICT, description = "A member runs a release that would ignore the change"),
         (status = SERVICE_UNAVAILABLE, description = "Storage error, or the node lacks the tables of its cluster"),
     )
 )]
@@ -80,12 +79,6 @@ fn check(context: &Context, body: &[u8]) -> Result<(SettingsRequest, Changes, Se
     let text = |value: &Value| (!value.is_null()).then(|| setting_text(value));
     let changes = request.values.iter().map(|(name, value)| (name.clone(), text(value))).collect();
     let (changes, after) = context.tables.settings.check(&changes)?;
-    let members = context.cluster.as_ref().map(|view| view.members.borrow().clone());
-    let mut members = members.iter().flat_map(|members| &members.0);
-    let is_expected = |id: &str| members::list(context).iter().any(|it| it.id == id && it.state != MemberState::Left);
-    if let Some(older) = members.find(|member| member.terms.closure.is_none() && is_expected(member.id.as_str())) {
-        return Err(ApiError::OlderMember(older.id.to_string()));
-    }
     super::acl::check_complete(context)?;
     super::check_durable(context)?;
     Ok((request, changes, after))

@@ -27,7 +27,7 @@ pub struct NodeDescriptor {
     pub partitions: u16,
     /// Copies of each partition per region. Must match on all nodes.
     pub replicas: u8,
-    /// Peer lifetime in seconds at the start. The previous release requires it to match.
+    /// Peer lifetime in seconds at the start.
     pub peer_ttl: u16,
     /// One-way fingerprint of the placement key. Must match on all nodes.
     pub secret: u64,
@@ -69,15 +69,13 @@ const STOPPING: &str = "stopping";
 impl Advertised {
     /// Returns the state of a node that has just started.
     pub fn new(me: NodeDescriptor) -> Self {
-        let terms = Terms { peer_ttl: me.peer_ttl, closure: Some(Closure::Open) };
+        let terms = Terms { peer_ttl: me.peer_ttl, closure: Closure::Open };
         Self { me, leaving: false, stopping: false, held: PartitionSet::default(), terms }
     }
 
     /// Encodes the state as gossip keys and values.
     pub(crate) fn to_keys(&self) -> Vec<(String, String)> {
         let me = &self.me;
-        // A host without a disk that is rolled back then refuses to start, instead of serving any torrent.
-        let lowest = me.versions[usize::from(self.terms.closure == Some(Closure::Stored))];
         [
             ("region", me.region.to_string()),
             ("link", me.link.to_string()),
@@ -89,13 +87,13 @@ impl Advertised {
             ("peer_ttl", self.terms.peer_ttl.to_string()),
             ("secret", format!("{:016x}", me.secret)),
             ("site", format!("{}-{}", me.label.mode, me.label.id)),
-            ("versions", format!("{lowest}-{}", me.versions[1])),
+            ("versions", format!("{}-{}", me.versions[0], me.versions[1])),
             (LEAVING, leaving_text(self.leaving).into()),
             (HELD, held_text(&self.held, me.partitions)),
+            (CLOSURE, self.terms.closure.into_str().into()),
         ]
         .into_iter()
         .chain(self.stopping.then(|| (STOPPING, "1".into())))
-        .chain(self.terms.closure.map(|closure| (CLOSURE, closure.into_str().into())))
         .map(|(key, value)| (key.to_owned(), value))
         .collect()
     }
@@ -133,7 +131,7 @@ impl Advertised {
             _ => return Err(AdvertisedError::Malformed(LEAVING)),
         };
         let held = read_held(get(HELD)?, me.partitions).ok_or(AdvertisedError::Malformed(HELD))?;
-        let terms = Terms { peer_ttl: me.peer_ttl, closure: get(CLOSURE).ok().and_then(|text| text.parse().ok()) };
+        let terms = Terms { peer_ttl: me.peer_ttl, closure: parse(CLOSURE, get(CLOSURE)?)? };
         Ok(Self { me, leaving, stopping: get(STOPPING).is_ok(), held, terms })
     }
 
@@ -282,7 +280,7 @@ mod tests {
     #[test]
     fn distinguishes_missing_and_malformed_keys() {
         let state: BTreeMap<_, _> = advertised(256, (0..3).map(Partition).collect()).to_keys().into_iter().collect();
-        for key in state.keys().filter(|key| *key != CLOSURE) {
+        for key in state.keys() {
             let mut keys = state.clone();
             keys.remove(key);
             assert!(matches!(read(&keys), Err(AdvertisedError::Missing(missing)) if missing == key), "{key}");

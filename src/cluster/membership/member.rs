@@ -77,18 +77,18 @@ pub struct Member {
 pub struct Terms {
     /// Time for which all nodes must keep the peers that this one has served, in seconds.
     pub peer_ttl: u16,
-    /// `None` on a node that cannot store settings.
-    pub closure: Option<Closure>,
+    pub closure: Closure,
 }
 
 /// What makes a node serve only listed torrents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 #[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Closure {
+    #[default]
     Open,
     /// Only its own settings.
     Own,
-    /// Only the stored ones, which a release without them would ignore.
+    /// Only the stored ones.
     Stored,
     Both,
 }

@@ -3,9 +3,9 @@
 //! ```text
 //! request  = announce…                                                                     all numbers big-endian
 //! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user] · [client]
-//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 ignored · event in the next three bits · 128 needs follow
+//! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 unused · event in the next three bits · 128 needs follow
 //! needs    = 1 has downloaded · 2 takes both families · 4 client follows
-//! client   = hash of a seeder's peer ID (u32)                                               from version 4 on
+//! client   = hash of a seeder's peer ID (u32)
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
 //! list     = length (u16) · peers
@@ -29,8 +29,6 @@ const CLIENT: u8 = 4;
 const AWAITS_SEEDER: u8 = 64;
 const OTHER_FAMILY: u8 = 128;
 
-/// The first protocol version in which an announce may have a client.
-pub const CLIENT_VERSION: u16 = 4;
 /// Size of an IPv4 announce without a user.
 pub const MIN_ANNOUNCE_BYTES: usize = 38;
 /// Maximum announces in one request: the index has to fit, and one slow request must not delay many announces.
@@ -318,9 +316,6 @@ mod tests {
         for sample in rpc_format().samples("announces.bin") {
             assert_eq!(announces(&sample.bytes).unwrap(), list);
         }
-        // Release 0.5.0 sets the ignored flag.
-        bytes[0] |= 8;
-        assert_eq!(announces(&bytes[..MIN_ANNOUNCE_BYTES]).unwrap(), [plain]);
     }
 
     #[test]

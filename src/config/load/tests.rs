@@ -403,16 +403,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn removed_settings_are_errors_that_say_to_remove_them() {
-    let from_file = |text| layers::parse_file(Path::new("f"), text).and_then(|assignments| apply(&assignments));
-    for loaded in [
-        from_file("[cluster]\nack = \"replica\""),
-        load(None, [("TIDINGS_EMERGENCY__REGION_LOSS_DELAY".into(), "0s".into())], &[]),
-        load(None, [], &["emergency.region_loss_min_rate=20".into()]),
-    ] {
-        let error = loaded.unwrap_err().to_string();
-        assert!(error.ends_with("no longer exists: remove it from the settings"), "{error}");
-    }
-}

@@ -105,10 +105,7 @@ impl Forwarding {
             if let Some(((node, remote), timeout)) = target.zip(timeout) {
                 self.cluster.count_forwarded(routes, node, forwarded.len(), matches!(kind, Kind::Retry(_)));
                 let mut packed = Vec::with_capacity(forwarded.len() * MIN_ANNOUNCE_BYTES);
-                for mut announce in forwarded {
-                    if remote.link.version() < announces::CLIENT_VERSION {
-                        announce.announce.client = 0;
-                    }
+                for announce in forwarded {
                     announces::push_announce(&mut packed, &announce);
                 }
                 let request = TrackerRequest::Announces(packed.into());

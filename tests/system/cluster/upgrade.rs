@@ -5,7 +5,6 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -297,90 +296,27 @@ fn private_cluster_keeps_its_users_and_exact_totals() {
 }
 
 #[test]
-#[ignore = "needs PREVIOUS_BINARY"]
-fn stored_settings_wait_for_the_upgrade_and_a_rollback_never_opens_the_cluster() {
-    // A start that the cluster refuses is no routine work, and may show as a lost node in the traces.
-    let mut rollout = Rollout::start(Cluster::new(Network::loopback(), &[]), &["eu-1", "us-1"], &Figures::default());
-    // The stand-in for the release knows stored settings.
-    let is_older =
-        !Command::new(&rollout.cluster.binary).args(["config", "set", "--help"]).output().unwrap().status.success();
-    let cluster = &mut rollout.cluster;
-    let previous = std::mem::replace(&mut cluster.binary, rollout.next.clone());
-    cluster.relaunch("eu-1", &[]);
-    cluster.wait_ready();
-    let outcome = cluster.try_run("eu-1", "config set acl.mode=allow", "");
-    assert_eq!(outcome.is_err_and(|error| error.contains("us-1 runs the previous release")), is_older);
-    cluster.relaunch("us-1", &[]);
-    cluster.wait_ready();
-    cluster.try_run("eu-1", "config set acl.mode=allow", "").unwrap();
-
-    let strangers = Strangers::start(cluster, &["eu-1", "us-1"]);
-    cluster.stop("us-1");
-    cluster.binary = previous;
-    let disk = format!("node.data_dir={}", cluster.data_dir("us-1").display());
-    for (data_dir, cause) in [(disk, "newer release"), ("node.data_dir=off".into(), "protocol version")] {
-        if is_older {
-            let (status, log) = cluster.run_until_exit("us-1", &[data_dir]);
-            assert!(!status.success() && log.contains(cause), "{log}");
-        }
+#[ignore = "slow"]
+fn cluster_that_only_a_command_has_closed_serves_no_stranger() {
+    const NODES: [&str; 2] = ["eu-1", "us-1"];
+    let mut rollout = Rollout::start(Cluster::new(Network::loopback(), &[]).routine(), &NODES, &Figures::default());
+    let listed = [0x80; 20];
+    for command in [&format!("acl add allowed-torrents {}", hex::encode(listed)), "config set acl.mode=allow"] {
+        rollout.cluster.try_run("eu-1", command, "").unwrap();
     }
-    cluster.binary.clone_from(&rollout.next);
-    cluster.launch("us-1", &[]);
-    cluster.wait_ready();
-    wait_until("us-1 answers", || http::try_get(cluster.announce("us-1"), "/").is_ok());
-    sleep(Duration::from_millis(500));
+
+    let strangers = Strangers::start(&rollout.cluster, &NODES);
+    let addrs = NODES.map(|node| rollout.cluster.announce(node));
+    let members = Repeated::start(move |(): &mut ()| {
+        for addr in addrs {
+            let _ = http::try_get(addr, &http::announce_target(&listed, 6881, ""));
+        }
+    });
+    for _direction in ["upgrade", "rollback"] {
+        rollout.roll(|cluster, writer| {
+            cluster.try_run(writer, "config set acl.mode=allow", "").unwrap();
+        });
+    }
+    members.finish();
     strangers.assert_never_served();
-    cluster.try_run("eu-1", "config set acl.mode=off", "").unwrap();
-    wait_until("us-1 is open", || !cluster.data_dir("us-1").join("format-version.2").exists());
-}
-
-#[test]
-#[ignore = "needs PREVIOUS_BINARY"]
-fn download_counts_carry_over_and_grow_during_the_upgrade() {
-    const REGION_NODES: [&str; 3] = ["eu-1", "us-1", "ap-1"];
-    let nodes = REGION_NODES;
-    let settings = ["acl.mode=allow", "announce.interval=5s", "announce.min_interval=1s", "announce.peer_ttl=10s"];
-    let mut rollout =
-        Rollout::launch(Cluster::new(Network::loopback(), &settings).routine(), &REGION_NODES, &Figures::default());
-    let cluster = &mut rollout.cluster;
-    let [idle, busy] = [[1; 20], [2; 20]];
-    cluster
-        .try_run("eu-1", &format!("acl add allowed-torrents {} {}", hex::encode(idle), hex::encode(busy)), "")
-        .unwrap();
-    let mut ports = 7000..;
-    let mut download_everywhere = |cluster: &Cluster, torrent| {
-        for node in nodes {
-            for step in super::downloads::download(torrent, ports.next().unwrap()) {
-                wait_until("it is served", || http::get(cluster.announce(node), &step.target()).is_served());
-                std::thread::sleep(Duration::from_millis(300));
-            }
-        }
-    };
-    download_everywhere(cluster, idle);
-    wait_until("the swarm has ended", || nodes.iter().all(|node| cluster.metric(node, "tidings_swarms", &[]) == 0.0));
-    let previous = std::mem::replace(&mut cluster.binary, rollout.next.clone());
-    for node in nodes {
-        download_everywhere(cluster, busy);
-        cluster.relaunch(node, &[]);
-        cluster.wait_ready();
-    }
-    download_everywhere(cluster, busy);
-    let counts = |cluster: &Cluster| {
-        nodes.map(|node| http::scrape(cluster.announce(node), &[idle, busy])).map(|it| [it[0][1], it[1][1]])
-    };
-    assert_converges("downloads", [[3, 12]; 3], || counts(cluster));
-
-    // The previous release does not show the counts, but leaves them on the disk.
-    for node in nodes {
-        cluster.stop(node);
-    }
-    for binary in [previous, rollout.next.clone()] {
-        cluster.binary = binary;
-        cluster.launch("eu-1", &[]);
-        wait_until("it serves", || http::try_scrape(cluster.announce("eu-1"), &[idle]).is_ok());
-        if cluster.binary == rollout.next {
-            assert_eq!(http::scrape(cluster.announce("eu-1"), &[busy])[0][1], 12);
-        }
-        cluster.stop("eu-1");
-    }
 }

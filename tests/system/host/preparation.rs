@@ -74,21 +74,6 @@ fn operators_table_and_settings_stay() {
 
 #[test]
 #[ignore = "needs root, ip, nft"]
-fn rules_of_the_previous_release_go() {
-    let host = Host::new();
-    host.run(concat!(
-        "nft -f ",
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/system/host/nftables-0.5.0.conf; tidings-host start"
-    ));
-    assert_eq!(host.run("nft list tables"), "table inet tidings_flood_rules\n");
-    let probing = "/proc/sys/net/ipv4/tcp_mtu_probing";
-    fs::write(host.dir.path().join("tidings-host.saved"), format!("{probing} 0\n")).unwrap();
-    assert_eq!(host.run(&format!("echo 1 >{probing}; tidings-host start; tidings-host stop; cat {probing}")), "0\n");
-}
-
-#[test]
-#[ignore = "needs root, ip, nft"]
 fn flood_that_the_firewall_drops_costs_nobody_anything() {
     let host = Host::new();
     host.run("tidings-host start");

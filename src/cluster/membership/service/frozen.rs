@@ -25,7 +25,7 @@ fn advertised(replicate: Replicate, mode: Mode, held: PartitionSet) -> Advertise
         label: Label { id: ClusterId(0x0123_4567_89ab_cdef), mode },
         versions: [1, 2],
     };
-    let terms = Terms { peer_ttl: me.peer_ttl, closure: None };
+    let terms = Terms { peer_ttl: me.peer_ttl, closure: Closure::Open };
     Advertised { me, leaving: mode == Mode::Private, stopping: false, held, terms }
 }
 
@@ -48,10 +48,12 @@ fn keys_and_values() {
             facts_digest: Some(0xabc),
             has_lists: None,
         };
-        let lines: Vec<String> = state.to_keys().iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        // The samples lack the closure, which has a test of its own.
+        let keys = state.to_keys().into_iter().filter(|(key, _)| key != "closure");
+        let lines: Vec<String> = keys.map(|(key, value)| format!("{key}={value}\n")).collect();
         format.assert_unchanged(&file, lines.concat());
         for sample in format.samples(&file) {
-            let text = String::from_utf8(sample.bytes).unwrap();
+            let text = String::from_utf8(sample.bytes).unwrap() + "closure=open";
             let keys: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
             assert_eq!(Advertised::read("eu-1", |key| keys.get(key).copied()).unwrap(), state.advertised);
         }
@@ -71,19 +73,18 @@ fn key_for_lists() {
     assert_eq!(state.to_keys().last(), Some(&("lists".to_owned(), "false".to_owned())));
 }
 
-/// Older nodes ignore this key too, and must find no version in common with a node that only its tables close.
 #[test]
 fn key_for_closure() {
     for (closure, text) in
         [(Closure::Open, "open"), (Closure::Own, "own"), (Closure::Stored, "stored"), (Closure::Both, "both")]
     {
         let mut state = advertised(Replicate::Full, Mode::Public, PartitionSet::default());
-        state.me.versions = [3, 4];
-        state.terms.closure = Some(closure);
+        state.me.versions = [4, 5];
+        state.terms.closure = closure;
         let keys = BTreeMap::from_iter(state.to_keys());
         assert_eq!(
             [&keys["closure"], &keys["versions"]],
-            [text, if closure == Closure::Stored { "4-4" } else { "3-4" }]
+            [text, "4-5"]
         );
     }
 }

@@ -47,7 +47,7 @@ fn frozen_handshake() {
     write_hello(&mut bytes, &opening, LIMIT).unwrap();
     write_welcome(&mut bytes, &Welcome { hello: hello(), version: 2 }, LIMIT).unwrap();
     write_refuse(&mut bytes, "no", LIMIT).unwrap();
-    Format::new("rpc", 3u16).assert_unchanged("handshake.bin", &bytes);
+    Format::new("rpc", 4u16).assert_unchanged("handshake.bin", &bytes);
     let [Frame::Hello(body), Frame::Welcome(_), Frame::Refuse("no")] = parse_all(&bytes)[..] else { panic!() };
     assert_eq!(decode(body), Ok(opening));
 }

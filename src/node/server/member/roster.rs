@@ -23,8 +23,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Checks after which any node makes a deletion that the first one has not, as when its disk is full.
 const CHECKS_UNTIL_TAKEOVER: u32 = 30;
-/// The first protocol version in which a public node strikes itself off.
-const SIGN_OFF_VERSION: u16 = 4;
 
 /// Starts keeping the roster current, and applying its removals.
 pub(super) fn start(member: &Member, cluster: &Cluster) {
@@ -41,10 +39,8 @@ async fn maintain(view: ClusterView, settings: Arc<Settings>, tables: Arc<Tables
     let me = &settings.node.id;
     // Gateway nodes stay off the roster, because they hold no data and do not see each other.
     let is_gateway = settings.cluster.weight == 0;
-    let cannot_sign_off = |node: &str| {
-        let link = links.link(&node.into()).filter(|_| !settings.private.enabled);
-        link.is_some_and(|link| link.is_revoked() || (1..SIGN_OFF_VERSION).contains(&link.version()))
-    };
+    let cannot_sign_off =
+        |node: &str| !settings.private.enabled && links.link(&node.into()).is_some_and(|link| link.is_revoked());
     // A node that joins takes any row as a sign that it has met a complete node.
     while !metadata.is_complete() && !metadata.is_damaged() {
         sleep(CHECK_INTERVAL).await;

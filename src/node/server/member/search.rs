@@ -87,7 +87,7 @@ impl Scout {
     /// Whether a member says that the cluster is closed, which this node's tables may not know yet.
     pub(super) fn knows_of_closure(&self) -> bool {
         let members = self.view.members.borrow();
-        members.0.iter().any(|member| matches!(member.terms.closure, Some(Closure::Stored | Closure::Both)))
+        members.0.iter().any(|member| matches!(member.terms.closure, Closure::Stored | Closure::Both))
     }
 
     fn evidence(&self, absent_seeds: &[Seed]) -> Evidence {

@@ -20,7 +20,7 @@ pub(super) async fn follow(
     let peer_ttl = tables.settings.keep_peers(service, others.map(|it| it.terms.peer_ttl).max().unwrap_or(0));
     let closure = tables.settings.closure();
     if let Some((_, gossip)) = cluster {
-        gossip.set_terms(Terms { peer_ttl, closure: Some(closure) });
+        gossip.set_terms(Terms { peer_ttl, closure });
     }
     if closure == Closure::Own && status.phase == Phase::Serving && are_all_closed(own, tables, cluster, status) {
         let settings = tables.settings.clone();
@@ -53,6 +53,6 @@ fn are_all_closed(
     let alive = || members.0.iter().filter(|member| member.alive && member.id.as_str() != own.node.id);
     is_informed
         && expected.iter().all(|node| alive().any(|member| member.id == *node))
-        && alive().all(|member| member.terms.closure == Some(Closure::Own))
+        && alive().all(|member| member.terms.closure == Closure::Own)
         && view.tables.is_current(TABLE, expected.into_iter())
 }

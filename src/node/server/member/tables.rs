@@ -23,7 +23,7 @@ use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Sourc
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::downloads::{self, Contact};
 use tidings_tracker::tables::roster::Expectation;
-use tidings_tracker::tables::{Tables, torrents};
+use tidings_tracker::tables::Tables;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Member;
@@ -174,14 +174,6 @@ impl TableCopy {
         }
     }
 
-    /// Whether a successor has every table that must outlast this node. One of the previous release lacks some.
-    fn has_heir(&self) -> bool {
-        let Some((view, _)) = &self.cluster else { return false };
-        let needed =
-            || self.tables.metadata.written_tables().filter(|it| [downloads::TABLE, torrents::TABLE].contains(it));
-        self.successors(view).iter().any(|node| !needed().any(|table| view.tables.lacks_table(node, table)))
-    }
-
     /// Returns the other nodes that are running and staying, and that may yet answer.
     fn successors(&self, view: &ClusterView) -> Vec<NodeId> {
         let Some(routes) = self.router.routes() else { return Vec::new() };
@@ -261,9 +253,7 @@ impl Store for TableCopy {
             let is_written = self.flush_downloads(handover.deadline.max(Instant::now() + WRITE_TIME)).await;
             let writes = self.tables.downloads.writes();
             let is_confirmed = match handover.round {
-                Round::Trial => {
-                    self.tables.is_blank() || (self.has_heir() && self.is_confirmed_by(handover.deadline).await)
-                }
+                Round::Trial => self.tables.is_blank() || self.is_confirmed_by(handover.deadline).await,
                 Round::First => {
                     let close = self.tables.metadata.volume().run(move || metadata.close());
                     let is_closed = timeout_at(handover.deadline, close).await.is_ok();

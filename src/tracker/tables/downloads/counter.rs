@@ -77,7 +77,7 @@ impl Counter {
 
     /// Counts the download of the client with this [hash](tidings_protocol::client_hash), unless it has been counted.
     pub(crate) fn add(&self, info_hash: InfoHash, client: u32) {
-        // Only the previous release forwards an announce without the hash, and the client may report to this one too.
+        // Without the hash, a download could not be told from a repetition.
         if client != 0 && self.totals.write().add(info_hash, client, self.now()) {
             self.wake();
         }
