@@ -30,7 +30,7 @@ jobs:
         with:
           environment-name: deny
           create-args: --channel conda-forge cargo-deny=0.19.0
-      - run: micromamba run --name deny cargo deny --locked check advisories
+      - run: micromamba run --name deny deploy/advisories
 
   short-forms:
     runs-on: ubuntu-24.04

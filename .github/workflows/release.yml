@@ -34,7 +34,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           environment-name: release
-          create-args: --channel conda-forge kubernetes-helm=4.2.0 syft=1.44.0
+          create-args: --channel conda-forge cargo-deny=0.19.0 kubernetes-helm=4.2.0 syft=1.44.0
       - run: micromamba run --name release deploy/release "$VERSION"
       - uses: actions/upload-artifact@v4
         with:
