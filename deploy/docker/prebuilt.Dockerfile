@@ -9,6 +9,8 @@ COPY --chown=65532:65532 owned/ /
 USER 65532:65532
 # The default data directory outlives the container, and is writable even if its root is not.
 VOLUME /var/lib/tidings
+# It is the default for any other --user too.
+ENV XDG_STATE_HOME=/var/lib
 EXPOSE 6969/tcp 6969/udp
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \

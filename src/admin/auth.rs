@@ -11,7 +11,7 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::Response;
 use ipnet::IpNet;
 use tidings_api::Token;
-use tidings_config::Settings;
+use tidings_config::{InForce, Settings};
 use tidings_telemetry::http::ConnectionAddrs;
 
 use super::{response, runbook};
@@ -102,7 +102,7 @@ impl Auth {
         &self,
         request: &Request<B>,
         addrs: ConnectionAddrs,
-        settings: &Settings,
+        settings: &InForce,
     ) -> Result<(), AuthError> {
         let headers = request.headers();
         let host = match request.uri().authority() {
@@ -124,10 +124,10 @@ impl Auth {
     }
 
     /// Whether the client may read `path` without a token.
-    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str, settings: &Settings) -> bool {
+    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str, settings: &InForce) -> bool {
         let remote = addrs.remote.ip().to_canonical();
         let is_this_host = remote.is_loopback() || remote == addrs.local.ip().to_canonical();
-        let is_open_here = is_this_host && (!settings.is_closed() || NODE_PATHS.contains(&path));
+        let is_open_here = is_this_host && (!settings.is_restricted() || NODE_PATHS.contains(&path));
         // A load balancer in a trusted network may be relaying for anyone.
         !addrs.is_proxied && (is_open_here || self.readers.iter().any(|net| net.contains(&remote)))
     }
@@ -195,7 +195,7 @@ mod tests {
         let builder = Request::builder().method(if path == "/api/v1/leave" { "POST" } else { "GET" }).uri(path);
         let request = headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, *value));
         let addrs = connection("127.0.0.1", "127.0.0.1");
-        Auth::new(&settings, Tokens::default()).check(&request.body(()).unwrap(), addrs, &settings)
+        Auth::new(&settings, Tokens::default()).check(&request.body(()).unwrap(), addrs, &settings.without_stored())
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
             let request =
                 authorization.into_iter().fold(builder, |builder, value| builder.header("authorization", value));
             let addrs = connection(client, "::ffff:10.2.0.1");
-            auth.check(&request.body(()).unwrap(), addrs, &settings)
+            auth.check(&request.body(()).unwrap(), addrs, &settings.without_stored())
         };
         for trusted in ["127.0.0.1", "::1", "10.2.0.1", "10.1.2.3", "::ffff:10.1.2.3"] {
             assert_eq!(check(trusted, "/metrics", None), Ok(()), "{trusted}");

@@ -37,7 +37,7 @@ use crate::setup::Setup;
 
 /// The components of a node that the admin API and the statistics page report on.
 pub struct Context {
-    /// The node's own. For one that the cluster can store, ask [`Self::current`].
+    /// The node's own. Those that the cluster can store are in [`Self::current`].
     pub settings: Settings,
     /// The cluster whose data the node has, and its mode.
     pub label: Label,

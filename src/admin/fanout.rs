@@ -16,6 +16,7 @@ use tidings_common::clock::{Clock, Uptime};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_telemetry::trace::TraceFilter;
 use tidings_tracker::outcomes::Subject;
+use tidings_tracker::tables::settings::Changes;
 use tokio::sync::Mutex;
 
 use super::context::Context;
@@ -55,6 +56,8 @@ pub enum ReportRequest {
     Watch { id: u64, subject: Subject, duration_seconds: u32 },
     /// The facts with this digest, of any member. The request is rejected if the node lacks them.
     Facts(u64),
+    /// What these changes of the stored settings would do on the node. From protocol version 5 on.
+    Settings(Changes),
 }
 
 /// The subjects of a lookup, and who asks.
@@ -186,6 +189,9 @@ async fn query<T: DeserializeOwned>(
     link: &Link,
     request: &ReportRequest,
 ) -> Result<(T, Duration), ReportStatus> {
+    if matches!(request, ReportRequest::Settings(_)) && link.version() < 5 {
+        return Err(ReportStatus::NoReport);
+    }
     let timeout = (timeout(link) + request.extra_time()).min(MAX_REMOTE_TIMEOUT);
     let sent = context.clock.uptime();
     match link.call(Class::Bulk, request, timeout).await {

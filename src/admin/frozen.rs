@@ -8,6 +8,7 @@ use super::ReportRequest;
 use super::api::events::LocalEvents;
 use super::api::history::LocalHistory;
 use super::api::lookup::LocalLookup;
+use super::api::settings::Preview;
 use super::api::swarms::LocalSwarms;
 use super::api::traces::{LocalSpans, LocalTraces};
 use super::health::outliers::CountsReport;
@@ -27,6 +28,7 @@ fn reports() {
             ReportRequest::History => freeze::<LocalHistory>("reports/history"),
             ReportRequest::Lookup(_) => freeze::<LocalLookup>("reports/lookup"),
             ReportRequest::Watch { .. } => freeze::<bool>("reports/watch"),
+            ReportRequest::Settings(_) => freeze::<Preview>("reports/settings"),
             ReportRequest::Facts(_) => freeze::<Facts>("reports/facts"),
         }
     }

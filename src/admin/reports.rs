@@ -11,6 +11,7 @@ use tidings_cluster::rpc::RejectReason;
 use super::api::events::LocalEvents;
 use super::api::history::LocalHistory;
 use super::api::lookup::LocalLookup;
+use super::api::settings::Preview;
 use super::api::swarms::LocalSwarms;
 use super::api::traces::{LocalSpans, LocalTraces};
 use super::api::{summary, watches};
@@ -53,6 +54,7 @@ async fn report(context: &Context, request: ReportRequest) -> Option<ByteBuf> {
         }
         ReportRequest::Spans(ids) => encode(&LocalSpans::find(context, ids).await?),
         ReportRequest::Facts(digest) => encode(&**context.setup.known.load().get(&digest)?),
+        ReportRequest::Settings(changes) => encode(&Preview::new(context, &changes)),
         ReportRequest::History => encode(&LocalHistory::new(context)),
         ReportRequest::Swarms => encode(&LocalSwarms::find(context).await?),
     }

@@ -26,7 +26,7 @@ pub struct Setting {
     pub source: String,
     /// Whether the cluster can store it.
     pub storable: bool,
-    /// Who has stored it; null unless the source is `cluster`.
+    /// Who has stored it; null unless the source is `cluster`, and the request has the admin token.
     pub change: Option<SettingChange>,
     /// The node's own value and its source, if the stored one overrides it.
     pub overrides: Option<String>,
@@ -63,10 +63,17 @@ pub struct SettingsRequest {
 }
 
 /// Response of `POST /api/v1/settings`.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct SettingsEffect {
     /// The settings of the request.
     pub changes: Vec<ValueChange>,
+    /// The same on each node that has answered, including this one. Their own settings can give them other values.
+    #[serde(default)]
+    pub nodes: Vec<NodeChange>,
+    /// If the change closes the tracker, the nodes that would be open again once they are replaced, because they may
+    /// lose their data, and their own settings lack the closure.
+    #[serde(default)]
+    pub open_if_replaced: Vec<String>,
     /// If the change closes the tracker, the number of torrents with peers that it refuses. Null otherwise, or if they
     /// could not be counted in time.
     pub refused_swarms: Option<u64>,
@@ -83,6 +90,23 @@ pub struct ValueChange {
     pub from: Value,
     /// The value that is then in force.
     pub to: Value,
+}
+
+/// The value of a setting before and after a change, on one node.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct NodeChange {
+    /// ID of the node.
+    pub node: String,
+    /// Name of the setting, as `section.key`.
+    pub name: String,
+    /// The value that was in force, as text.
+    pub from: String,
+    /// The value that is then in force, as text.
+    pub to: String,
+    /// Where that value comes from, as for a setting in force.
+    pub source: String,
+    /// The node's own value and its source, if the stored one then overrides it.
+    pub overrides: Option<String>,
 }
 
 /// Formats the value of a setting as it is written for `tidings config set`.

@@ -103,7 +103,7 @@ const EXAMPLES: &str = "\
 Examples:
   tidings serve                                          serve with the default settings
   tidings demo                                           try a local cluster
-  tidings config > tidings.toml                          create a settings file
+  tidings config                                         print a template for a settings file
   tidings config check tidings.toml                      validate it
   tidings serve --config tidings.toml                    serve with it
   tidings serve --set announce.interval=15m              override a setting

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Command;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tidings_admin::setup::{SettingsFile, Warnings};
 use tidings_common::clock::SystemClock;
 use tidings_common::identity::ClusterId;
 use tidings_common::systemd::{notify_ready, notify_reloading, notify_stopping};
-use tidings_config::{self as config, Settings};
+use tidings_config::{self as config, DefaultDir, Settings};
 use tidings_node::server::limits::{fit_connections, raise_descriptor_limit};
 use tidings_node::server::member::Reach;
 use tidings_node::server::{Addrs, ClusterError, Launch, Node, StartError};
@@ -32,7 +32,7 @@ use tokio::signal::{self};
 use tokio_util::sync::CancellationToken;
 
 use crate::features::{FEATURES, Unit3d};
-use crate::storage::Storage;
+use crate::storage;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -40,8 +40,8 @@ Precedence: flags, environment (TIDINGS_SECTION__KEY), file, defaults.
 `tidings config --all` lists every setting. Logs go to standard error. TIDINGS_LOG sets the level (default: info), and
 TIDINGS_LOG_FORMAT=json selects JSON output.
 
-The node keeps its state in node.data_dir, which its first log line names. The default is /var/lib/tidings, or
-~/.local/state/tidings for a user who cannot write there.
+The node keeps its state in node.data_dir, which its first log line names. The default is /var/lib/tidings for
+root and the service, and ~/.local/state/tidings for other users. A second node needs a directory of its own.
 
 Startup is retried for up to node.startup_timeout on transient errors: an unresolvable name, an address that is not
 assigned yet, a port or data directory still in use, or an unset clock.
@@ -67,17 +67,17 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let logs = Logs::from_env().map_err(|error| Failure::Settings(error.into()))?;
-        let mut settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
-        let storage = Storage::prepare(&mut settings, config::file(self.config.as_deref()).as_deref())?;
+        let settings = tidings_config::load_node(self.config.as_deref(), &self.set)?;
+        let default_dir = storage::prepare(&settings, config::file(self.config.as_deref()).as_deref())?;
         let variable = |name: &str| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned());
-        let traces = TraceOptions::new(&settings, variable).map(TraceExport::start).transpose();
+        let traces = TraceOptions::new(&settings.without_stored(), variable).map(TraceExport::start).transpose();
         let traces = traces.context("cannot start the thread for traces")?;
         logs.install(traces.as_ref());
-        let mut warnings = Warnings::default();
-        storage.report(&mut warnings);
+        let place = settings.node.data_dir.path().unwrap_or(Path::new("memory: node.data_dir is off"));
+        tracing::info!(event = "data_dir_chosen", "keeping this node's state in {}", place.display());
         let file = config::file_to_watch(self.config.as_deref())
             .and_then(|path| SettingsFile::new(path, self.set, settings.clone()));
-        serve(settings, file, traces, storage, warnings)
+        serve(settings, file, traces, default_dir)
     }
 }
 
@@ -92,8 +92,7 @@ fn serve(
     mut settings: Settings,
     settings_file: Option<SettingsFile>,
     traces: Option<TraceExport>,
-    mut storage: Storage,
-    mut warnings: Warnings,
+    default_dir: Option<DefaultDir>,
 ) -> Result<(), Failure> {
     let site = Unit3d::load(&settings.unit3d).map_err(|error| Failure::Settings(anyhow::anyhow!(error)))?;
     let stop = CancellationToken::new();
@@ -106,6 +105,7 @@ fn serve(
         if let Some(warning) = config::ignored_variables(std::env::vars_os()) {
             tracing::warn!("{warning}");
         }
+        let mut warnings = Warnings::default();
         let lowered = fit_connections(&mut settings, raise_descriptor_limit());
         for advice in settings.advice().iter().chain(&lowered).chain(traces.iter().flat_map(TraceExport::advice)) {
             warnings.add(advice.clone());
@@ -119,7 +119,9 @@ fn serve(
             () = signals.stop() => return Ok(()),
             node = Node::launch(launch, settings, clock, traces.as_ref()) => node.map_err(|error| startup_failure(error, has_keys))?,
         };
-        storage.occupy();
+        if let Some(Err(error)) = default_dir.map(|dir| dir.settle()) {
+            tracing::debug!(event = "data_dir_unsettled", %error, "cannot note the default directory");
+        }
         let workers = node.context().workers.group();
         if let Some(site) = site { site.start(&node, &workers); }
         // A broken standard output must not stop the tracker.

@@ -1,19 +1,23 @@
 //! `node.data_dir`, and the directory of a node that does not name one.
 //!
-//! Several such nodes can run under one user, and each must get its own data back whichever starts first. A default
-//! directory therefore records its [`Occupant`]. The first node gets the root, and further ones `node-2` and so on in it.
+//! Each user has one default place, which depends neither on the settings nor on the state of the disk. A node that
+//! went elsewhere because of either would start empty, and so would open a closed tracker.
+//!
+//! Release 0.6.0 chose among several directories, and its data must not be passed over. Moving that data would hide it
+//! from a rollback, so the first start only notes in the default place where the data is.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{env, fs, io};
 
+use itertools::Itertools;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
-use tidings_common::files;
 use tidings_common::volume::LOCK_FILE;
+use tidings_common::{files, format};
 
 use crate::Settings;
 
@@ -23,16 +27,16 @@ pub const SYSTEM_DATA_DIR: &str = "/var/lib/tidings";
 pub const AUTHORITY_DIR: &str = "authority";
 /// The subdirectory in which `tidings cluster join` keeps a node's keys.
 pub const KEYS_DIR: &str = "keys";
-/// The file that says which node a default directory belongs to.
-pub const OCCUPANT_FILE: &str = "occupant";
-/// Maximum number of default directories below one root.
-const MAX_NODES: usize = 256;
+/// The file that describes the last node in a default directory. Release 0.6.0 finds its directory by it.
+const OCCUPANT_FILE: &str = "occupant";
+/// The file in the default place that has the path of the data, relative to that place.
+const POINTER_FILE: &str = "data-dir";
 
 /// The value of `node.data_dir`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "String", into = "String")]
 pub enum DataDir {
-    /// The default directory, once one has been found.
+    /// The default directory, once it has been found.
     Auto(Option<PathBuf>),
     /// The operator has asked for a node that keeps nothing.
     Off,
@@ -56,7 +60,7 @@ impl DataDir {
 
     /// Whether a node has run in the directory, and has evidently ended.
     pub fn is_idle(&self) -> bool {
-        let lock = self.path().and_then(|dir| File::open(dir.join(LOCK_FILE)).ok());
+        let lock = self.path().and_then(|dir| fs::File::open(dir.join(LOCK_FILE)).ok());
         lock.is_some_and(|lock| lock.try_lock_shared().is_ok())
     }
 }
@@ -81,13 +85,19 @@ impl From<DataDir> for String {
     }
 }
 
-/// Whether `tidings cluster` has set up a node in `dir`. Such a node has a settings file that names the directory.
-pub fn has_cluster_keys(dir: &Path) -> bool {
-    dir.join(KEYS_DIR).exists() || dir.join(AUTHORITY_DIR).exists()
+/// Returns the subdirectories of `dir` in which `tidings cluster` has put the keys of a cluster.
+pub fn cluster_key_dirs(dir: &Path) -> Vec<PathBuf> {
+    let dirs = [(KEYS_DIR, "gossip.keys"), (AUTHORITY_DIR, "ca.pem")].into_iter();
+    dirs.filter(|(name, file)| dir.join(name).join(file).exists()).map(|(name, _)| dir.join(name)).collect()
 }
 
-/// What tells the nodes of one machine apart. An operator may change any one field, and still mean the same node.
-#[derive(Deserialize, Serialize)]
+/// Whether a node, a restore or `tidings cluster` has written to `dir`.
+pub fn has_data(dir: &Path) -> bool {
+    dir.join(format::marker(format::VERSION)).exists() || !cluster_key_dirs(dir).is_empty()
+}
+
+/// What has told the nodes of one user apart in release 0.6.0.
+#[derive(Deserialize, Serialize, PartialEq)]
 struct Occupant {
     settings_file: String,
     id: String,
@@ -106,139 +116,119 @@ impl Occupant {
         }
     }
 
-    fn read(dir: &Path) -> Option<Self> {
-        toml::from_str(&fs::read_to_string(dir.join(OCCUPANT_FILE)).ok()?).ok()
-    }
-
-    fn differences(&self, other: &Self) -> usize {
-        usize::from(self.settings_file != other.settings_file)
-            + usize::from(self.id != other.id)
-            + usize::from(self.listeners != other.listeners)
-    }
-
-    /// Whether a second node with these settings could run beside the first.
-    fn has_free_ports(&self) -> bool {
-        self.listeners.iter().all(|listener| listener.ends_with(":0"))
+    fn is_in(&self, dir: &Path) -> bool {
+        fs::read_to_string(dir.join(OCCUPANT_FILE)).is_ok_and(|text| toml::from_str(&text).as_ref() == Ok(self))
     }
 }
 
-/// A directory that a node may take.
-struct Candidate {
-    dir: PathBuf,
-    /// From its occupant, or `None` if it has none.
-    differences: Option<usize>,
+/// A reason why a node cannot tell which directory is its own.
+#[derive(Debug, thiserror::Error)]
+pub enum DefaultDirError {
+    #[error(
+        "this node's data may be in any of these directories, so add node.data_dir = \"DIRECTORY\" to its settings, or \
+         start it with --set node.data_dir=DIRECTORY:\n  {}",
+        .0.iter().map(|dir| dir.display()).join("\n  ")
+    )]
+    Several(Vec<PathBuf>),
+    #[error(
+        "this node's data was in {}, but is gone; put it back, set node.data_dir, or delete {} to start without it",
+        dir.display(),
+        pointer.display()
+    )]
+    Gone { dir: PathBuf, pointer: PathBuf },
 }
 
-/// Returns the places for default directories, in order of preference: that of systemd or of the XDG Base Directory
-/// Specification if a variable names it, and otherwise the system's and the user's.
-fn roots(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
-    let path = |name: &str| std::env::split_paths(&variable(name)?).next().filter(|path| path.is_absolute());
-    match path("STATE_DIRECTORY").or_else(|| Some(path("XDG_STATE_HOME")?.join("tidings"))) {
-        Some(root) => vec![root],
-        None => {
-            let own = path("HOME").map(|home| home.join(".local/state/tidings"));
-            [PathBuf::from(SYSTEM_DATA_DIR)].into_iter().chain(own).collect()
-        }
-    }
-}
-
-/// Returns the directories that `me` has had, the closest match first, followed by vacant ones.
-fn candidates(roots: &[PathBuf], me: &Occupant) -> Vec<Candidate> {
-    let mut own = Vec::new();
-    let mut vacant = Vec::new();
-    for root in roots {
-        for number in 1..=MAX_NODES {
-            let dir = if number == 1 { root.clone() } else { root.join(format!("node-{number}")) };
-            match Occupant::read(&dir).map(|occupant| occupant.differences(me)) {
-                _ if has_cluster_keys(&dir) => {}
-                differences @ Some(0 | 1) => own.push(Candidate { dir, differences }),
-                Some(_) => {}
-                None => vacant.push(Candidate { dir, differences: None }),
-            }
-        }
-    }
-    own.sort_by_key(|candidate| candidate.differences);
-    own.into_iter().chain(vacant).collect()
-}
-
-/// Returns `dir`, or else the closest directory above it that exists, if this user can write to that.
-fn writable_base(dir: &Path) -> Option<&Path> {
-    dir.ancestors().find(|dir| dir.exists()).filter(|base| access(*base, Access::WRITE_OK).is_ok())
-}
-
-/// Whether this user may run a node in `dir`, which need not exist. Root's files would lock another owner out.
-fn is_ours(dir: &Path) -> bool {
-    let is_foreign = |base: &Path| geteuid().is_root() && base.metadata().is_ok_and(|found| found.uid() != 0);
-    writable_base(dir).is_some_and(|base| !is_foreign(base))
-}
-
-/// Finds the default directory of the node with these settings, unless they name one. Nothing is written. Root's commands
-/// find that of the service, which runs as another user.
-pub(crate) fn resolve(settings: &mut Settings, file: Option<&Path>) {
-    if matches!(settings.node.data_dir, DataDir::Auto(_)) {
-        let candidates = candidates(&roots(|name| std::env::var_os(name)), &Occupant::new(settings, file));
-        let found = candidates.into_iter().find(|it| it.differences.is_some() || writable_base(&it.dir).is_some());
-        settings.node.data_dir = DataDir::Auto(found.map(|it| it.dir));
-    }
-}
-
-/// A default directory, which no other node takes while this value lives.
+/// The directory of a node whose settings name none.
 pub struct DefaultDir {
     pub path: PathBuf,
+    /// The user's default place. It is `path` too, unless the data was found elsewhere.
+    place: PathBuf,
     occupant: Occupant,
-    /// The locked file of the occupant.
-    file: File,
 }
 
 impl DefaultDir {
-    /// Takes the default directory of a starting node, and creates it if necessary. `file` is its settings file.
+    /// Finds the directory of the node with these settings, which come from `file`. Nothing is written.
     ///
     /// # Errors
-    /// If no directory can be written, or the node's own no longer can.
-    pub fn take(settings: &Settings, file: Option<&Path>) -> io::Result<Self> {
-        Self::take_below(&roots(|name| std::env::var_os(name)), Occupant::new(settings, file))
+    /// If more than one directory may be the node's, or its directory has vanished.
+    pub fn find(settings: &Settings, file: Option<&Path>) -> Result<Self, DefaultDirError> {
+        let variable = |name| env::split_paths(&env::var_os(name)?).next().filter(|path| path.is_absolute());
+        let system = Some(PathBuf::from(SYSTEM_DATA_DIR)).filter(|dir| is_own(dir));
+        let chosen = variable("XDG_STATE_HOME").map(|dir| dir.join("tidings"));
+        let home = variable("HOME").map(|dir| dir.join(".local/state/tidings"));
+        // Root's commands must find the data of the service, which runs as another user.
+        let place = chosen.or(system.clone()).or(home.clone().filter(|_| !geteuid().is_root()));
+        let place = place.unwrap_or_else(|| SYSTEM_DATA_DIR.into());
+        // Any process that a service starts inherits its STATE_DIRECTORY, so no new data is put there.
+        let others = [system, home, variable("STATE_DIRECTORY")].into_iter().flatten();
+        Self::find_in(place, others, Occupant::new(settings, file))
     }
 
-    fn take_below(roots: &[PathBuf], occupant: Occupant) -> io::Result<Self> {
-        for Candidate { dir, differences } in candidates(roots, &occupant) {
-            let is_same_node = differences == Some(0) && !occupant.has_free_ports();
-            let failed = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
-            match (is_ours(&dir), is_same_node) {
-                (true, _) => {}
-                (false, true) => return Err(failed(io::ErrorKind::PermissionDenied.into())),
-                (false, false) => continue,
-            }
-            files::make_dir(&dir).map_err(failed)?;
-            let mut file = File::options().create(true).append(true).open(dir.join(OCCUPANT_FILE)).map_err(failed)?;
-            let named = DataDir::Named(dir.clone());
-            let is_free = file.try_lock().is_ok() && (!named.was_used() || named.is_idle());
-            // The same node may still be stopping. Its successor waits for it, as in a directory that is named.
-            if !is_free && !is_same_node {
-                continue;
-            }
-            if differences.is_none() {
-                // Shows that the disk has room.
-                file.write_all(b"\n").map_err(failed)?;
-            }
-            return Ok(Self { path: dir, occupant, file });
-        }
-        let roots: Vec<_> = roots.iter().map(|root| root.display().to_string()).collect();
-        Err(io::Error::other(format!("this user cannot write to {}", roots.join(" or "))))
+    fn find_in(
+        place: PathBuf,
+        others: impl IntoIterator<Item = PathBuf>,
+        occupant: Occupant,
+    ) -> Result<Self, DefaultDirError> {
+        let pointer = place.join(POINTER_FILE);
+        let noted = fs::read(&pointer).ok().map(|path| place.join(OsStr::from_bytes(&path)));
+        let noted: Option<PathBuf> = noted.map(|path| path.components().collect());
+        let dirs = [place.clone()].into_iter().chain(others).flat_map(with_numbered);
+        let found: Vec<_> = dirs.filter(|dir| has_data(dir)).unique_by(|dir| fs::canonicalize(dir).ok()).collect();
+        let matching: Vec<_> = found.iter().filter(|dir| occupant.is_in(dir)).cloned().collect();
+        let candidates = match noted {
+            Some(dir) if dir != place && !has_data(&dir) => return Err(DefaultDirError::Gone { dir, pointer }),
+            Some(dir) if occupant.is_in(&dir) => vec![dir],
+            // Another match means either a second node, or the first one with the settings of an old trial.
+            Some(dir) => [vec![dir], matching].concat(),
+            None if matching.len() == 1 => matching,
+            None => found,
+        };
+        let path = match &candidates[..] {
+            [] => place.clone(),
+            [only] => only.clone(),
+            _ => return Err(DefaultDirError::Several(candidates)),
+        };
+        Ok(Self { path, place, occupant })
     }
 
-    /// Records that the directory is this node's. A node that has failed to start must not call this, or its empty
-    /// directory would later match better than the one with its data.
+    /// Makes later starts use this directory, in this release and after a rollback. Call it once the node has started.
     ///
     /// # Errors
-    /// If the file cannot be written.
-    pub fn occupy(&mut self) -> io::Result<()> {
-        if Occupant::read(&self.path).is_some_and(|known| known.differences(&self.occupant) == 0) {
+    /// If a file cannot be written. The next start then searches again.
+    pub fn settle(&self) -> io::Result<()> {
+        let occupant = toml::to_string(&self.occupant).map_err(io::Error::other)?;
+        files::replace(&self.path.join(OCCUPANT_FILE), occupant.as_bytes())?;
+        // Root's file would lock the owner of the place out.
+        if self.place.metadata().is_ok_and(|place| place.uid() != geteuid().as_raw()) && self.place != self.path {
             return Ok(());
         }
-        // In place, because the lock is on this file.
-        self.file.set_len(0)?;
-        self.file.write_all(toml::to_string(&self.occupant).map_err(io::Error::other)?.as_bytes())?;
-        self.file.sync_all()
+        files::make_dir(&self.place)?;
+        let path = self.path.strip_prefix(&self.place).unwrap_or(&self.path);
+        files::replace(&self.place.join(POINTER_FILE), path.as_os_str().as_bytes())
+    }
+}
+
+/// Whether the system's directory is for this user. Its owner counts too, because a read-only disk must not change that.
+fn is_own(dir: &Path) -> bool {
+    let is_owner = |path: &Path| path.metadata().is_ok_and(|found| found.uid() == geteuid().as_raw());
+    if is_owner(dir) || is_owner(&dir.join(LOCK_FILE)) {
+        return true;
+    }
+    !geteuid().is_root() && access(dir, Access::WRITE_OK).is_ok()
+}
+
+/// Returns `dir`, and the directories `node-2` and so on in it, where release 0.6.0 has put further nodes.
+fn with_numbered(dir: PathBuf) -> Vec<PathBuf> {
+    let is_numbered = |name: &str| name.strip_prefix("node-").is_some_and(|number| number.parse::<u16>().is_ok());
+    let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+    let numbered = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_numbered));
+    [dir].into_iter().chain(numbered.map(|entry| entry.path()).sorted()).collect()
+}
+
+/// Enters the default directory into settings that name none. If it is uncertain, a command goes on without it.
+pub(crate) fn resolve(settings: &mut Settings, file: Option<&Path>) {
+    if matches!(settings.node.data_dir, DataDir::Auto(_)) {
+        settings.node.data_dir = DataDir::Auto(DefaultDir::find(settings, file).ok().map(|dir| dir.path));
     }
 }
 
@@ -246,56 +236,63 @@ impl DefaultDir {
 mod tests {
     use super::*;
 
-    fn start(root: &Path, file: &str, id: &str, port: u16) -> DefaultDir {
-        let occupant = Occupant { settings_file: file.into(), id: id.into(), listeners: vec![format!("[::]:{port}")] };
-        let mut dir = DefaultDir::take_below(&[root.to_owned()], occupant).unwrap();
-        dir.occupy().unwrap();
-        dir
+    fn occupant(id: &str) -> Occupant {
+        Occupant { settings_file: String::new(), id: id.into(), listeners: Vec::new() }
     }
 
-    #[test]
-    fn each_node_gets_its_own_directory_back_in_any_order() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        let first = start(root, "", "tidings", 1);
-        let second = start(root, "", "tidings", 2).path;
-        assert_eq!((&*first.path, &second), (root, &root.join("node-2")));
-        drop(first);
-        assert_eq!(start(root, "", "tidings", 2).path, second);
-        assert_eq!(start(root, "other.toml", "tidings", 3).path, root.join("node-3"));
-        assert_eq!(start(root, "", "tidings", 1).path, root);
-    }
+    /// A user whose default place is `place`, and who has had `other` too.
+    struct User(tempfile::TempDir);
 
-    #[test]
-    fn node_keeps_its_directory_through_one_change_at_a_time() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, id, port) in [("", "a", 1), ("", "a", 2), ("", "b", 2), ("b.toml", "b", 2)] {
-            assert_eq!(start(root.path(), file, id, port).path, root.path());
+    impl User {
+        /// Each directory has the data of the node with the given ID.
+        fn with_data(dirs: &[(&str, &str)]) -> Self {
+            let root = tempfile::tempdir().unwrap();
+            for (dir, id) in dirs {
+                let dir = root.path().join(dir);
+                fs::create_dir_all(&dir).unwrap();
+                format::mark_dir(&dir).unwrap();
+                fs::write(dir.join(OCCUPANT_FILE), toml::to_string(&occupant(id)).unwrap()).unwrap();
+            }
+            Self(root)
+        }
+
+        /// Returns the directory in which the node starts, or the error.
+        fn start(&self, id: &str) -> String {
+            let root = self.0.path();
+            match DefaultDir::find_in(root.join("place"), [root.join("other"), root.join("place")], occupant(id)) {
+                Ok(dir) => {
+                    files::make_dir(&dir.path).unwrap();
+                    dir.settle().unwrap();
+                    dir.path.strip_prefix(root).unwrap().display().to_string()
+                }
+                Err(error) => error.to_string().replace(&format!("{}/", root.display()), ""),
+            }
         }
     }
 
     #[test]
-    fn successor_waits_for_the_directory_unless_both_can_run() {
-        let root = tempfile::tempdir().unwrap();
-        for (id, port, is_shared) in [("a", 1, true), ("b", 0, false)] {
-            let running = start(root.path(), "", id, port);
-            assert_eq!(start(root.path(), "", id, port).path == running.path, is_shared);
+    fn sole_directory_with_data_is_used_whatever_the_settings_are() {
+        assert_eq!(User::with_data(&[]).start("a"), "place");
+        for dir in ["place", "place/node-7", "other", "other/node-2"] {
+            assert_eq!(User::with_data(&[(dir, "a")]).start("b"), dir);
         }
     }
 
     #[test]
-    fn directory_of_a_cluster_node_is_never_taken() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join(KEYS_DIR)).unwrap();
-        assert_eq!(start(root.path(), "", "tidings", 1).path, root.path().join("node-2"));
+    fn only_an_exact_match_decides_between_directories_and_it_does_so_once() {
+        let user = User::with_data(&[("place", "a"), ("place/node-2", "b"), ("other", "c")]);
+        assert!(user.start("d").ends_with(":\n  place\n  place/node-2\n  other"));
+        assert_eq!(["b", "d", "e"].map(|id| user.start(id)), ["place/node-2"; 3]);
+        assert!(occupant("e").is_in(&user.0.path().join("place/node-2")), "a rollback would not find it");
+        assert!(user.start("c").ends_with(":\n  place/node-2\n  other"));
+        assert!(User::with_data(&[("place", "a"), ("other", "a")]).start("a").contains("any of these"));
     }
 
     #[test]
-    fn variables_choose_the_root() {
-        let with = |set: &[(&str, &str)]| roots(|name| set.iter().find(|it| it.0 == name).map(|it| it.1.into()));
-        assert_eq!(with(&[("HOME", "/h")]), [Path::new(SYSTEM_DATA_DIR), Path::new("/h/.local/state/tidings")]);
-        assert_eq!(with(&[("HOME", "/h"), ("XDG_STATE_HOME", "/x")]), [Path::new("/x/tidings")]);
-        assert_eq!(with(&[("STATE_DIRECTORY", "/s:/t"), ("XDG_STATE_HOME", "/x")]), [Path::new("/s")]);
-        assert_eq!(with(&[("XDG_STATE_HOME", "relative")]), [Path::new(SYSTEM_DATA_DIR)]);
+    fn vanished_data_is_not_replaced_by_an_empty_directory() {
+        let user = User::with_data(&[("other", "a")]);
+        assert_eq!(user.start("a"), "other");
+        fs::remove_dir_all(user.0.path().join("other")).unwrap();
+        assert!(user.start("a").contains("was in other, but is gone"));
     }
 }

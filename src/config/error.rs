@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use super::stored::MAX_STORED_BYTES;
+
 /// A value is out of range or conflicts with another setting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -120,6 +122,13 @@ pub enum Problem {
          applies in every mode"
     )]
     StoredDeny,
+    #[error(
+        "a private tracker already serves only registered torrents, and acl.mode=allow would refuse all of those that \
+         are not in allowed-torrents too"
+    )]
+    ClosedPrivate,
+    #[error("the value of {key} has {bytes} bytes, and the limit is {MAX_STORED_BYTES}")]
+    TooLong { key: &'static str, bytes: usize },
     #[error("the value is not valid UTF-8")]
     NotUtf8,
     /// A value out of range, or values that contradict each other.

@@ -8,15 +8,15 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
 
+use super::declare::{Key, Section};
 use super::error::{Error, Origin, Problem};
-use super::reference::{SECTIONS, Section, default_of, example_of};
 use super::sample_ratio::AUTO;
+use super::settings::SECTIONS;
 use super::suggest;
 
 /// A value for one key, with its source.
 pub(super) struct Assignment {
-    pub(super) section: &'static str,
-    pub(super) key: &'static str,
+    pub(super) key: &'static Key,
     pub(super) value: Value,
     pub(super) origin: Origin,
 }
@@ -55,13 +55,13 @@ pub(super) fn parse_file(path: &Path, text: &str) -> Result<Vec<Assignment>, Err
             // The only valid TOML that is rejected here is a number of more than 64 bits.
             let value = Value::deserialize(ValueDeserializer::from(value)).map_err(|_| {
                 fail(Problem::InvalidValue {
-                    key: format!("{}.{key}", section.name),
+                    key: key.name.into(),
                     value: written,
                     reason: "the number is too large".into(),
-                    example: example_of(section.name, key),
+                    example: key.valid_text(),
                 })
             })?;
-            assignments.push(Assignment { section: section.name, key, value, origin });
+            assignments.push(Assignment { key, value, origin });
         }
     }
     Ok(assignments)
@@ -83,18 +83,18 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (OsString, OsStrin
             continue;
         }
         let origin = Origin::Variable(name.to_string());
-        let (section, key) = find_variable(&name).map_err(|problem| Error::new(origin.clone(), problem))?;
+        let key = find_variable(&name).map_err(|problem| Error::new(origin.clone(), problem))?;
         let Some(text) = value.to_str() else {
             return Err(Error::new(origin, Problem::NotUtf8));
         };
-        assignments.push(Assignment { section, key, value: parse_value(section, key, text), origin });
+        assignments.push(Assignment { key, value: parse_value(key, text), origin });
     }
     Ok(assignments)
 }
 
 /// Returns whether `name` is that of a setting with `_` for `__`. Ignoring it could leave a closed tracker open.
 fn lacks_an_underscore(name: &str) -> bool {
-    known_keys().any(|(section, key)| suggest::variable_name(section, key).replace("__", "_") == name)
+    Key::all().any(|key| suggest::variable_name(key).replace("__", "_") == name)
 }
 
 /// Returns one warning that names the unknown `TIDINGS_*` variables without `__`, if there are any. They are not
@@ -115,44 +115,44 @@ pub(super) fn flags(flags: &[String]) -> Result<Vec<Assignment>, Error> {
         .collect()
 }
 
-pub(super) fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
-    let (name, text) = flag.split_once('=').ok_or(Problem::NotAnAssignment)?;
-    let (section, key) = name.trim().split_once('.').ok_or(Problem::NotAnAssignment)?;
-    let section = find_section(section)?;
-    let key = find_key(section, key)?;
-    let value = parse_value(section.name, key, text.trim());
-    Ok(Assignment { section: section.name, key, value, origin: Origin::Flag(flag.into()) })
+fn parse_flag(flag: &str) -> Result<Assignment, Problem> {
+    let (name, text) = flag.split_once('=').filter(|(name, _)| name.contains('.')).ok_or(Problem::NotAnAssignment)?;
+    let key = find_setting(name.trim())?;
+    Ok(Assignment { key, value: parse_value(key, text.trim()), origin: Origin::Flag(flag.into()) })
 }
 
 /// Parses a flag or variable as TOML. Strings need no quotes, so `node.id=7` and `announce.interval=15m` work.
-fn parse_value(section: &str, key: &str, text: &str) -> Value {
-    let takes_string = default_of(section, key).as_str().is_some_and(|default| default != AUTO);
-    match text.parse::<Value>() {
+pub(super) fn parse_value(key: &Key, text: &str) -> Value {
+    let default = key.default_value();
+    let takes_string = default.as_str().is_some_and(|default| default != AUTO);
+    // Ansible and Python write True and False.
+    let parsed = if default.is_bool() { text.to_ascii_lowercase().parse() } else { text.parse::<Value>() };
+    match parsed {
         Ok(value) if value.is_str() || !takes_string => value,
         _ => Value::String(text.into()),
     }
 }
 
-pub(super) fn find_section(name: &str) -> Result<&'static Section, Problem> {
+/// Looks up `section.key`.
+pub(super) fn find_setting(name: &str) -> Result<&'static Key, Problem> {
+    let (section, key) = name.split_once('.').unwrap_or((name, ""));
+    find_key(find_section(section)?, key)
+}
+
+fn find_section(name: &str) -> Result<&'static Section, Problem> {
     SECTIONS
         .iter()
         .find(|section| section.name == name)
         .ok_or_else(|| Problem::UnknownSection { name: name.into(), hint: suggest::section(name) })
 }
 
-pub(super) fn find_key(section: &Section, name: &str) -> Result<&'static str, Problem> {
-    let (_, key) = known_keys().find(|key| *key == (section.name, name)).ok_or_else(|| Problem::UnknownKey {
-        name: format!("{}.{name}", section.name),
-        hint: suggest::key(section.name, name),
-    })?;
-    Ok(key)
+fn find_key(section: &Section, name: &str) -> Result<&'static Key, Problem> {
+    let unknown =
+        || Problem::UnknownKey { name: format!("{}.{name}", section.name), hint: suggest::key(section, name) };
+    section.keys.iter().find(|key| key.key == name).ok_or_else(unknown)
 }
 
-fn find_variable(name: &str) -> Result<(&'static str, &'static str), Problem> {
-    let found = known_keys().find(|(section, key)| suggest::variable_name(section, key) == name);
+fn find_variable(name: &str) -> Result<&'static Key, Problem> {
+    let found = Key::all().find(|key| suggest::variable_name(key) == name);
     found.ok_or_else(|| Problem::UnknownVariable { hint: suggest::variable(name) })
-}
-
-fn known_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
-    SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, *key)))
 }

@@ -5,6 +5,7 @@
 
 mod capacity;
 mod data_dir;
+mod declare;
 mod error;
 mod events;
 mod file;
@@ -23,7 +24,10 @@ mod suggest;
 mod validate;
 
 pub use capacity::{MAX_PEERS_PER_SWARM, MAX_SCRAPE_HASHES};
-pub use data_dir::{AUTHORITY_DIR, DataDir, DefaultDir, KEYS_DIR, OCCUPANT_FILE, SYSTEM_DATA_DIR, has_cluster_keys};
+pub use data_dir::{
+    AUTHORITY_DIR, DataDir, DefaultDir, DefaultDirError, KEYS_DIR, SYSTEM_DATA_DIR, cluster_key_dirs, has_data,
+};
+pub use declare::{Key, Rule, Scope, Section, Tag};
 pub use error::{Error, Origin, Problem, ValidationError};
 pub use events::{EventForm, Events};
 pub use file::{DEFAULT_FILE, file, file_to_watch, load_node};
@@ -31,13 +35,13 @@ pub use layers::ignored_variables;
 pub use load::{load, load_text};
 pub use origins::AllowedOrigins;
 pub use private::{DonorBenefits, Donors, Private, Unit3d};
-pub use reference::{COMMON_SETTINGS, KeyDocs, SECTIONS, Section, common_file, default_file};
+pub use reference::{common_file, default_file};
 pub use sample_ratio::SampleRatio;
 pub use settings::{
-    AccessMode, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, Node, RateLimit,
-    Replicate, Settings, Slo, Telemetry, Tls,
+    AccessMode, Acl, Admin, Announce, Cluster, Conversion, Emergency, LATENCY_BOUNDS, Limits, LiveAcl, LiveAnnounce,
+    LiveEmergency, LiveRateLimit, LiveTelemetry, Node, RateLimit, Replicate, SECTIONS, Settings, Slo, Telemetry, Tls,
 };
-pub use stored::{ACL_MODE, Origins, STORABLE, Stored, otel_variables};
+pub use stored::{ACL_MODE, InForce, MAX_STORED_BYTES, Origins, Stored, otel_variables};
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.
 #[cfg(test)]

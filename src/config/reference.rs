@@ -2,115 +2,68 @@
 
 use std::sync::LazyLock;
 
-use documented::{Documented, DocumentedFields};
+use itertools::Itertools;
 use toml::{Table, Value};
 
-use super::events::Events;
-use super::private::{Private, Unit3d};
-use super::range::Range;
-use super::settings::{
-    Acl, Admin, Announce, Cluster, Emergency, Limits, Node, RateLimit, Settings, Slo, Telemetry, Tls,
-};
-
-/// A section of the configuration file.
-pub struct Section {
-    pub name: &'static str,
-    /// Description in Markdown.
-    pub docs: &'static str,
-    pub(super) keys: &'static [&'static str],
-    key_docs: &'static [&'static str],
-}
-
-/// The documentation of one setting.
-pub struct KeyDocs {
-    /// The key without its section.
-    pub name: &'static str,
-    /// Description in Markdown.
-    pub docs: &'static str,
-    /// The default as TOML, or `None` if the setting is unset by default.
-    pub default: Option<String>,
-    /// An example as TOML.
-    pub example: Option<&'static str>,
-    /// The valid range, such as `1s to 1h`.
-    pub range: Option<String>,
-}
+use super::declare::{Key, Section, Tag};
+use super::settings::{SECTIONS, Settings};
 
 impl Section {
-    const fn of<T: Documented + DocumentedFields>(name: &'static str) -> Self {
-        Self { name, docs: T::DOCS, keys: T::FIELD_NAMES, key_docs: T::FIELD_DOCS }
-    }
-
-    /// Returns the documentation of each key, in declaration order.
-    pub fn documented_keys(&self) -> impl Iterator<Item = KeyDocs> {
-        self.keys.iter().zip(self.key_docs).map(|(&name, &docs)| {
-            let (docs, example) = match docs.split_once("Example:") {
-                Some((docs, example)) => (docs.trim(), Some(example.trim().trim_matches('`'))),
-                None => (docs, None),
-            };
-            let default = default_of(self.name, name);
-            // Optional keys have an example. For `acl.mode`, which has none, "off" is an ordinary value.
-            let is_unset = default.as_str() == Some("off") && example.is_some();
-            let range = Range::of(&format!("{}.{name}", self.name)).map(Range::to_string);
-            KeyDocs { name, docs, default: (!is_unset).then(|| default.to_string()), example, range }
-        })
+    /// Returns its description in Markdown.
+    pub fn description(&self) -> String {
+        unindent(self.docs)
     }
 }
 
-/// Every section, in the order of [`Settings`].
-pub static SECTIONS: [Section; 14] = [
-    Section::of::<Node>("node"),
-    Section::of::<Announce>("announce"),
-    Section::of::<Tls>("tls"),
-    Section::of::<Admin>("admin"),
-    Section::of::<Limits>("limits"),
-    Section::of::<RateLimit>("rate_limit"),
-    Section::of::<Acl>("acl"),
-    Section::of::<Private>("private"),
-    Section::of::<Unit3d>("unit3d"),
-    Section::of::<Events>("events"),
-    Section::of::<Emergency>("emergency"),
-    Section::of::<Cluster>("cluster"),
-    Section::of::<Telemetry>("telemetry"),
-    Section::of::<Slo>("slo"),
-];
+impl Key {
+    /// Returns its description in Markdown.
+    pub fn description(&self) -> String {
+        unindent(self.docs.split_once("Example:").map_or(self.docs, |(docs, _)| docs))
+    }
 
-/// The settings that most operators need, as `section.key`, in the order of [`Settings`].
-pub const COMMON_SETTINGS: [&str; 11] = [
-    "node.id",
-    "node.region",
-    "node.data_dir",
-    "announce.udp_listen",
-    "announce.http_listen",
-    "announce.interval",
-    "tls.cert_file",
-    "tls.key_file",
-    "admin.listen",
-    "private.enabled",
-    "telemetry.otlp_endpoint",
-];
+    /// Returns its example as TOML.
+    pub fn example(&self) -> Option<&'static str> {
+        Some(self.docs.split_once("Example:")?.1.trim().trim_matches('`'))
+    }
+
+    /// Returns its default as TOML, or `None` if it is unset by default.
+    pub fn default_text(&self) -> Option<String> {
+        let default = self.default_value();
+        // Optional keys have an example. For `acl.mode`, which has none, "off" is an ordinary value.
+        let is_unset = default.as_str() == Some("off") && self.example().is_some();
+        (!is_unset).then(|| default.to_string())
+    }
+
+    /// Returns its valid range, such as `1s to 1h`.
+    pub fn range_text(&self) -> Option<String> {
+        self.range.as_ref().map(ToString::to_string)
+    }
+
+    pub(super) fn section(&self) -> &'static str {
+        &self.name[..self.name.len() - self.key.len() - 1]
+    }
+
+    pub(super) fn default_value(&self) -> &'static Value {
+        &DEFAULTS[self.section()][self.key]
+    }
+
+    /// Returns a valid value as TOML: the example, or else the default.
+    pub(super) fn valid_text(&self) -> String {
+        self.example().map_or_else(|| self.default_value().to_string(), String::from)
+    }
+}
+
+fn unindent(docs: &str) -> String {
+    docs.trim().lines().map(str::trim).join("\n")
+}
 
 /// Every key with its default value.
 pub(super) static DEFAULTS: LazyLock<Table> =
     LazyLock::new(|| Table::try_from(Settings::default()).expect("the default settings have a TOML form"));
 
-/// Returns the default of a key. Panics if the key does not exist.
-pub(super) fn default_of(section: &str, key: &str) -> &'static Value {
-    &DEFAULTS[section][key]
-}
-
-/// Returns a valid value as TOML: the key's documented example, or its default.
-pub(super) fn example_of(section: &str, key: &str) -> String {
-    SECTIONS
-        .iter()
-        .filter(|candidate| candidate.name == section)
-        .flat_map(Section::documented_keys)
-        .find_map(|docs| docs.example.filter(|_| docs.name == key))
-        .map_or_else(|| DEFAULTS[section].get(key).map(ToString::to_string).unwrap_or_default(), String::from)
-}
-
-/// Renders the defaults of the [`COMMON_SETTINGS`] as a documented TOML file, with unset keys commented out.
+/// Renders the defaults of the [common](Tag::Common) settings as a documented TOML file, with unset keys commented out.
 pub fn common_file() -> String {
-    let mut file = render(|name| COMMON_SETTINGS.contains(&name));
+    let mut file = render(|name| Tag::Common.marks(name));
     file.push_str(
         "\n# These are the most common settings. `tidings config --all` prints all of them.\n\
          # `tidings cluster init` and `tidings cluster join` write the settings that form a cluster.\n",
@@ -131,21 +84,21 @@ fn render(includes: impl Fn(&str) -> bool) -> String {
          # Durations and sizes need a unit (\"250ms\", \"64MiB\"). \"off\" unsets an optional key.\n",
     );
     for section in &SECTIONS {
-        let keys: Vec<KeyDocs> =
-            section.documented_keys().filter(|key| includes(&format!("{}.{}", section.name, key.name))).collect();
+        let keys: Vec<&Key> = section.keys.iter().filter(|key| includes(key.name)).collect();
         if keys.is_empty() {
             continue;
         }
         file.push('\n');
-        comment(&mut file, section.docs);
+        comment(&mut file, &section.description());
         file.push_str(&format!("[{}]\n", section.name));
-        for KeyDocs { name, docs, default, example, range } in keys {
+        for key in keys {
+            let name = key.key;
             file.push('\n');
-            comment(&mut file, docs);
-            if let Some(range) = range {
+            comment(&mut file, &key.description());
+            if let Some(range) = key.range_text() {
                 comment(&mut file, &format!("Range: {range}."));
             }
-            file.push_str(&match (default, example) {
+            file.push_str(&match (key.default_text(), key.example()) {
                 (Some(default), Some(example)) => format!("# Example: {example}\n{name} = {default}\n"),
                 (Some(default), None) => format!("{name} = {default}\n"),
                 (None, example) => format!("#{name} = {}\n", example.unwrap_or_default()),
@@ -178,7 +131,7 @@ mod tests {
 
     #[test]
     fn sections_match_settings() {
-        let mut listed: Vec<_> = SECTIONS.iter().flat_map(|s| s.keys.iter().map(|key| (s.name, *key))).collect();
+        let mut listed: Vec<_> = Key::all().map(|key| (key.section(), key.key)).collect();
         listed.sort_unstable();
         let known: Vec<_> = DEFAULTS
             .iter()
@@ -203,7 +156,7 @@ mod tests {
             printed.extend(keys.as_table().unwrap().keys().map(|key| format!("{section}.{key}")));
         }
         printed.sort_unstable();
-        let mut expected = COMMON_SETTINGS;
+        let mut expected = Vec::from_iter(Key::all().map(|key| key.name).filter(|name| Tag::Common.marks(name)));
         expected.sort_unstable();
         assert_eq!(printed, expected);
     }
@@ -211,7 +164,7 @@ mod tests {
     #[test]
     fn every_key_is_printed_below_a_comment() {
         let file = default_file();
-        for key in SECTIONS.iter().flat_map(|section| section.keys) {
+        for key in Key::all().map(|key| key.key) {
             let lines: Vec<_> = file.lines().collect();
             let at = lines
                 .iter()
@@ -246,7 +199,7 @@ mod tests {
     fn every_example_parses() {
         for section in &SECTIONS {
             for key in section.keys {
-                let file = format!("[{}]\n{key} = {}", section.name, example_of(section.name, key));
+                let file = format!("[{}]\n{} = {}", section.name, key.key, key.valid_text());
                 if let Err(error) = toml::from_str::<Settings>(&file) {
                     panic!("{file}: {error}");
                 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::declare::{CopyValue, Key};
 use super::error::{Origin, Problem};
-use super::settings::{AccessMode, Settings};
+use super::reference::DEFAULTS;
+use super::settings::{AccessMode, LiveAcl, LiveAnnounce, LiveEmergency, LiveRateLimit, LiveTelemetry, Settings};
 use super::{layers, load};
 
 /// Stored values by `section.key`, each written as TOML.
@@ -12,40 +14,31 @@ pub type Stored = BTreeMap<String, String>;
 /// The one setting that [stays stored](Settings::with_stored) until an explicit value replaces it.
 pub const ACL_MODE: &str = "acl.mode";
 
-macro_rules! storable {
-    ($($section:ident.$key:ident,)*) => {
-        /// The settings that can be stored, which are those that a running node can change.
-        pub const STORABLE: &[&str] = &[$(concat!(stringify!($section), ".", stringify!($key))),*];
+/// Maximum length of a stored value. It is enough for about a thousand exempt networks.
+pub const MAX_STORED_BYTES: usize = 32 << 10;
 
-        fn copy(name: &str, from: &Settings, to: &mut Settings) {
-            match name {
-                $(concat!(stringify!($section), ".", stringify!($key)) => {
-                    to.$section.$key.clone_from(&from.$section.$key)
-                })*
-                _ => {}
-            }
-        }
-    };
+/// The settings in force on a node. The ones that a running node can change can only be read from here.
+#[derive(Clone, Debug, PartialEq)]
+pub struct InForce {
+    pub announce: LiveAnnounce,
+    pub rate_limit: LiveRateLimit,
+    pub acl: LiveAcl,
+    pub emergency: LiveEmergency,
+    pub telemetry: LiveTelemetry,
+    /// All settings, for those that cannot change, and for reading any value by its name.
+    pub all: Settings,
 }
 
-storable! {
-    acl.mode,
-    announce.interval,
-    announce.min_interval,
-    announce.peer_ttl,
-    announce.webtorrent_interval,
-    announce.max_numwant,
-    announce.public_stats,
-    announce.full_scrape,
-    rate_limit.requests_per_second,
-    rate_limit.torrent_announces_per_second,
-    rate_limit.burst,
-    rate_limit.exempt_networks,
-    emergency.interval,
-    emergency.max_requests_per_second,
-    telemetry.otlp_endpoint,
-    telemetry.sample_ratio,
-    telemetry.slow_threshold,
+impl InForce {
+    /// Whether the node serves only the torrents on its allow lists. Nothing else decides that.
+    pub fn is_closed(&self) -> bool {
+        self.acl.mode == AccessMode::Allow
+    }
+
+    /// Whether the node is closed or private, so that strangers must learn nothing about its torrents.
+    pub fn is_restricted(&self) -> bool {
+        self.is_closed() || self.all.private.enabled
+    }
 }
 
 /// Returns the OpenTelemetry variables that take precedence over a setting unless it is stored, strongest first.
@@ -70,19 +63,10 @@ impl PartialEq for Origins {
     }
 }
 
-/// Returns the default settings with one value, which is written as for `--set`.
-fn parse(name: &str, text: &str) -> Result<Settings, Problem> {
-    let assignment = layers::parse_flag(&format!("{}={text}", storable(name)?))?;
-    load::assign(&mut super::reference::DEFAULTS.clone(), &assignment)
-}
-
-fn storable(name: &str) -> Result<&str, Problem> {
-    if STORABLE.contains(&name) {
-        return Ok(name);
-    }
-    let (section, key) = name.split_once('.').unwrap_or((name, ""));
-    layers::find_key(layers::find_section(section)?, key)?;
-    Err(Problem::NotStorable(name.into()))
+/// Looks up a setting that can be stored, and returns it with the function that copies its value.
+fn storable(name: &str) -> Result<(&'static Key, CopyValue), Problem> {
+    let key = layers::find_setting(name)?;
+    Ok((key, key.copy.ok_or_else(|| Problem::NotStorable(name.into()))?))
 }
 
 /// Whether a URL has no part in which a collector takes a credential.
@@ -93,21 +77,42 @@ fn is_plain_url(url: &str) -> bool {
 }
 
 impl Settings {
+    /// Changes a setting that can be stored. `text` is written as for `--set`.
+    ///
+    /// # Errors
+    /// If the setting is unknown or cannot be stored, or the value is invalid by itself.
+    pub fn set(&mut self, name: &str, text: &str) -> Result<(), Problem> {
+        let (key, copy) = storable(name)?;
+        let parsed = load::assign(&mut DEFAULTS.clone(), key, &layers::parse_value(key, text.trim()))?;
+        copy(&parsed, self);
+        Ok(())
+    }
+
     /// Returns the settings in force on a node that has these of its own. Stored values win.
     ///
     /// It never fails. A value that this release cannot read is skipped. Values that were stored on two sides of a cut, or
     /// that suit only other hosts, are fitted to the rest.
-    pub fn with_stored(&self, stored: &Stored) -> Self {
-        let mut settings = self.clone();
+    pub fn with_stored(&self, stored: &Stored) -> InForce {
+        let mut all = self.clone();
         for (name, text) in stored {
-            if let Ok(parsed) = parse(name, text) {
-                copy(name, &parsed, &mut settings);
-            }
+            let _ = all.set(name, text);
         }
         if stored.keys().any(|name| name.starts_with("announce.")) {
-            settings.fit_announce();
+            all.fit_announce();
         }
-        settings
+        InForce {
+            announce: all.announce.live(),
+            rate_limit: all.rate_limit.live(),
+            acl: all.acl.live(),
+            emergency: all.emergency.live(),
+            telemetry: all.telemetry.live(),
+            all,
+        }
+    }
+
+    /// Returns the settings in force while nothing is stored, as on a starting node that has yet to open its tables.
+    pub fn without_stored(&self) -> InForce {
+        self.with_stored(&Stored::new())
     }
 
     /// Validates changes to the `stored` values together, on a node that has these settings of its own. `None` removes a
@@ -120,19 +125,30 @@ impl Settings {
         stored: &Stored,
         changes: &BTreeMap<String, Option<String>>,
     ) -> Result<BTreeMap<String, Option<String>>, Problem> {
-        let mut settings = self.with_stored(stored);
+        let before = self.with_stored(stored);
+        let mut settings = before.all.clone();
         let mut normal = BTreeMap::new();
         for (name, text) in changes {
-            let parsed = text.as_ref().map(|text| parse(name, text)).transpose()?;
-            if parsed.as_ref().and_then(|it| it.telemetry.otlp_endpoint.as_deref()).is_some_and(|it| !is_plain_url(it))
-            {
-                return Err(Problem::SecretUrl);
+            let (key, copy) = storable(name)?;
+            let Some(text) = text else {
+                copy(self, &mut settings);
+                normal.insert(name.clone(), None);
+                continue;
+            };
+            settings.set(name, text)?;
+            let text = settings.get(name).map(|value| value.to_string()).unwrap_or_default();
+            if text.len() > MAX_STORED_BYTES {
+                return Err(Problem::TooLong { key: key.name, bytes: text.len() });
             }
-            if parsed.as_ref().is_some_and(|it| it.acl.mode == AccessMode::Deny) {
-                return Err(Problem::StoredDeny);
-            }
-            copy(storable(name)?, parsed.as_ref().unwrap_or(self), &mut settings);
-            normal.insert(name.clone(), parsed.and_then(|it| it.get(name)).map(|value| value.to_string()));
+            let endpoint = settings.telemetry.otlp_endpoint.as_deref();
+            match (key.name, settings.acl.mode) {
+                ("telemetry.otlp_endpoint", _) if !endpoint.is_none_or(is_plain_url) => return Err(Problem::SecretUrl),
+                (ACL_MODE, AccessMode::Deny) => return Err(Problem::StoredDeny),
+                (ACL_MODE, AccessMode::Allow) if self.private.enabled && !before.is_closed() => {
+                    return Err(Problem::ClosedPrivate);
+                }
+                _ => normal.insert(name.clone(), Some(text)),
+            };
         }
         settings.validate_storable()?;
         Ok(normal)
@@ -163,12 +179,16 @@ mod tests {
     #[test]
     fn changes_are_validated_together() {
         assert_eq!(check(&[], "announce.interval=60m announce.peer_ttl=2h").unwrap(), ["\"1h\"", "\"2h\""]);
+        assert_eq!(check(&[], "announce.full_scrape=True announce.public_stats=False").unwrap(), ["true", "false"]);
+        let networks = format!("rate_limit.exempt_networks=[{}]", "'192.0.2.0/24',".repeat(2100));
         let hourly = [("announce.interval", "1h"), ("announce.peer_ttl", "2h")];
         assert!(check(&hourly, "announce.interval announce.peer_ttl").unwrap().is_empty());
         for (stored, changes, cause) in [
             (&[][..], "announce.interval=1h", "requires at least 5360s"),
             (&hourly, "announce.peer_ttl", "requires at least"),
             (&[], "announce.interval=60", "missing unit"),
+            (&[], "announce.interval=000000000000000000000060s", "the limit is 24"),
+            (&[], &networks, "the limit is 32768"),
             (&[], "announce.max_numwant=9000", "does not fit"),
             (&[], "announce.intervall=1h", "announce.interval"),
             (&[], "acl.mode=deny", "denied-torrents"),
@@ -186,8 +206,11 @@ mod tests {
     #[test]
     fn every_default_can_be_stored() {
         let defaults = Settings::default();
-        let stored: Stored = STORABLE.iter().map(|it| ((*it).into(), defaults.get(it).unwrap().to_string())).collect();
-        assert!(stored.iter().all(|(name, text)| parse(name, text).unwrap() == defaults));
+        let mut settings = defaults.clone();
+        for name in Key::storable() {
+            settings.set(name, &defaults.get(name).unwrap().to_string()).unwrap();
+        }
+        assert_eq!(settings, defaults);
     }
 
     proptest! {
@@ -205,7 +228,7 @@ mod tests {
             stored.extend([("announce.full_scrape".into(), "true".into()), (junk.clone(), junk)]);
             let mut own = clustered();
             own.private.enabled = is_private;
-            prop_assert_eq!(own.with_stored(&stored).validate(), Ok(()));
+            prop_assert_eq!(own.with_stored(&stored).all.validate(), Ok(()));
         }
     }
 }

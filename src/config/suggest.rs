@@ -1,6 +1,9 @@
 //! Suggestions for misspelt names.
 
-use super::reference::SECTIONS;
+use itertools::Itertools;
+
+use super::declare::{Key, Section};
+use super::settings::SECTIONS;
 
 /// Minimum Jaro-Winkler similarity for a suggestion.
 const MIN_SIMILARITY: f64 = 0.75;
@@ -17,21 +20,20 @@ pub(super) fn section(name: &str) -> String {
 }
 
 /// A hint for an unknown key of a known section.
-pub(super) fn key(section: &str, name: &str) -> String {
-    let keys = SECTIONS.iter().find(|candidate| candidate.name == section).map_or(&[][..], |section| section.keys);
+pub(super) fn key(&Section { name: section, keys, .. }: &Section, name: &str) -> String {
+    let keys = || keys.iter().map(|key| key.key);
     if let Some(home) = section_of(name) {
         return format!(": did you mean {home}.{name}?");
     }
-    match nearest(name, keys.iter().copied()) {
+    match nearest(name, keys()) {
         Some(near) => format!(": did you mean {section}.{near}?"),
-        None => format!(": the keys of [{section}] are {}", keys.join(", ")),
+        None => format!(": the keys of [{section}] are {}", keys().join(", ")),
     }
 }
 
 /// A hint for an unknown environment variable.
 pub(super) fn variable(name: &str) -> String {
-    let known: Vec<_> =
-        SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| variable_name(section.name, key))).collect();
+    let known: Vec<_> = Key::all().map(variable_name).collect();
     match nearest(name, known.iter().map(String::as_str)) {
         Some(near) => format!(": did you mean {near}?"),
         None => ": unset it, or name it TIDINGS_SECTION__KEY as in TIDINGS_ANNOUNCE__INTERVAL".into(),
@@ -39,13 +41,13 @@ pub(super) fn variable(name: &str) -> String {
 }
 
 /// The environment variable of a key.
-pub(super) fn variable_name(section: &str, key: &str) -> String {
-    format!("TIDINGS_{}__{}", section.to_uppercase(), key.to_uppercase())
+pub(super) fn variable_name(key: &Key) -> String {
+    format!("TIDINGS_{}", key.name.replace('.', "__").to_uppercase())
 }
 
 /// The section that has a key of this name.
 fn section_of(key: &str) -> Option<&'static str> {
-    SECTIONS.iter().find(|section| section.keys.contains(&key)).map(|section| section.name)
+    Key::all().find(|known| known.key == key).map(Key::section)
 }
 
 /// The candidate most similar to the name, if any is similar enough.

@@ -1,11 +1,13 @@
 //! A node keeps its state unless it is told not to.
 
 use std::fs::{self, File};
+use std::process::Command;
 use std::time::Duration;
 
+use tidings_testkit::binary::command;
 use tidings_testkit::http::{self, escaped};
-use tidings_testkit::process::Run;
-use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::process::{Process, Run};
+use tidings_testkit::tracker::{TrackerProcess, use_state_home};
 use tidings_testkit::wait::wait_until;
 
 use crate::operator::Operator;
@@ -43,33 +45,48 @@ fn restart_keeps_peers_counts_and_takedowns() {
     assert!(!announce(&node, &DENIED, "&left=0").is_served());
 }
 
-#[test]
-fn two_nodes_of_one_user_keep_their_own_state() {
-    let operator = Operator::new();
-    let first = operator.start(&[]);
-    operator.succeed(&deny());
-    let second = operator.start(&["node.id=second"]);
-    first.terminate();
-    second.terminate();
-    for (settings, is_served) in [(&["node.id=second"][..], true), (&[], false)] {
-        assert_eq!(announce(&operator.start(settings), &DENIED, "&left=0").is_served(), is_served, "{settings:?}");
-    }
+/// Runs a node that must refuse to start, and returns its exit code and its log.
+fn refusal(mut serve: Command) -> (Option<i32>, String) {
+    serve.arg("serve").settings(["admin.listen=off", "announce.udp_listen=[]", "node.startup_timeout=0s"]);
+    serve.settings(["announce.http_listen=['127.0.0.1:0']"]).env("TIDINGS_LOG", "debug");
+    let node = Process::spawn(serve);
+    wait_until("it has ended or runs", || !node.is_alive() || node.log().contains("node_started"));
+    assert!(!node.is_alive(), "it has started");
+    (node.wait().code(), node.log())
 }
 
 #[test]
-fn node_without_a_writable_directory_serves_but_takes_no_change() {
+fn closed_node_finds_its_data_whatever_its_settings_are() {
     let operator = Operator::new();
-    fs::write(operator.path("tidings"), "not a directory").unwrap();
-    let token = format!("admin.token_file={}", operator.path("token").display());
-    let change = format!("{} --token-file token", deny());
-    let node = operator.start(&[&token]);
-    assert!(announce(&node, &SERVED, "&left=0").is_served());
-    let (code, text) = operator.command(&change).outcome();
-    assert!(code == 1 && text.contains("lost at a restart"), "{text}");
+    let node = operator.start(&[]);
+    operator.succeed("config set acl.mode=allow");
+    let (code, log) = refusal(operator.command(""));
+    assert!(code == Some(1) && log.contains("in use") && log.contains("set node.data_dir"), "{log}");
+    node.terminate();
 
-    let node = operator.start(&[&token, "node.data_dir=off"]);
-    operator.succeed(&change);
-    assert!(!announce(&node, &DENIED, "&left=0").is_served());
+    let node = operator.start(&["node.id=other", "announce.udp_listen=[]"]);
+    assert!(!announce(&node, &SERVED, "&left=0").is_served());
+}
+
+#[test]
+fn node_without_a_writable_directory_does_not_start() {
+    let home = tempfile::tempdir().unwrap();
+    let mut serve = command(None);
+    use_state_home(&mut serve, home.path());
+    // Even root cannot write below a file.
+    fs::write(home.path().join("tidings/snapshot"), "").unwrap();
+    let (code, log) = refusal(serve);
+    assert!(code == Some(2) && log.contains("set node.data_dir"), "{log}");
+}
+
+#[test]
+fn state_directory_of_another_service_stays_untouched() {
+    let operator = Operator::new();
+    fs::create_dir(operator.path("other")).unwrap();
+    let [home, other] = ["", "other"].map(|name| operator.path(name).display().to_string());
+    let _node = TrackerProcess::start_with(None, &[], &[("XDG_STATE_HOME", &home), ("STATE_DIRECTORY", &other)]);
+    assert!(operator.path("tidings/admin-token").exists());
+    assert_eq!(fs::read_dir(other).unwrap().count(), 0);
 }
 
 #[test]

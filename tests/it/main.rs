@@ -21,6 +21,7 @@ mod probe;
 mod reload;
 mod slo;
 mod status;
+mod stored_settings;
 mod traces;
 mod udp_outcomes;
 mod warm_restart;

@@ -7,13 +7,15 @@ use std::process::Command;
 use tempfile::TempDir;
 use tidings_testkit::binary::command;
 use tidings_testkit::process::Run;
-use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::tracker::{TrackerProcess, use_state_home};
 
 pub struct Operator(TempDir);
 
 impl Operator {
     pub fn new() -> Self {
-        Self(TempDir::new().unwrap())
+        let home = TempDir::new().unwrap();
+        use_state_home(&mut command(None), home.path());
+        Self(home)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tidings_cluster::gossip_transport::keyring::KeyRing;
 use tidings_cluster::gossip_transport::seal::Seal;
 use tidings_common::clock::SystemClock;
-use tidings_config::{AccessMode, Settings};
+use tidings_config::Settings;
 use tidings_protocol::InfoHash;
 use tidings_testkit::binary::binary;
 use tidings_testkit::node::{Node, local_settings};
@@ -71,7 +71,7 @@ fn settings(dir: &Path) -> Settings {
     let mut settings = local_settings(1);
     settings.node.id = NODE.into();
     settings.admin.listen = None;
-    settings.acl.mode = AccessMode::Deny;
+    settings.set("acl.mode", "deny").unwrap();
     settings.acl.torrents_file = Some(File::AccessList.path(dir));
     settings.tls.cert_file = Some(File::Certificate.path(dir));
     settings.tls.key_file = Some(dir.join("key.pem"));

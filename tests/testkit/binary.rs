@@ -40,10 +40,12 @@ fn isolated(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Leaves only `PATH`, and keeps a node from writing to the default data directory of the user who runs the tests.
+/// Leaves only `PATH`, and keeps a node from the default data directory of the user who runs the tests.
+///
+/// The default place that it gets points to data that is gone, so a node must be given a directory, or `"off"`.
 pub fn clear_environment(command: &mut Command) {
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command.env("XDG_STATE_HOME", "/dev/null");
+    command.env("XDG_STATE_HOME", concat!(env!("CARGO_MANIFEST_DIR"), "/no-state"));
 }
 
 /// Parses an environment variable as an integer, or returns `default` if it is unset.

@@ -1,11 +1,13 @@
 //! A standalone tracker in a child process.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitStatus, Stdio};
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
 
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
 use tempfile::TempDir;
@@ -14,6 +16,13 @@ use crate::binary::command;
 use crate::http;
 use crate::metrics::Metrics;
 use crate::process::{Process, Run};
+
+/// Makes `dir/tidings` the default data directory, and settles that, so that no node takes the data of this user instead.
+pub fn use_state_home(command: &mut Command, dir: &Path) {
+    let _ = fs::create_dir(dir.join("tidings"));
+    let _ = fs::File::create_new(dir.join("tidings/data-dir"));
+    command.env("XDG_STATE_HOME", dir);
+}
 
 /// A running tracker; killed when dropped.
 pub struct TrackerProcess {
@@ -39,7 +48,8 @@ impl TrackerProcess {
         let log = tempfile::tempfile().unwrap();
         let mut command = command(core);
         let state = TempDir::new().unwrap();
-        command.arg("serve").env("XDG_STATE_HOME", state.path()).envs(variables.iter().copied());
+        use_state_home(&mut command, state.path());
+        command.arg("serve").envs(variables.iter().copied());
         for key in ["announce.udp_listen", "announce.http_listen"] {
             command.args(["--set", &format!("{key}=[\"127.0.0.1:0\", \"[::1]:0\"]")]);
         }

@@ -122,7 +122,6 @@ pub(super) async fn update_acl(
         let name: AclName = name.parse()?;
         let mut request: AclRequest = parse_object(&body)?;
         check_note(&request.author, &request.reason)?;
-        super::check_durable(&state.context)?;
         // An operator must be able to block an attacker during any outage.
         if request.action != AclAction::Add {
             check_complete(&state.context)?;

@@ -47,11 +47,6 @@ pub enum ApiError {
     Loading,
     #[error("this node lacks the access lists of its cluster, so its answer would be incomplete: {0}")]
     MissingLists(String),
-    #[error(
-        "no node can write a data directory, so the change would be lost at a restart; set node.data_dir to a \
-         writable directory, or to \"off\" to accept that"
-    )]
-    NoDataDir,
     #[error("invalid query: expected cursor=NEXT from the previous part")]
     Cursor,
     #[error(transparent)]
@@ -114,7 +109,6 @@ impl ApiError {
             | Self::LeavePending
             | Self::Loading
             | Self::MissingLists(_)
-            | Self::NoDataDir
             | Self::Owner(_)
             | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             Self::Plan(PlanError::QuotaExceeded)

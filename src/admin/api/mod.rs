@@ -40,11 +40,9 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 use tidings_api::MAX_BODY_BYTES;
-use tidings_config::DataDir;
 use utoipa::{IntoParams, IntoResponses};
 
 pub use self::error::ApiError;
-use super::context::Context;
 use super::response::{ok, problem};
 use super::state::AdminState;
 
@@ -160,15 +158,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Segment {
         let path = Path::<String>::from_request_parts(parts, state).await;
         Ok(Self(path.map(|Path(segment)| segment).unwrap_or_default()))
     }
-}
-
-/// Fails if no live node has a data directory, unless the operator has asked for that.
-fn check_durable(context: &Context) -> Result<(), ApiError> {
-    let lacks_dir = context.settings.node.data_dir == DataDir::Auto(None);
-    if lacks_dir && !context.setup.known.load().values().any(|facts| facts.has_data_dir()) {
-        return Err(ApiError::NoDataDir);
-    }
-    Ok(())
 }
 
 /// Runs a handler that parses a large body or accesses the disk on the blocking pool.

@@ -41,7 +41,6 @@ pub(super) async fn publish_plan(_: Authorized, state: SharedState, LimitedBody(
     blocking(move || {
         let PlanRequest { text, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;
-        super::check_durable(&state.context)?;
         state.context.tables.plans.publish(&text, Audit { author, reason }, rand::random())?;
         Ok(PlansReport { plans: state.context.tables.plans.list() })
     })

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use humantime::format_duration;
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidings_api::{
-    Copies, Setting, SettingChange, SettingsEffect, SettingsReport, SettingsRequest, ValueChange,
+    Copies, NodeChange, Setting, SettingChange, SettingsEffect, SettingsReport, SettingsRequest, ValueChange,
     check_note, setting_text,
 };
-use tidings_config::{ACL_MODE, AccessMode, Origin, STORABLE, Settings, otel_variables};
+use tidings_config::{ACL_MODE, AccessMode, Key, Origin, Settings, otel_variables};
 use tidings_protocol::health_check;
 use tidings_tracker::metadata::Audit;
 use tidings_tracker::router::FullScrapes;
@@ -18,19 +21,58 @@ use tokio::time::timeout;
 
 use super::{ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::context::Context;
+use crate::fanout::{ReportRequest, Reports};
 use crate::members;
 use crate::response::ok;
-use crate::state::SharedState;
+use crate::state::{AdminState, SharedState};
 
 /// Closing waits this long for the number of swarms that it refuses.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A preview may take longer, because nothing waits for it.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// What a change would do on one node, which alone knows its own settings.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Preview {
+    changes: Vec<NodeChange>,
+    /// The settings for which the node has already stored what the change would store.
+    already_stored: Vec<String>,
+    /// Whether the node may lose its data in routine work, and would then be open.
+    opens_if_replaced: bool,
+}
+
+impl Preview {
+    pub(crate) fn new(context: &Context, changes: &Changes) -> Self {
+        let own = &context.settings;
+        let before = context.current();
+        let after = context.tables.settings.preview(changes);
+        let change = |name: &String| {
+            let Setting { value, source, overrides, .. } = describe(own, &after, name);
+            let from = setting_text(&describe(own, &before, name).value);
+            NodeChange {
+                node: own.node.id.clone(),
+                name: name.clone(),
+                from,
+                to: setting_text(&value),
+                source,
+                overrides,
+            }
+        };
+        // An orchestrator replaces the nodes that `tidings cluster bootstrap` has set up.
+        let is_bootstrapped = own.cluster.authority_dir.is_some() && own.cluster.join_listen.is_none();
+        let is_replaceable = is_bootstrapped || own.node.data_dir.path().is_none();
+        Self {
+            changes: changes.keys().map(change).collect(),
+            already_stored: changes.keys().filter(|name| before.has_stored(name, &changes[*name])).cloned().collect(),
+            opens_if_replaced: is_replaceable && after.settings.is_closed() && !own.without_stored().is_closed(),
+        }
+    }
+}
+
 /// Get the settings in force on this node, and where each comes from.
 #[utoipa::path(get, path = "/api/v1/settings", responses((status = OK, body = SettingsReport)))]
-pub(super) async fn get_settings(state: SharedState) -> Response {
-    ok(&report(&state.context))
+pub(super) async fn get_settings(state: SharedState, headers: HeaderMap) -> Response {
+    ok(&report(&state, &headers))
 }
 
 /// Store or remove settings for all nodes.
@@ -47,13 +89,20 @@ pub(super) async fn get_settings(state: SharedState) -> Response {
     )
 )]
 pub(super) async fn change_settings(_: Authorized, state: SharedState, LimitedBody(body): LimitedBody) -> Response {
-    let (request, changes, after) = match check(&state.context, &body) {
+    let context = &state.context;
+    let (request, mut changes) = match check(context, &body) {
         Ok(checked) => checked,
         Err(error) => return error.into_response(),
     };
-    let effect = effect(&state.context, &request, &after).await;
+    let local = async { Some(Preview::new(context, &changes)) };
+    let previews = Reports::gather(context, ReportRequest::Settings(changes.clone()), local);
+    let (mut effect, previews) = tokio::join!(effect(context, &request, &changes), previews);
+    add_previews(&mut effect, &changes, &previews);
+    // A member that has not answered may be cut off, and may have stored another value, which this one must beat.
+    let is_everywhere = |name: &String| previews.received.iter().all(|it| it.report.already_stored.contains(name));
+    changes.retain(|name, _| !previews.missing.is_empty() || !is_everywhere(name));
     blocking(move || {
-        if !request.dry_run {
+        if !request.dry_run && !changes.is_empty() {
             state.context.tables.settings.change(&changes, Audit { author: request.author, reason: request.reason })?;
         }
         Ok(effect)
@@ -72,28 +121,25 @@ pub(super) async fn get_settings_copies(_: Authorized, state: SharedState) -> Re
     ok(&members::copies(&state.context, TABLE))
 }
 
-/// Returns the request, its changes, and the settings that would be in force after them.
-fn check(context: &Context, body: &[u8]) -> Result<(SettingsRequest, Changes, Settings), ApiError> {
+/// Returns the request, and its changes as they would be stored.
+fn check(context: &Context, body: &[u8]) -> Result<(SettingsRequest, Changes), ApiError> {
     let request: SettingsRequest = parse_object(body)?;
     check_note(&request.author, &request.reason)?;
     let text = |value: &Value| (!value.is_null()).then(|| setting_text(value));
     let changes = request.values.iter().map(|(name, value)| (name.clone(), text(value))).collect();
-    let (changes, after) = context.tables.settings.check(&changes)?;
+    let changes = context.tables.settings.check(&changes)?;
     super::acl::check_complete(context)?;
-    super::check_durable(context)?;
-    Ok((request, changes, after))
+    Ok((request, changes))
 }
 
-async fn effect(context: &Context, request: &SettingsRequest, after: &Settings) -> SettingsEffect {
+/// Returns the effect on this node.
+async fn effect(context: &Context, request: &SettingsRequest, changes: &Changes) -> SettingsEffect {
     let before = &context.current().settings;
-    let change = |name: &String| ValueChange { name: name.clone(), from: shown(before, name), to: shown(after, name) };
-    let mut effect = SettingsEffect {
-        changes: request.values.keys().map(change).collect(),
-        refused_swarms: None,
-        notes: Vec::new(),
-    };
-    let [was_closed, is_closed] = [before, after].map(|settings| settings.acl.mode == AccessMode::Allow);
-    if is_closed && !was_closed {
+    let after = &context.tables.settings.preview(changes).settings;
+    let change =
+        |name: &String| ValueChange { name: name.clone(), from: shown(&before.all, name), to: shown(&after.all, name) };
+    let mut effect = SettingsEffect { changes: changes.keys().map(change).collect(), ..SettingsEffect::default() };
+    if after.is_closed() && !before.is_closed() {
         let limit = if request.dry_run { PREVIEW_TIMEOUT } else { COUNT_TIMEOUT };
         effect.refused_swarms = timeout(limit, count_unlisted(context)).await.ok().flatten();
         effect.notes.push(match effect.refused_swarms {
@@ -103,17 +149,38 @@ async fn effect(context: &Context, request: &SettingsRequest, after: &Settings) 
                 "Closing refuses all swarms whose torrents are not listed. They could not be counted in time.".into()
             }
         });
-    } else if was_closed && !is_closed {
+    } else if before.is_closed() && !after.is_restricted() {
         effect.notes.push("An open tracker serves any torrent.".into());
     }
     let kept = Duration::from_secs(context.tables.settings.needed_ttl().into());
-    if after.announce.peer_ttl < before.announce.peer_ttl {
+    if after.announce.peer_ttl < before.announce.peer_ttl.min(kept) {
         let kept = format_duration(kept);
         effect.notes.push(format!("The TTL falls after {kept}, because clients may still have the old interval."));
     }
-    let advice = after.advice().into_iter().filter(|advice| !before.advice().contains(advice));
+    let advice = after.all.advice().into_iter().filter(|advice| !before.all.advice().contains(advice));
     effect.notes.extend(advice.filter(|advice| advice.starts_with("announce.")).map(|advice| advice + "."));
     effect
+}
+
+/// Adds the effect on every node.
+fn add_previews(effect: &mut SettingsEffect, changes: &Changes, previews: &Reports<Preview>) {
+    for preview in &previews.received {
+        effect.nodes.extend_from_slice(&preview.report.changes);
+        if preview.report.opens_if_replaced && changes.contains_key(ACL_MODE) {
+            effect.open_if_replaced.push(preview.node.clone());
+        }
+    }
+    let is_contradicted = |it: &&NodeChange| it.overrides.as_ref().is_some_and(|own| own.starts_with("allow "));
+    let contradicted = effect.nodes.iter().filter(is_contradicted).map(|it| &it.node).join(", ");
+    if !contradicted.is_empty() {
+        effect
+            .notes
+            .push(format!("`tidings status` fails until the own settings of {contradicted} have that mode too."));
+    }
+    let depends_on_hosts = changes.iter().any(|(name, value)| name == ACL_MODE || value.is_none());
+    if depends_on_hosts && !previews.missing.is_empty() {
+        effect.notes.push(format!("The own settings of {} could not be checked.", previews.missing.join(", ")));
+    }
 }
 
 /// Counts the cluster's torrents with peers that are served now, but are on no allow list.
@@ -131,49 +198,45 @@ async fn count_unlisted(context: &Context) -> Option<u64> {
     Some(count)
 }
 
-pub(crate) fn report(context: &Context) -> SettingsReport {
+/// Only a request with the admin token among its `headers` learns who has changed a setting, and why.
+pub(crate) fn report(state: &AdminState, headers: &HeaderMap) -> SettingsReport {
+    let context = &state.context;
     let current = context.current();
-    let entries = current.settings.entries();
-    let others = entries.keys().map(String::as_str).filter(|name| !STORABLE.contains(name));
-    let describe = |name: &str| {
-        let value = hide(entries.get(name));
-        let own = own_value(&context.settings, name);
-        let row = current.row(name);
-        let (value, source) = match (row, own) {
-            (Some(_), _) => (value, "cluster".to_owned()),
-            (None, Some((text, source))) if source.starts_with("OTEL_") => (text.into(), source),
-            (None, Some((_, source))) => (value, source),
-            (None, None) => (value, "default".to_owned()),
-        };
-        Setting {
-            name: name.into(),
-            value,
-            source,
-            storable: STORABLE.contains(&name),
-            change: row.map(|it| SettingChange {
-                author: it.author.clone(),
-                reason: it.reason.clone(),
-                time_unix_millis: it.time,
-            }),
-            overrides: overridden(&context.settings, &current, name),
-            note: note(context, &current, name),
-        }
-    };
-    let settings = STORABLE.iter().copied().chain(others).map(describe).collect();
+    let is_admin = state.auth.check_token(headers).is_ok();
+    let mut settings = Vec::new();
+    for key in Key::all().sorted_by_key(|key| !key.is_storable()) {
+        let change = current.row(key.name).filter(|_| is_admin).map(|it| SettingChange {
+            author: it.author.clone(),
+            reason: it.reason.clone(),
+            time_unix_millis: it.time,
+        });
+        let note = note(context, &current, key.name);
+        settings.push(Setting { change, note, ..describe(&context.settings, &current, key.name) });
+    }
     SettingsReport { node: context.settings.node.id.clone(), settings }
+}
+
+/// Returns the value of a setting and its source.
+fn describe(own: &Settings, current: &Current, name: &str) -> Setting {
+    let value = shown(&current.settings.all, name);
+    let (value, source, overrides) = match (current.row(name), own_value(own, name)) {
+        (Some(_), own) => {
+            let overridden = own.filter(|(text, _)| *text != setting_text(&value));
+            (value, "cluster".to_owned(), overridden.map(|(text, source)| format!("{text} ({source})")))
+        }
+        (None, Some((text, source))) if source.starts_with("OTEL_") => (text.into(), source, None),
+        (None, Some((_, source))) => (value, source, None),
+        (None, None) => (value, "default".to_owned(), None),
+    };
+    let storable = Key::of(name).is_some_and(Key::is_storable);
+    Setting { name: name.into(), value, source, storable, change: None, overrides, note: None }
 }
 
 /// Lists the node's own values that stored ones override.
 pub(super) fn all_overridden(context: &Context) -> Vec<String> {
     let current = context.current();
-    let describe = |name: &String| Some(format!("{name} = {}", overridden(&context.settings, &current, name)?));
-    current.rows.keys().filter_map(describe).collect()
-}
-
-fn overridden(own: &Settings, current: &Current, name: &str) -> Option<String> {
-    current.row(name)?;
-    let (text, source) = own_value(own, name)?;
-    (text != setting_text(&shown(&current.settings, name))).then(|| format!("{text} ({source})"))
+    let line = |name: &String| Some(format!("{name} = {}", describe(&context.settings, &current, name).overrides?));
+    current.rows.keys().filter_map(line).collect()
 }
 
 /// Returns the value that the operator has given this node, and its source.
@@ -195,7 +258,8 @@ fn own_value(own: &Settings, name: &str) -> Option<(String, String)> {
 fn note(context: &Context, current: &Current, name: &str) -> Option<String> {
     let in_force = Duration::from_secs(context.tables.settings.peer_ttl().into());
     let stored = current.row(name).and_then(|row| row.value.as_deref());
-    let is_fitted = stored.is_some_and(|stored| current.settings.get(name).is_some_and(|it| it.to_string() != stored));
+    let is_fitted =
+        stored.is_some_and(|stored| current.settings.all.get(name).is_some_and(|it| it.to_string() != stored));
     let fit =
         stored.filter(|_| is_fitted).map(|stored| format!("the stored {stored} does not suit the other settings"));
     let note = match name {
@@ -205,7 +269,7 @@ fn note(context: &Context, current: &Current, name: &str) -> Option<String> {
         "announce.peer_ttl" if in_force > current.settings.announce.peer_ttl => {
             Some(format!("it is {} while clients may have a longer interval", format_duration(in_force)))
         }
-        ACL_MODE if stored.is_some() && context.settings.acl.mode == AccessMode::Deny => {
+        ACL_MODE if stored.is_some() && context.settings.acl.own_mode() == AccessMode::Deny => {
             Some("acl.torrents_file goes on denying its torrents".into())
         }
         _ if stored.is_some() && name.starts_with("telemetry.") && !context.outcomes.traces().is_on() => {

@@ -95,7 +95,7 @@ fn listeners(context: &Context) -> Listeners {
         webtorrent: settings.announce.webtorrent,
         indirect: indirect.into_iter().filter(|(_, is_open)| *is_open).map(|(setting, _)| setting.into()).collect(),
         trusted_proxies: settings.announce.trusted_proxies.clone(),
-        only_known_torrents: context.current().settings.is_closed(),
+        only_known_torrents: context.current().settings.is_restricted(),
         host_addresses: wildcards.into_iter().filter_map(families::default_source_ip).collect(),
     }
 }

@@ -83,7 +83,6 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
         let context = &state.context;
         let TorrentChanges { torrents, author, reason } = parse_object(&body)?;
         check_note(&author, &reason)?;
-        super::check_durable(context)?;
         let mut described = Vec::new();
         let mut counts = Vec::new();
         for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, downloads } in torrents {

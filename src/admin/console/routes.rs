@@ -55,10 +55,13 @@ pub(crate) fn router(state: Arc<AdminState>) -> Router<Arc<AdminState>> {
         .route("/console/torrents", get(torrents))
         .route("/console/lookup", get(lookup))
         .route("/console/users", get(users))
+        .route("/console/settings", get(settings))
         .route("/console/traces/{id}", get(trace));
-    // These pages are not live, because an update would reset their forms.
-    for view in
-        View::VARIANTS.iter().copied().filter(|view| !matches!(view, View::Torrents | View::Lookup | View::Users))
+    // These pages are not live, because they depend on the token, or an update would reset their forms.
+    for view in View::VARIANTS
+        .iter()
+        .copied()
+        .filter(|view| !matches!(view, View::Torrents | View::Lookup | View::Users | View::Settings))
     {
         let shown = move |State(console): State<Arc<Console>>, RawQuery(query)| async move {
             console.page(view, &query.unwrap_or_default()).await
@@ -99,9 +102,8 @@ impl Console {
             }
             View::Network => network::content(&*state.nodes().await),
             View::Events => events::content(&*state.events().await, query),
-            View::Settings => super::settings::content(&api::settings::report(context)),
             // These have handlers of their own.
-            View::Torrents | View::Lookup | View::Users => html! {},
+            View::Torrents | View::Lookup | View::Users | View::Settings => html! {},
             View::Traces => {
                 let found = state.traces(query).await;
                 traces::list(query, found.as_deref().map_err(ToString::to_string))
@@ -113,6 +115,10 @@ impl Console {
 async fn trace(State(console): State<Arc<Console>>, Segment(id): Segment) -> Response {
     let found = api::traces::find(&console.state.context, &id).await.map_err(|error| error.to_string());
     console.html(View::Traces, None, &traces::detail(&found))
+}
+
+async fn settings(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    console.html(View::Settings, None, &super::settings::content(&api::settings::report(&console.state, &headers)))
 }
 
 async fn torrents(

@@ -61,14 +61,14 @@ pub(super) fn conditions(context: &Context) -> Vec<Condition> {
         demotion::check(context, view, &mut raised);
         cluster::Facts::gather(context, view, is_starved).check(&mut raised);
     }
-    setup::check(&context.setup.findings.load(), &mut raised);
+    setup::check(&context.setup.findings.load(), &context.current(), &mut raised);
     requests::check(&load.requests, &context.load.load(MINUTE).requests, context.clock.uptime(), &mut raised);
     outliers::check(context, &mut raised);
     raised.excuse_recent(&mut context.health.onsets.lock(), context.clock.uptime());
     let mut conditions = raised.finish();
     let kinds = [Kind::ClientsAffected, Kind::RequestsFailing];
     for condition in conditions.iter_mut().filter(|it| kinds.iter().any(|kind| kind.is(it))) {
-        condition.cause = with_values(&condition.cause, &context.current().settings);
+        condition.cause = with_values(&condition.cause, &context.current().settings.all);
     }
     conditions
 }

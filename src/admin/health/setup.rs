@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidings_api::Severity;
+use tidings_config::ACL_MODE;
+use tidings_tracker::tables::settings::Current;
 
 use super::kind::{Kind, Raised, link_subject};
 use crate::setup::{Difference, Findings};
@@ -10,7 +12,7 @@ use crate::setup::{Difference, Findings};
 /// Further parts of a cause are only counted.
 const MAX_PARTS: usize = 6;
 
-pub(super) fn check(findings: &Findings, raised: &mut Raised<'_>) {
+pub(super) fn check(findings: &Findings, current: &Current, raised: &mut Raised<'_>) {
     let me = raised.me;
     let mut by_subject: BTreeMap<String, Vec<&Difference>> = BTreeMap::new();
     for difference in &findings.differences {
@@ -27,6 +29,13 @@ pub(super) fn check(findings: &Findings, raised: &mut Raised<'_>) {
         if differences.iter().any(|difference| difference.is_critical) {
             condition.severity = Severity::Error;
         }
+    }
+    if findings.asks_for_closure && current.row(ACL_MODE).is_some() && !current.settings.is_closed() {
+        let cause = format!(
+            "{me} serves any torrent, because the stored acl.mode=off overrides the \"allow\" in its own settings: \
+             change that to \"off\", or close the tracker with `tidings config set acl.mode=allow`"
+        );
+        raised.own(Kind::AllowList, cause).severity = Severity::Error;
     }
     if !findings.pending.is_empty() {
         raised.own(Kind::ReloadPending, format!("on {me}, {}", list(&findings.pending)));

@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytesize::ByteSize;
-use tidings_config::ACL_MODE;
+use tidings_config::{ACL_MODE, Scope, Tag};
 
 use super::facts::{Fact, Facts};
-use super::rules::{CRITICAL, Scope};
 
 /// A limit is far below another if it is at most this fraction of it.
 const FAR_BELOW: u64 = 4;
@@ -57,7 +56,7 @@ pub fn compare(me: NodeFacts<'_>, nodes: &[NodeFacts<'_>]) -> Vec<Difference> {
             if is_half_closed {
                 difference.description += "; decide with `tidings config set acl.mode=allow` or `acl.mode=off`";
             }
-            let is_critical = is_half_closed || (is_private && CRITICAL.contains(&name.as_str()));
+            let is_critical = is_half_closed || (is_private && Tag::Critical.marks(name));
             differences.push(Difference { is_critical, ..difference });
         }
     }

@@ -10,11 +10,9 @@ use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
-use tidings_config::{DataDir, Settings};
+use tidings_config::{InForce, Rule, Scope, Tag};
 use tidings_protocol::client::socket_to;
 use toml::Value;
-
-use super::rules::{Rule, STORAGE, Scope};
 
 /// The name of the fact about the keys with which nodes accept each other's connection IDs.
 pub const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
@@ -66,17 +64,16 @@ pub struct Facts {
 
 impl Facts {
     /// Returns the facts about all `settings`, as their [`Rule`]s say.
-    pub fn of_settings(settings: &Settings, key: FingerprintKey) -> Self {
+    pub fn of_settings(in_force: &InForce, key: FingerprintKey) -> Self {
         let mut facts = Self::default();
+        let settings = &in_force.all;
+        let mut entries = settings.entries();
         // A derived value agrees with the same one written out.
-        let mut settings = settings.clone();
-        settings.announce.min_interval = Duration::from_secs(settings.announce.min_interval_secs().into());
-        if settings.node.data_dir.path().is_none() {
-            settings.node.data_dir = DataDir::Off;
-        }
-        for (name, value) in settings.entries() {
+        let min_interval = Duration::from_secs(in_force.announce.min_interval_secs().into());
+        entries.insert("announce.min_interval".into(), humantime::format_duration(min_interval).to_string().into());
+        for (name, value) in entries {
             let is_unused_adapter = name.starts_with("unit3d.") && settings.unit3d.database_url_file.is_none();
-            let is_unused_storage = STORAGE.contains(&name.as_str()) && settings.cluster.weight == 0;
+            let is_unused_storage = Tag::Storage.marks(&name) && settings.cluster.weight == 0;
             if is_unused_adapter || is_unused_storage {
                 continue;
             }
@@ -106,11 +103,6 @@ impl Facts {
     /// Notes whether the node exports traces, which its variables decide too.
     pub fn set_has_collector(&mut self, has_collector: bool) {
         self.add("telemetry.otlp_endpoint", Scope::Cluster, if has_collector { SET } else { UNSET });
-    }
-
-    /// Whether the node keeps its tables across a restart.
-    pub(crate) fn has_data_dir(&self) -> bool {
-        self.values.get("node.data_dir").is_some_and(|fact| fact.text == SET)
     }
 
     pub fn extend(&mut self, other: &Self) {
@@ -221,24 +213,28 @@ fn is_unroutable(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tidings_config::Settings;
+
     use super::*;
 
     #[test]
     fn urls_are_never_in_the_facts() {
         let mut settings = Settings::default();
-        settings.telemetry.otlp_endpoint = Some("https://user:hunter2@collector".into());
+        settings.set("telemetry.otlp_endpoint", "https://user:hunter2@collector").unwrap();
         settings.events.kafka_region = Some("https://user:hunter2@broker".into());
-        let facts = Facts::of_settings(&settings, FingerprintKey::new(&[1; 16]));
+        let facts = Facts::of_settings(&settings.without_stored(), FingerprintKey::new(&[1; 16]));
         assert!(!format!("{facts:?}").contains("hunter2"));
-        let with_other_key = Facts::of_settings(&settings, FingerprintKey::new(&[2; 16]));
+        let with_other_key = Facts::of_settings(&settings.without_stored(), FingerprintKey::new(&[2; 16]));
         assert_ne!(facts.values["events.kafka_region"], with_other_key.values["events.kafka_region"]);
     }
 
     #[test]
     fn order_of_a_list_does_not_matter() {
         let mut settings = Settings::default();
-        let before = Facts::of_settings(&settings, FingerprintKey::new(&[1; 16]));
-        settings.rate_limit.exempt_networks.reverse();
-        assert_eq!(before.values, Facts::of_settings(&settings, FingerprintKey::new(&[1; 16])).values);
+        let before = Facts::of_settings(&settings.without_stored(), FingerprintKey::new(&[1; 16]));
+        let mut networks = settings.get("rate_limit.exempt_networks").unwrap();
+        networks.as_array_mut().unwrap().reverse();
+        settings.set("rate_limit.exempt_networks", &networks.to_string()).unwrap();
+        assert_eq!(before.values, Facts::of_settings(&settings.without_stored(), FingerprintKey::new(&[1; 16])).values);
     }
 }

@@ -10,14 +10,10 @@ use std::path::{Path, PathBuf};
 
 use siphasher::sip::SipHasher24;
 use tidings_cluster::key_dir::SECRET;
-use tidings_config::Settings;
+use tidings_config::{AccessMode, Rule, Settings, Tag};
 
 use super::facts::{Facts, FingerprintKey, is_set};
-use super::rules::{Rule, STARTUP_ONLY};
 
-/// The settings whose files are loaded whenever they change. Their loaders report failures themselves.
-const LOADED_ON_CHANGE: [&str; 2] = ["tls.cert_file", "tls.key_file"];
-const LOADED_ON_RELOAD: [&str; 3] = ["acl.torrents_file", "acl.blocked_networks_file", "cluster.secret_file"];
 const READ_TOKEN: &str = "the read token";
 
 /// What puts a changed file to use.
@@ -128,8 +124,8 @@ fn paths(settings: &Settings, applied: Applied) -> Vec<(String, PathBuf)> {
     settings.admin.token_file = settings.admin.listen.and(settings.admin_token_file());
     let mut paths = Vec::new();
     for (name, value) in settings.entries() {
-        let is_file = name.ends_with("_file") && is_set(&value) && !LOADED_ON_CHANGE.contains(&name.as_str());
-        let when = if LOADED_ON_RELOAD.contains(&name.as_str()) { Applied::OnReload } else { Applied::OnRestart };
+        let is_file = name.ends_with("_file") && is_set(&value) && !Tag::Watched.marks(&name);
+        let when = if Tag::Reloaded.marks(&name) { Applied::OnReload } else { Applied::OnRestart };
         if let Some(path) = value.as_str().filter(|_| is_file && when == applied) {
             paths.push((name, path.into()));
         }
@@ -149,7 +145,7 @@ fn paths(settings: &Settings, applied: Applied) -> Vec<(String, PathBuf)> {
 
 /// The file from which a node has its settings.
 pub struct SettingsFile {
-    path: PathBuf,
+    pub path: PathBuf,
     /// Whether the file existed when the node started.
     was_loaded: bool,
     flags: Vec<String>,
@@ -158,6 +154,8 @@ pub struct SettingsFile {
     version: Option<FileVersion>,
     /// The settings that a restart would change.
     changed: Vec<String>,
+    /// The host's own mode at the last successful reading.
+    pub mode: AccessMode,
 }
 
 impl SettingsFile {
@@ -169,6 +167,7 @@ impl SettingsFile {
             path,
             was_loaded,
             flags,
+            mode: loaded.acl.own_mode(),
             loaded,
             version: None,
             changed: Vec::new(),
@@ -190,8 +189,8 @@ impl SettingsFile {
             };
             let loaded = self.loaded.entries();
             let changed = on_disk.entries().into_iter().filter(|(name, value)| loaded.get(name) != Some(value));
-            self.changed =
-                changed.map(|(name, _)| name).filter(|name| !STARTUP_ONLY.contains(&name.as_str())).collect();
+            self.changed = changed.map(|(name, _)| name).filter(|name| !Tag::StartupOnly.marks(name)).collect();
+            self.mode = on_disk.acl.own_mode();
             self.version = Some(version);
         }
         let changed = self.changed.join(", ");

@@ -2,10 +2,8 @@
 
 use std::net::SocketAddr;
 
-use tidings_config::Settings;
+use tidings_config::{Rule, Scope, Settings};
 use toml::Value;
-
-use super::rules::{Rule, Scope};
 
 /// Settings that restrict whom a host serves. Overwriting the choice of its operator could open it to anyone.
 const RESTRICTIONS: [&str; 2] = ["acl.mode", "private.enabled"];

@@ -11,7 +11,6 @@ mod facts;
 mod files;
 mod inheritance;
 mod past;
-mod rules;
 mod values;
 mod warnings;
 
@@ -27,7 +26,6 @@ pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey, add_host_facts}
 pub use self::files::{Applied, FileSet, LoadedFiles, SettingsFile};
 pub use self::inheritance::Inheritance;
 pub use self::past::{Past, acl_change};
-pub use self::rules::{Rule, Scope};
 pub use self::values::with_values;
 pub use self::warnings::{Warnings, exposed_secrets};
 
@@ -51,6 +49,8 @@ pub struct Setup {
 #[derive(Debug, Default)]
 pub struct Findings {
     pub differences: Vec<Difference>,
+    /// Whether the settings that this host would start with have `acl.mode = "allow"`.
+    pub asks_for_closure: bool,
     /// Changes on disk that are not in use, each with its remedy.
     pub pending: Vec<String>,
     pub warnings: Vec<String>,

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tidings_api::{AclAction, AclChange, AclName, RecentChange};
 use tidings_common::files;
-use tidings_config::Settings;
+use tidings_config::{Key, Settings};
 
 use super::facts::{Fact, Facts, FingerprintKey};
 
@@ -56,7 +56,7 @@ impl Past {
         let file = settings.node.data_dir.path().map(|dir| dir.join(FILE));
         let content = file.as_ref().and_then(|file| fs::read(file).ok());
         let record = content.and_then(|content| serde_json::from_slice(&content).ok());
-        let mut configured = Facts::of_settings(settings, FingerprintKey::new(secret));
+        let mut configured = Facts::of_settings(&settings.without_stored(), FingerprintKey::new(secret));
         configured.add_fingerprint(KEY, "", FingerprintKey::new(secret).fingerprint(KEY));
         Self { file, configured, record: ArcSwap::from_pointee(record.unwrap_or_default()) }
     }
@@ -70,7 +70,7 @@ impl Past {
     pub fn observe(&self, facts: &Facts, now_millis: u64) -> io::Result<()> {
         let mut current = facts.values.clone();
         let is_in_force =
-            |name: &String| tidings_config::STORABLE.contains(&name.as_str()) && facts.values.contains_key(name);
+            |name: &String| Key::of(name).is_some_and(Key::is_storable) && facts.values.contains_key(name);
         current.extend(self.configured.values.clone().into_iter().filter(|(name, _)| !is_in_force(name)));
         current.remove(VOLATILE);
         let before = self.record.load_full();
@@ -154,8 +154,9 @@ fn shortened(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tidings_config::Scope;
+
     use super::*;
-    use crate::setup::Scope;
 
     const MINUTE: u64 = 60_000;
 
@@ -170,7 +171,7 @@ mod tests {
         let start = |rate: u32, now: u64| {
             let mut settings = Settings::default();
             settings.node.data_dir = tidings_config::DataDir::Named(dir.path().to_owned());
-            settings.rate_limit.requests_per_second = rate;
+            settings.set("rate_limit.requests_per_second", &rate.to_string()).unwrap();
             let mut fitted = Facts::default();
             fitted.add("limits.max_peers", Scope::Cluster, now);
             fitted.add(VOLATILE, Scope::Cluster, now);

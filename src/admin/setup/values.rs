@@ -1,9 +1,7 @@
 //! Quotes the values of the settings that an explanation names.
 
-use tidings_config::Settings;
+use tidings_config::{Rule, Settings};
 use toml::Value;
-
-use super::rules::Rule;
 
 /// Returns `text`, followed by the values of the settings that it names as `section.key`.
 ///
@@ -42,7 +40,7 @@ mod tests {
     #[test]
     fn numbers_are_quoted_but_not_paths_or_networks() {
         let mut settings = Settings::default();
-        settings.rate_limit.requests_per_second = 2;
+        settings.set("rate_limit.requests_per_second", "2").unwrap();
         settings.node.data_dir = tidings_config::DataDir::Named("1data".into());
         let text = "it is over rate_limit.requests_per_second.";
         assert_eq!(with_values(text, &settings), format!("{text} (rate_limit.requests_per_second = 2)"));

@@ -152,8 +152,9 @@ impl RestoreArgs {
             Some(text) => config::load_text(&file, text)?,
             None => config::load_node(config, &[])?,
         };
-        let was_closed = |text| config::load_text(&file, text).is_ok_and(|saved| saved.is_closed());
-        if !self.force && !settings.is_closed() && backup.settings().is_some_and(was_closed) {
+        let was_closed =
+            |text| config::load_text(&file, text).is_ok_and(|saved| saved.without_stored().is_restricted());
+        if !self.force && !settings.without_stored().is_restricted() && backup.settings().is_some_and(was_closed) {
             return Err(Failure::Settings(anyhow!(
                 "the backup is of a closed tracker, which the settings in {} would open to everyone. Move that file away \
                  to restore the backup's settings, or set acl.mode or private.enabled in it",

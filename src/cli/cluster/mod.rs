@@ -35,6 +35,7 @@ use tidings_pki::{self as pki, CertifiedNode};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{columns, print, print_json, protect_output, utc, warn};
 use tidings_tools::runtime::block_on;
+use tidings_tracker::tables::settings::is_marked_closed;
 use tidings_tracker::tables::store_joined_lists;
 
 use self::node::{NodeArgs, assignment};
@@ -473,8 +474,8 @@ fn join(node: &NodeArgs, file: &Path, token: &JoinToken, force: bool, origin: Or
         assignments.extend([assignment("cluster.authority_dir", OFF), assignment("cluster.join_listen", OFF)]);
     }
     // A standalone node leaves its stored settings behind, but joining must not open it.
-    if existing.cluster.gossip_listen.is_none() && data_dir.join(format::marker(format::NEWEST)).exists() {
-        if existing.acl.mode == AccessMode::Deny {
+    if existing.cluster.gossip_listen.is_none() && is_marked_closed(&data_dir) {
+        if existing.acl.own_mode() == AccessMode::Deny {
             return Err(Failure::Settings(anyhow!(
                 "this node is closed, and joining could open it. Run `tidings config set acl.mode=off` on it, or replace \
                  its deny list with acl.mode = \"allow\" in {}",

@@ -8,14 +8,15 @@ use std::{io, process};
 
 use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
-use tidings_admin::setup::{Rule, Scope};
 use tidings_cluster::key_dir::CERT;
 use tidings_common::files::{self, Staged, TEMPORARY};
-use tidings_config::{self as config, SYSTEM_DATA_DIR, Settings};
+use tidings_config::{self as config, DataDir, Key, Rule, SYSTEM_DATA_DIR, Scope, Settings};
 use tidings_pki::{self as pki, PkiError};
 use tidings_tools::failure::Failure;
 use tidings_tracker::net::families::default_route_ip;
 use toml_edit::DocumentMut;
+
+use crate::storage::default_dir;
 
 /// Stands for the region in the printed `tidings cluster join`.
 pub(super) const REGION_PLACEHOLDER: &str = "REGION";
@@ -32,7 +33,7 @@ pub(super) struct NodeArgs {
     /// Address at which other nodes reach this one [default: the local address of the route to them]
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     advertise: Option<String>,
-    /// Directory for keys, peers and access lists [default: /var/lib/tidings]
+    /// Directory for keys, peers and access lists [default: the one with this node's data, or else /var/lib/tidings]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Add a setting to the settings file; can be repeated
@@ -97,12 +98,20 @@ pub(super) fn check_unconfigured(file: &Path, force: bool) -> Result<(), Failure
 impl NodeArgs {
     /// Flags take precedence over an existing settings file.
     pub(super) fn id_and_data_dir(&self, file: &Path) -> Result<(String, PathBuf), Failure> {
-        let existing = existing(file)?.node;
-        let configured = Some(existing.id).filter(|id| *id != config::Node::default().id);
+        let existing = existing(file)?;
+        let configured = Some(existing.node.id.clone()).filter(|id| *id != config::Node::default().id);
         let id = self.id.clone().or(configured).map_or_else(host_name, Ok)?;
         pki::check_id(&id)?;
-        let data_dir = self.data_dir.as_deref().or(existing.data_dir.path()).unwrap_or(Path::new(SYSTEM_DATA_DIR));
-        super::refuse_newer(data_dir)?;
+        let data_dir = match (&self.data_dir, &existing.node.data_dir) {
+            (Some(dir), _) | (None, DataDir::Named(dir)) => Some(dir.clone()),
+            // A standalone node keeps its data, which may be all that closes it.
+            (None, DataDir::Auto(_)) => {
+                Some(default_dir(&existing, Some(file))?.path).filter(|dir| config::has_data(dir))
+            }
+            (None, DataDir::Off) => None,
+        };
+        let data_dir = data_dir.unwrap_or_else(|| SYSTEM_DATA_DIR.into());
+        super::refuse_newer(&data_dir)?;
         Ok((id, path::absolute(data_dir).context("invalid data directory")?))
     }
 
@@ -137,7 +146,8 @@ impl NodeArgs {
         let names = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
         let changed =
             names.filter(|name| Rule::of(name) == Rule::Value(Scope::Cluster) && before.get(name) != after.get(name));
-        let (storable, others): (Vec<_>, Vec<_>) = changed.partition(|name| config::STORABLE.contains(name));
+        let (storable, others): (Vec<_>, Vec<_>) =
+            changed.partition(|name| Key::of(name).is_some_and(Key::is_storable));
         let quoted = |name: &&str| Some(format!("'{name}={}'", after.get(name)?.to_string().replace('\'', "\"")));
         let values: String = storable.iter().filter_map(quoted).map(|value| format!(" {value}")).collect();
         let flags: String = others.iter().filter_map(quoted).map(|value| format!(" --set {value}")).collect();

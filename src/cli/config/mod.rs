@@ -20,7 +20,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
-  tidings config > tidings.toml
+  tidings config
   tidings config --all | less
   tidings config check tidings.toml
   tidings config show

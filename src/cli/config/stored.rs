@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use anyhow::anyhow;
 use serde_json::Value;
-use tidings_api::{Setting, SettingsEffect, SettingsReport, SettingsRequest, ValueChange, setting_text};
-use tidings_config::STORABLE;
+use tidings_api::{NodeChange, Setting, SettingsEffect, SettingsReport, SettingsRequest, ValueChange, setting_text};
+use tidings_config::Key;
 use tidings_tools::failure::Failure;
 use tidings_tools::health;
-use tidings_tools::output::{columns, print, print_json, utc};
+use tidings_tools::output::{columns, print, print_json, utc, warn};
 
 use crate::admin::{AdminArgs, Note};
 
@@ -65,7 +65,10 @@ struct Change {
 fn set_help() -> String {
     format!(
         "The cluster stores the values, which win over the file and the variables of every node. They reach absent nodes, \
-joiners\nand backups too. If a member that is up does not confirm them, the exit code is 3.
+joiners\nand backups too. Repeating a command changes nothing.
+
+The exit code is 3 if a member that is up does not confirm the values. It is also 3 after acl.mode=allow while a member
+that is bootstrapped, or has no data directory, lacks that mode in its own settings.
 
 Settings:
   {}
@@ -74,7 +77,7 @@ Examples:
   tidings config set acl.mode=allow --dry-run
   tidings config set announce.interval=1h announce.peer_ttl=2h --reason \"less traffic\"
   tidings config set telemetry.otlp_endpoint=http://collector.example.org:4317",
-        STORABLE.join("\n  ")
+        Key::storable().collect::<Vec<_>>().join("\n  ")
     )
 }
 
@@ -142,15 +145,29 @@ impl Change {
             print(&describe(&effect))?;
         }
         let confirmed = if self.dry_run { Ok(Vec::new()) } else { crate::copies::confirm(&self.node, "settings") };
-        if self.json {
-            print_json(&Outcome { effect, dry_run: self.dry_run, confirmed: confirmed.as_deref().ok() })?;
-            return confirmed.map(drop);
+        let open_if_replaced = effect.open_if_replaced.join(", ");
+        match &confirmed {
+            _ if self.json => {
+                print_json(&Outcome { effect, dry_run: self.dry_run, confirmed: confirmed.as_deref().ok() })?
+            }
+            _ if self.dry_run => print("This was a dry run, so nothing has changed.\n")?,
+            Ok(others) if others.is_empty() => print("In force on this node.\n")?,
+            Ok(others) => print(&format!("In force on this node, and confirmed by {}.\n", others.join(", ")))?,
+            Err(_) => {}
         }
-        match &confirmed?[..] {
-            _ if self.dry_run => print("This was a dry run, so nothing has changed.\n"),
-            [] => print("In force on this node.\n"),
-            others => print(&format!("In force on this node, and confirmed by {}.\n", others.join(", "))),
+        confirmed?;
+        if open_if_replaced.is_empty() {
+            return Ok(());
         }
+        let advice = format!(
+            "the tracker would open again if these nodes lost their data, as when they are replaced: {open_if_replaced}. \
+             Add acl.mode=allow to their own settings too, such as those in the chart's or Terraform's `settings`"
+        );
+        if self.dry_run {
+            warn(advice);
+            return Ok(());
+        }
+        Err(Failure::Unfinished(anyhow!("the closure is stored, but {advice}")))
     }
 }
 
@@ -163,10 +180,25 @@ struct Outcome<'a> {
     confirmed: Option<&'a [String]>,
 }
 
+/// Gives each setting one line, or one for each node if they differ.
 fn describe(effect: &SettingsEffect) -> String {
-    let line = |ValueChange { name, from, to }: &ValueChange| match [from, to].map(setting_text) {
-        [from, to] if from == to => format!("{name} stays {to}.\n"),
-        [from, to] => format!("{name} changes from {from} to {to}.\n"),
-    };
-    effect.changes.iter().map(line).chain(effect.notes.iter().map(|note| format!("{note}\n"))).collect()
+    let verb =
+        |from: &str, to: &str| if from == to { format!("stays {to}") } else { format!("changes from {from} to {to}") };
+    let mut lines = Vec::new();
+    for ValueChange { name, from, to } in &effect.changes {
+        let nodes: Vec<_> = effect.nodes.iter().filter(|it| it.name == *name).collect();
+        let is_uniform = nodes.windows(2).all(|pair| pair[0].from == pair[1].from && pair[0].to == pair[1].to);
+        if is_uniform {
+            let [from, to] =
+                nodes.first().map_or_else(|| [from, to].map(setting_text), |it| [it.from.clone(), it.to.clone()]);
+            lines.push(format!("{name} {}.", verb(&from, &to)));
+        }
+        for NodeChange { node, from, to, source, overrides, .. } in nodes {
+            if !is_uniform {
+                lines.push(format!("On {node}, {name} {} ({source}).", verb(from, to)));
+            }
+            lines.extend(overrides.iter().map(|own| format!("On {node}, that overrides {name} = {own}.")));
+        }
+    }
+    lines.iter().chain(&effect.notes).map(|line| format!("{line}\n")).collect()
 }

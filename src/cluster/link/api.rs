@@ -12,7 +12,7 @@ use crate::rpc::{self, FrameError, RejectReason, Request, ServiceId};
 /// Lowest and highest RPC protocol version that this build supports.
 ///
 /// A version covers all messages, and the functions that nodes must compute alike. `tests/formats/rpc` has its samples.
-pub const VERSIONS: [u16; 2] = [4, 4];
+pub const VERSIONS: [u16; 2] = [4, 5];
 
 /// Identity and address of the node at the other end of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]

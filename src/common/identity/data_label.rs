@@ -225,6 +225,11 @@ impl DataLabel {
         self.record.as_ref().filter(is_binding).filter(|record| record.label != UNKNOWN)
     }
 
+    /// Whether the identity comes from an issuer, a backup or the cluster, so that the cluster is older than the directory.
+    pub fn is_assigned(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.state != State::Derived)
+    }
+
     /// Whether a restore has begun and not ended.
     pub fn is_restoring(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.state == State::Restoring)

@@ -6,10 +6,11 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::{Table, Value};
 
+use super::declare::Key;
 use super::error::{Error, Origin, Problem};
 use super::layers::{self, Assignment};
-use super::range::{Range, Unit};
-use super::reference::{DEFAULTS, default_of, example_of};
+use super::range::Unit;
+use super::reference::DEFAULTS;
 use super::sample_ratio::AUTO;
 use super::settings::Settings;
 
@@ -48,10 +49,10 @@ pub fn load_text(file: &Path, text: &str) -> Result<Settings, Error> {
 fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
     let mut table = DEFAULTS.clone();
     let mut settings = Settings::default();
-    for assignment in assignments {
-        settings = assign(&mut table, assignment).map_err(|problem| Error::new(assignment.origin.clone(), problem))?;
+    for Assignment { key, value, origin } in assignments {
+        settings = assign(&mut table, key, value).map_err(|problem| Error::new(origin.clone(), problem))?;
     }
-    let origins = assignments.iter().map(|made| (format!("{}.{}", made.section, made.key), made.origin.clone()));
+    let origins = assignments.iter().map(|made| (made.key.name.to_owned(), made.origin.clone()));
     settings.origins.0 = origins.collect();
     if let Some(origin) = settings.origins.0.get("acl.torrents_file")
         && settings.acl.torrents_file.is_some()
@@ -64,7 +65,7 @@ fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
         let origin = assignments
             .iter()
             .rev()
-            .find(|made| invalid.keys.contains(&format!("{}.{}", made.section, made.key).as_str()))
+            .find(|made| invalid.keys.contains(&made.key.name))
             .map_or(Origin::Default, |made| made.origin.clone());
         Error::new(origin, invalid)
     })?;
@@ -72,43 +73,41 @@ fn apply(assignments: &[Assignment]) -> Result<Settings, Error> {
 }
 
 /// Applies one assignment. Each one is checked on its own, so that an error can be traced to it.
-pub(super) fn assign(table: &mut Table, assignment: &Assignment) -> Result<Settings, Problem> {
-    let Assignment { section, key, value, .. } = assignment;
-    let name = format!("{section}.{key}");
-    let default = default_of(section, key);
+pub(super) fn assign(table: &mut Table, key: &'static Key, value: &Value) -> Result<Settings, Problem> {
+    let default = key.default_value();
     let value = &match value {
         // Accept 1 for 1.0.
         Value::Integer(number) if default.is_float() => Value::Float(*number as f64),
         other => other.clone(),
     };
     let invalid = |reason: &str| Problem::InvalidValue {
-        key: name.clone(),
+        key: key.name.into(),
         value: brief(value),
         reason: reason.into(),
-        example: example_of(section, key),
+        example: key.valid_text(),
     };
-    let range = Range::of(&name);
+    let range = key.range.as_ref();
     if range.is_some_and(|range| range.unit != Unit::Count) {
         if is_bare_number(value) {
             return Err(invalid("missing unit"));
         }
         if value.as_str().is_some_and(|text| text.len() > MAX_QUANTITY_LEN) {
-            return Err(invalid("too long"));
+            return Err(invalid(&format!("too long: the limit is {MAX_QUANTITY_LEN} characters")));
         }
     }
     if !value.same_type(default) && default.as_str() != Some(AUTO) {
         return Err(Problem::WrongType {
-            key: name,
+            key: key.name.into(),
             expected: kind(default),
             found: format!("{} {}", kind(value), brief(value)),
-            example: example_of(section, key),
+            example: key.valid_text(),
         });
     }
     // Checked before deserializing, because the field's type may be too narrow for the value.
     if let (Some(range), Value::Integer(number)) = (range, value) {
         range.check_value((*number).into())?;
     }
-    table[*section][*key] = value.clone();
+    table[key.section()][key.key] = value.clone();
     let settings =
         Settings::deserialize(table.clone()).map_err(|error| invalid(&error.message().replace('\n', ", ")))?;
     if let Some(range) = range {

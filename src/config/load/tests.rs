@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::*;
-use crate::range::RANGES;
+use crate::range::Range;
 use crate::{AccessMode, DonorBenefits, Donors, default_file, suggest};
 
 /// Loads in-memory layers, stripping the temporary directory from errors.
@@ -49,7 +49,7 @@ fn precedence_is_flag_variable_file_default() {
     let variable = [("TIDINGS_ANNOUNCE__INTERVAL", "1002s")];
     let flag = ["announce.interval=1003s"];
     let interval =
-        |file, variables: &[_], flags: &[_]| load_all(file, variables, flags).unwrap().announce.interval_secs();
+        |file, variables: &[_], flags: &[_]| load_all(file, variables, flags).unwrap().announce.live().interval_secs();
     assert_eq!(interval(None, &[], &[]), 1800);
     assert_eq!(interval(file, &[], &[]), 1001);
     assert_eq!(interval(file, &variable, &[]), 1002);
@@ -81,13 +81,13 @@ fn rejects_bare_numbers_in_every_layer() {
         file_error("[cluster]\nrequest_timeout = 250\n"),
         "tidings.toml:2: cluster.request_timeout cannot be 250 (missing unit); example: \"250ms\""
     );
-    for range in RANGES.iter().filter(|range| range.unit != Unit::Count) {
+    for range in Range::all().filter(|range| range.unit != Unit::Count) {
         let (section, key) = range.key.split_once('.').unwrap();
         for number in ["0", "30", "1.5", "\"30\""] {
             for error in [
                 file_error(&format!("[{section}]\n{key} = {number}")),
                 flag_error(&format!("{section}.{key}={number}")),
-                variable_error(&suggest::variable_name(section, key), number),
+                variable_error(&suggest::variable_name(Key::of(range.key).unwrap()), number),
             ] {
                 assert!(error.contains(range.key) && error.contains("(missing unit); example: \""), "{error}");
             }
@@ -101,7 +101,11 @@ fn rejects_invalid_durations_and_sizes() {
         ("rate_limit.burst", "1500ms", "1s 500ms: expected 1s to 1h in whole seconds, for example 1h"),
         ("cluster.request_timeout", "9ms", "9ms: expected 10ms to 10s, for example 250ms"),
         ("cluster.request_timeout", "64MiB", "; example: \"250ms\""),
-        ("cluster.request_timeout", "1ms 1ms 1ms 1ms 1ms 1ms 9ms", "(too long); example: \"250ms\""),
+        (
+            "cluster.request_timeout",
+            "1ms 1ms 1ms 1ms 1ms 1ms 9ms",
+            "(too long: the limit is 24 characters); example: \"250ms\"",
+        ),
         ("limits.max_connection_memory_per_prefix", "1KiB", "1KiB: expected 256KiB to 1024GiB, for example 32MiB"),
         ("limits.max_connection_memory_per_prefix", "30s", "in B, KiB, MiB or GiB); example: \"32MiB\""),
     ] {
@@ -397,7 +401,7 @@ proptest! {
         let outlasts = f64::from(ttl) > 1.1 * f64::from(interval);
         if let Ok(settings) = load(None, [], &flags) {
             prop_assert!(outlasts);
-            prop_assert_eq!((settings.announce.interval_secs(), settings.announce.peer_ttl_secs()), (interval, ttl));
+            prop_assert_eq!((settings.announce.live().interval_secs(), settings.announce.live().peer_ttl_secs()), (interval, ttl));
         } else {
             prop_assert!(f64::from(ttl) < 1.1 * f64::from(interval) + 62.0);
         }

@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use super::data_dir::DataDir;
 use super::error::ValidationError;
-use super::range::RANGES;
+use super::range::Range;
 use super::sample_ratio::SampleRatio;
 use super::settings::{AccessMode, LATENCY_BOUNDS, Replicate, Settings};
 
@@ -36,7 +36,9 @@ impl Settings {
     /// # Errors
     /// Returns the first violated constraint.
     pub fn validate(&self) -> Result<(), ValidationError> {
-        RANGES.iter().try_for_each(|range| range.check(self))?;
+        for range in Range::all() {
+            range.check(self)?;
+        }
         self.check_node()?;
         // Before the weaker rule for standalone nodes, so that the first error names a value that works.
         self.check_cluster_ttl()?;
@@ -66,7 +68,7 @@ impl Settings {
         if is_clustered {
             announce.interval = announce.interval.min(MAX_CLUSTER_INTERVAL);
         }
-        let interval = announce.interval_secs();
+        let interval = announce.live().interval_secs();
         let least = if is_clustered { min_cluster_ttl(interval) } else { 0 }.max(min_peer_ttl(interval));
         announce.peer_ttl = announce.peer_ttl.max(Duration::from_secs(least.into()));
         announce.min_interval = announce.min_interval.min(announce.interval);
@@ -80,7 +82,7 @@ impl Settings {
     /// Returns warnings about settings that are valid but probably unintended.
     pub fn advice(&self) -> Vec<String> {
         let mut advice = Vec::new();
-        if !(300..=10_800).contains(&self.announce.interval_secs()) {
+        if !(300..=10_800).contains(&self.announce.live().interval_secs()) {
             let interval = format_duration(self.announce.interval);
             advice.push(format!("announce.interval is {interval}, but clients expect 5m to 3h"));
         }
@@ -111,9 +113,9 @@ impl Settings {
     }
 
     fn check_announce(&self) -> Result<(), ValidationError> {
-        let interval = self.announce.interval_secs();
-        let peer_ttl = self.announce.peer_ttl_secs();
-        let min_interval = self.announce.min_interval_secs();
+        let interval = self.announce.live().interval_secs();
+        let peer_ttl = self.announce.live().peer_ttl_secs();
+        let min_interval = self.announce.live().min_interval_secs();
         let max_numwant = self.announce.max_numwant;
         let announce = &self.announce;
         ensure!(
@@ -379,8 +381,8 @@ impl Settings {
 
     /// Replicas may see a renewal up to a quarter of the TTL late (`Record::renewal_due`).
     fn check_cluster_ttl(&self) -> Result<(), ValidationError> {
-        let interval = self.announce.interval_secs();
-        let peer_ttl = self.announce.peer_ttl_secs();
+        let interval = self.announce.live().interval_secs();
+        let peer_ttl = self.announce.live().peer_ttl_secs();
         let min_ttl = min_peer_ttl(interval).saturating_mul(4).div_ceil(3);
         ensure!(
             self.cluster.gossip_listen.is_none() || u32::from(peer_ttl) >= min_cluster_ttl(interval),

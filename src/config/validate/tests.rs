@@ -1,9 +1,10 @@
 //! Violates each constraint in isolation.
 
 use super::*;
+use crate::SECTIONS;
 use crate::Slo;
 use crate::range::{Range, Unit};
-use crate::reference::{DEFAULTS, SECTIONS};
+use crate::reference::DEFAULTS;
 
 /// Applies `change` to the defaults and returns the validation error.
 fn rejected(change: impl FnOnce(&mut Settings)) -> String {
@@ -31,18 +32,22 @@ fn the_defaults_are_valid_without_advice() {
 #[test]
 fn every_quantity_has_a_range() {
     for section in &SECTIONS {
-        for key in section.keys {
-            let default = &DEFAULTS[section.name][*key];
+        for key in section.keys.iter().map(|key| key.key) {
+            let default = &DEFAULTS[section.name][key];
             let has_unit = |text: &str| text.starts_with(char::is_numeric) && text.ends_with(char::is_alphabetic);
             let is_quantity = default.is_integer() || default.as_str().is_some_and(has_unit);
-            assert_eq!(Range::of(&format!("{}.{key}", section.name)).is_some(), is_quantity, "{key}");
+            assert_eq!(
+                crate::Key::of(&format!("{}.{key}", section.name)).unwrap().range.is_some(),
+                is_quantity,
+                "{key}"
+            );
         }
     }
 }
 
 #[test]
 fn range_bounds_are_inclusive_and_representable() {
-    for range in RANGES {
+    for range in Range::all() {
         let accepts = |number: i64| {
             let value = match range.unit {
                 Unit::Count => number.to_string(),
@@ -122,9 +127,9 @@ fn max_numwant_must_fit_udp_reply() {
 #[test]
 fn default_numwant_is_capped_by_max_numwant() {
     let mut announce = Settings::default().announce;
-    assert_eq!(announce.default_numwant(), 50);
+    assert_eq!(announce.live().default_numwant(), 50);
     announce.max_numwant = 20;
-    assert_eq!(announce.default_numwant(), 20);
+    assert_eq!(announce.live().default_numwant(), 20);
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(crate) struct ClaimedIdentity {
     pub volume: Option<Arc<dyn Volume>>,
     /// Whether it is the one that the node's key implies. After a change of keys, that is not the cluster's.
     pub is_derived: bool,
+    /// See [`DataLabel::is_assigned`].
+    pub is_assigned: bool,
 }
 
 impl ClaimedIdentity {
@@ -43,11 +45,12 @@ impl ClaimedIdentity {
             None if is_founder => Claim::Founder(derived),
             None => Claim::Member(derived),
         };
+        let is_assigned = data.as_ref().is_some_and(DataLabel::is_assigned);
         let (label, volume) = match data {
             Some(data) => data.claim(modes, claim).map(|(label, volume)| (label, Some(volume)))?,
             None => (Label { id: adopted.unwrap_or(derived), mode: modes.mode }, None),
         };
-        Ok(Self { label, volume, is_derived: label.id == derived && adopted.is_none() })
+        Ok(Self { label, volume, is_derived: label.id == derived && adopted.is_none(), is_assigned })
     }
 
     /// Whether the node has nothing to lose by giving way in this conflict.

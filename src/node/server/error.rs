@@ -16,6 +16,7 @@ use super::cluster::ClusterError;
 use super::features::MissingFeature;
 use super::secret::SecretError;
 use super::sockets::{BindError, UnixBindError};
+use crate::data_dir::MemberData;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -44,6 +45,8 @@ pub enum StartError {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    MemberData(#[from] MemberData),
     #[error(transparent)]
     AdminToken(#[from] TokenError),
     /// The operating system denied a thread, a socket option or a similar resource.
@@ -108,6 +111,7 @@ impl StartError {
             | Self::Secret(_)
             | Self::DataDir(DataDirError::Newer(_))
             | Self::Identity(_)
+            | Self::MemberData(_)
             | Self::MissingFeature(_)
             | Self::AdminToken(_)
             | Self::Actor(_) => false,

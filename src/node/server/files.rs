@@ -20,7 +20,7 @@ use super::error::{ReloadError, StartError};
 use super::frontends::Frontends;
 use super::inspection::list_facts;
 use super::secret::Secret;
-use crate::data_dir::check_data;
+use crate::data_dir::{check_data, check_membership};
 
 /// The files read at startup.
 pub(crate) struct Files {
@@ -44,6 +44,7 @@ impl Files {
         }
         let data_dir = settings.node.data_dir.path().map(DataDir::open).transpose()?;
         // Before a secret is created, so that a refusal changes nothing.
+        check_membership(settings)?;
         let data = check_data(settings)?;
         let keys = Keys::load(settings, clock).map_err(ClusterError::Keys)?;
         let secret = Secret::load(settings)?;

@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidings_admin::setup::{
     Applied, CONNECTION_ID_KEYS, Chain, Difference, Facts, FileSet, Findings, FingerprintKey, LoadedFiles, NodeFacts,
-    Past, Scope, SettingsFile, Setup, Warnings, add_host_facts, compare, exposed_secrets,
+    Past, SettingsFile, Setup, Warnings, add_host_facts, compare, exposed_secrets,
 };
 use tidings_admin::{ClusterView, Context, ReportRequest};
 use tidings_cluster::link::Class;
 use tidings_cluster::{Member, Members, NodeId, rpc};
 use tidings_common::clock::Uptime;
-use tidings_config::Settings;
+use tidings_config::{AccessMode, Scope, Settings};
 use tidings_tracker::access::{FileLists, TorrentList};
 use tidings_tracker::frontend::http::Tls;
 use tidings_tracker::workers::run_blocking;
@@ -48,7 +48,7 @@ pub(super) fn record(
     let key = FingerprintKey::new(&secret.placement);
     // Not earlier, because the node creates some of these.
     let on_restart = FileSet::read(settings, Applied::OnRestart);
-    let mut fixed = Facts::of_settings(settings, key);
+    let mut fixed = Facts::of_settings(&settings.without_stored(), key);
     fixed.add("the version", Scope::Cluster, env!("CARGO_PKG_VERSION"));
     on_restart.add_to(&mut fixed, key);
     warnings.set_rechecked(exposed_secrets(settings));
@@ -133,7 +133,10 @@ fn inspect(context: &Context, keys: Option<&Keys>) -> (Facts, Findings) {
     let tls = context.http.tls.as_deref();
     let chain = tls.and_then(Tls::current).and_then(|current| Chain::parse(&current.cert));
 
-    let mut pending = setup.files.lock().pending();
+    let mut files = setup.files.lock();
+    let mut pending = files.pending();
+    let own_mode = files.settings.as_ref().map_or(context.settings.acl.own_mode(), |file| file.mode);
+    drop(files);
     let failures = [("HTTPS certificate", tls.and_then(Tls::failure)), ("cluster keys", keys.and_then(Keys::failure))];
     for (what, failure) in failures {
         pending.extend(failure.map(|error| format!("the changed {what} cannot be loaded: {error}")));
@@ -147,7 +150,8 @@ fn inspect(context: &Context, keys: Option<&Keys>) -> (Facts, Findings) {
     let mut warnings = setup.warnings.lock();
     warnings.set_rechecked(rechecked);
     let has_error = !lists.ambiguous.is_empty() || chain.as_ref().is_some_and(|chain| !chain.is_valid_at(now));
-    let findings = Findings { pending, warnings: warnings.all(), has_error, ..Findings::default() };
+    let asks_for_closure = own_mode == AccessMode::Allow;
+    let findings = Findings { pending, warnings: warnings.all(), has_error, asks_for_closure, ..Findings::default() };
     drop(warnings);
 
     let facts = facts(context, keys, chain.as_ref());
@@ -162,7 +166,7 @@ fn facts(context: &Context, keys: Option<&Keys>, chain: Option<&Chain>) -> Facts
     let setup = &context.setup;
     let mut facts = setup.fixed.clone();
     let current = context.current();
-    if !current.rows.is_empty() {
+    if !current.rows.is_empty() || current.settings.is_closed() {
         facts.extend(&Facts::of_settings(&current.settings, setup.key));
     }
     facts.set_has_collector(context.outcomes.traces().has_collector());

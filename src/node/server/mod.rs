@@ -140,6 +140,7 @@ impl Node {
             me: identity.as_ref().map(|identity| identity.me.clone()),
             placement_key: files.secret.placement,
             volume: claim.volume.clone().unwrap_or_else(|| Arc::new(Memory::default())),
+            is_assigned: claim.is_assigned,
             lists: files.lists,
             random: rand::make_rng(),
             traces: client_keys.tracer(export, clock.clone()),
@@ -211,6 +212,9 @@ impl Node {
 
         if let Some(cluster) = cluster {
             cluster.remember_members(&context);
+        }
+        if let Some(file) = &context.setup.files.lock().settings {
+            crate::data_dir::save_settings(&context.settings, &file.path);
         }
         let enrollment = crate::enrollment::start(&context, join_listener);
         Ok(Self { enrollment, context, claim, frontends, member, snapshots, threads, admin, background, exporter })

@@ -258,15 +258,18 @@ mod tests {
 
     #[test]
     fn detects_port_conflict_despite_reuseport() {
-        let settings = config::Announce {
-            udp_listen: vec!["127.0.0.1:0".parse().unwrap(), "[::1]:0".parse().unwrap()],
-            http_listen: vec!["127.0.0.1:0".parse().unwrap()],
-            ..Default::default()
+        let listening = |udp, http| {
+            let mut settings = config::Announce::default();
+            settings.udp_listen = udp;
+            settings.http_listen = http;
+            settings
         };
+        let free = ["127.0.0.1:0", "[::1]:0"].map(|addr| addr.parse().unwrap());
+        let settings = listening(free.to_vec(), vec![free[0]]);
         let sockets = Sockets::bind(&settings, 3, InheritedSockets::default()).unwrap();
         assert_eq!(sockets.per_thread.len(), 3);
         for (udp, http) in [(sockets.addrs.udp.clone(), vec![]), (vec![], sockets.addrs.http.clone())] {
-            let again = config::Announce { udp_listen: udp, http_listen: http, ..Default::default() };
+            let again = listening(udp, http);
             let error = Sockets::bind(&again, 1, InheritedSockets::default()).err().unwrap().to_string();
             assert!(error.contains("the port is in use") && error.contains("announce."), "{error}");
         }
@@ -288,9 +291,10 @@ mod tests {
         assert_eq!((sockets.addrs.udp.len(), sockets.addrs.http.len(), sockets.skipped.len()), (1, 1, 2));
         assert!(sockets.per_thread.iter().all(|thread| thread.udp.len() == 1 && thread.http.len() == 1));
 
-        let explicit = config::Announce { http_listen: vec!["[::]:80".parse().unwrap()], ..default.clone() };
-        let proxied =
-            config::Announce { udp_listen: vec![], udp_proxy_listen: default.udp_listen.clone(), ..default.clone() };
+        let mut explicit = default.clone();
+        explicit.http_listen = vec!["[::]:80".parse().unwrap()];
+        let mut proxied = default.clone();
+        proxied.udp_proxy_listen = std::mem::take(&mut proxied.udp_listen);
         for (binder, settings, key) in [
             (&NO_IPV6, &explicit, "announce.http_listen"),
             (&NO_IPV6, &proxied, "announce.udp_proxy_listen"),

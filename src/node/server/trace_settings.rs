@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidings_config::{Settings, otel_variables};
+use tidings_config::otel_variables;
 use tidings_telemetry::trace::{TraceOptions, Traces};
 use tidings_tracker::tables::settings::{Current, SettingsTable};
 
@@ -31,8 +31,8 @@ fn options(current: &Current) -> Option<TraceOptions> {
         "always_off" => stored.contains_key("telemetry.otlp_endpoint"),
         _ => stored.keys().any(|name| otel_variables(name).contains(&variable)),
     };
-    let mut settings = Settings::clone(&current.settings);
+    let mut settings = current.settings.clone();
     // The buffer keeps its size, and a node without one still has options once it has no collector.
-    settings.telemetry.trace_buffer_size = 1;
+    settings.all.telemetry.trace_buffer_size = 1;
     TraceOptions::new(&settings, |name| std::env::var(name).ok().filter(|value| !is_overridden(name, value)))
 }

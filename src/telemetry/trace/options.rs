@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tidings_config::{SampleRatio, Settings};
+use tidings_config::{InForce, SampleRatio};
 
 use super::collector::Collector;
 
@@ -53,11 +53,13 @@ pub struct TraceOptions {
 impl TraceOptions {
     /// Resolves the options, reading the environment through `variable`. Returns `None` if tracing is disabled.
     /// Unsupported values end up in `advice`.
-    pub fn new(settings: &Settings, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    pub fn new(
+        InForce { telemetry, all: settings, .. }: &InForce,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Option<Self> {
         // The OpenTelemetry specification treats an empty variable as unset.
         let variable =
             |name: &str| variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
-        let telemetry = &settings.telemetry;
         if variable(DISABLED).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return None;
         }
@@ -75,7 +77,7 @@ impl TraceOptions {
             (Some("none"), _) | (_, Some("always_off")) => None,
             _ => Collector::resolve(telemetry.otlp_endpoint.as_deref(), variable, &mut advice),
         };
-        let buffer_size = telemetry.trace_buffer_size;
+        let buffer_size = settings.telemetry.trace_buffer_size;
         if collector.is_none() && buffer_size == 0 {
             return None;
         }
@@ -88,7 +90,7 @@ impl TraceOptions {
             ratio: telemetry.sample_ratio,
             slow: telemetry.slow_threshold,
             slow_per_second: SLOW_PER_SECOND,
-            probes: telemetry.trusted_probes.clone(),
+            probes: settings.telemetry.trusted_probes.clone(),
             queue: size(QUEUE),
             batch: size(BATCH),
             delay: Duration::from_millis(size(DELAY) as u64),
@@ -126,13 +128,15 @@ impl TraceOptions {
 
 #[cfg(test)]
 mod tests {
+    use tidings_config::Settings;
+
     use super::*;
 
     const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
 
     fn options(variables: &[(&str, &str)]) -> Option<TraceOptions> {
         let find = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        TraceOptions::new(&Settings::default(), find)
+        TraceOptions::new(&Settings::default().without_stored(), find)
     }
 
     #[test]
@@ -152,8 +156,8 @@ mod tests {
 
     #[test]
     fn disabled_without_endpoint_or_buffer() {
-        let mut settings = Settings::default();
-        settings.telemetry.trace_buffer_size = 0;
+        let mut settings = Settings::default().without_stored();
+        settings.all.telemetry.trace_buffer_size = 0;
         assert_eq!(TraceOptions::new(&settings, |_| None), None);
         settings.telemetry.otlp_endpoint = Some("http://file:4317".into());
         assert!(TraceOptions::new(&settings, |_| None).is_some());
@@ -161,7 +165,7 @@ mod tests {
 
     #[test]
     fn environment_overrides_settings() {
-        let mut settings = Settings::default();
+        let mut settings = Settings::default().without_stored();
         settings.telemetry.otlp_endpoint = Some("http://file:4317".into());
         settings.telemetry.sample_ratio = SampleRatio::Fixed(0.5);
         let of_file = TraceOptions::new(&settings, |_| None).unwrap();

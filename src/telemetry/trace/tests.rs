@@ -34,10 +34,11 @@ impl Clock for TickingClock {
 
 fn options(ratio: f64) -> TraceOptions {
     let mut settings = Settings::default();
-    settings.telemetry.sample_ratio = tidings_config::SampleRatio::Fixed(ratio);
+    settings.set("telemetry.sample_ratio", &ratio.to_string()).unwrap();
     settings.telemetry.trusted_probes = vec!["203.0.113.0/24".parse().unwrap()];
-    let options =
-        TraceOptions::new(&settings, |name| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into()));
+    let options = TraceOptions::new(&settings.without_stored(), |name| {
+        (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://x".into())
+    });
     TraceOptions { slow_per_second: 2, ..options.unwrap() }
 }
 

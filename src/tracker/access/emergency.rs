@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tidings_common::clock::{Now, Uptime};
-use tidings_config::Settings;
+use tidings_config::{InForce, Settings};
 use tidings_swarm::Intervals;
 
 use super::interval::AnnounceIntervals;
@@ -41,13 +41,14 @@ impl Emergency {
     /// Creates the state with emergency mode off.
     pub fn new(settings: &Settings) -> Self {
         let emergency = Self { end: AtomicI64::new(i64::MIN), ..Self::default() };
-        emergency.set_retention(settings.announce.peer_ttl_secs(), 0);
-        emergency.apply(settings);
+        let initial = settings.without_stored();
+        emergency.set_retention(initial.announce.peer_ttl_secs(), 0);
+        emergency.apply(&initial);
         emergency
     }
 
     /// Takes over the intervals and the node-wide rate limit.
-    pub(super) fn apply(&self, Settings { announce, emergency, .. }: &Settings) {
+    pub(super) fn apply(&self, InForce { announce, emergency, .. }: &InForce) {
         let [normal, longer] = &self.intervals;
         normal.store(announce.interval_secs(), Relaxed);
         longer.store(emergency.interval_secs().max(announce.interval_secs()), Relaxed);
@@ -152,8 +153,6 @@ fn millis(uptime: Uptime) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use tidings_config as config;
-
     use super::*;
 
     /// Process start time, in milliseconds since the Unix epoch.
@@ -212,10 +211,15 @@ mod tests {
         }
     }
 
+    fn limited_to(rate: u32) -> Emergency {
+        let mut settings = Settings::default();
+        settings.set("emergency.max_requests_per_second", &rate.to_string()).unwrap();
+        Emergency::new(&settings)
+    }
+
     #[test]
     fn enforces_node_wide_rate_limit() {
-        let emergency = config::Emergency { max_requests_per_second: 1000, ..config::Emergency::default() };
-        let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
+        let emergency = limited_to(1000);
         // 4,000 a second for three seconds.
         let admitted =
             (0..12_000).filter(|quarter| emergency.admits(Uptime::ZERO + Duration::from_micros(250 * quarter))).count();
@@ -227,8 +231,7 @@ mod tests {
     #[test]
     fn low_rates_admit_requests() {
         for rate in 1..=6 {
-            let emergency = config::Emergency { max_requests_per_second: rate, ..config::Emergency::default() };
-            let emergency = Emergency::new(&Settings { emergency, ..Settings::default() });
+            let emergency = limited_to(rate);
             let admitted = (0..10_000).filter(|millis| emergency.admits(Uptime::from_millis(*millis))).count() as u32;
             assert!((10 * rate..=10 * rate + 1).contains(&admitted), "{admitted} in 10 s at {rate}/s");
         }

@@ -48,7 +48,7 @@ pub use shared_address::SharedAddress;
 use shared_address::SharedAddresses;
 use tidings_common::clock::Uptime;
 use tidings_common::faults;
-use tidings_config::{AccessMode, Settings};
+use tidings_config::{AccessMode, InForce, Settings};
 use tidings_protocol::{Host, InfoHash, LocalNetworks, health_check};
 use tidings_telemetry::pseudonyms::Pseudonyms;
 use tokio::sync::watch;
@@ -109,7 +109,7 @@ impl FileLists {
         let mut hashes = || {
             lists.read::<TorrentGrammar>(acl.torrents_file.as_deref(), "acl.torrents_file").map(FromIterator::from_iter)
         };
-        lists.torrents = match (acl.mode, &acl.torrents_file) {
+        lists.torrents = match (acl.own_mode(), &acl.torrents_file) {
             (AccessMode::Allow, _) => TorrentList::Allow(hashes()?),
             (AccessMode::Deny, Some(_)) => TorrentList::Deny(hashes()?),
             _ => TorrentList::Off,
@@ -257,23 +257,23 @@ impl AccessLists {
 impl Access {
     /// `seed` must be random and secret: an attacker who knows it can craft collisions with other clients' rate limits.
     pub fn new(files: FileLists, settings: &Settings, seed: u64, emergency: Arc<Emergency>) -> Self {
-        let Settings { announce, rate_limit, .. } = settings;
-        let lists = AccessLists { files: Arc::new(files), rules: Arc::new(Rules::new(settings)), ..Default::default() };
+        let initial = settings.without_stored();
+        let lists = AccessLists { files: Arc::new(files), rules: Arc::new(Rules::new(&initial)), ..Default::default() };
         Self {
             lists: ArcSwap::from_pointee(lists),
             changed: watch::Sender::new(()),
             bans: Arc::default(),
             settings: settings.clone(),
-            local: LocalNetworks::new(announce.local_networks.iter().copied()),
-            rates: RateLimits::new(rate_limit, seed),
+            local: LocalNetworks::new(settings.announce.local_networks.iter().copied()),
+            rates: RateLimits::new(&initial.rate_limit, seed),
             emergency,
             stats: ClientStats::new(Pseudonyms::random(rand::random), rand::random),
-            shared_addresses: SharedAddresses::new(announce.interval),
+            shared_addresses: SharedAddresses::new(initial.announce.interval),
         }
     }
 
     /// Puts changed settings into force. The peer TTL is not among them, because it follows the other nodes too.
-    pub(crate) fn apply(&self, settings: &Settings) {
+    pub(crate) fn apply(&self, settings: &InForce) {
         self.emergency.apply(settings);
         self.rates.apply(&settings.rate_limit);
         self.shared_addresses.set_interval(settings.announce.interval);
@@ -386,7 +386,6 @@ impl Access {
 #[cfg(test)]
 mod tests {
     use tidings_common::clock::Now;
-    use tidings_config::{self as config, RateLimit};
     use tidings_protocol::Event;
 
     use super::*;
@@ -401,6 +400,10 @@ mod tests {
     const ANNOUNCE: Kind = Kind::Announce;
     const NOW: Now = Now { uptime: Uptime::from_secs(5), wall_millis: 5_000 };
 
+    fn load(flags: &[&str]) -> Settings {
+        tidings_config::load(None, [], &Vec::from_iter(flags.iter().map(ToString::to_string))).unwrap()
+    }
+
     fn check(access: &Access, kind: Kind, ip: &str) -> Result<(), Refusal> {
         let admission = Admission::new(access, NOW.uptime);
         let ip = ip.parse().unwrap();
@@ -413,8 +416,7 @@ mod tests {
 
     #[test]
     fn only_exempt_clients_bypass_address_rules() {
-        let rate_limit = RateLimit { requests_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
-        let settings = Settings { rate_limit, ..Settings::default() };
+        let settings = load(&["rate_limit.requests_per_second=1", "rate_limit.burst=1s"]);
         let blocked = ["203.0.113.0/24", "127.0.0.0/8"].into_iter().map(|net| net.parse::<IpNet>().unwrap());
         let lists = FileLists { blocked: blocked.collect(), ..FileLists::default() };
         let access = Access::new(lists, &settings, 7, Arc::new(Emergency::new(&settings)));
@@ -436,16 +438,13 @@ mod tests {
 
     #[test]
     fn floods_cannot_fail_readiness_checks() {
-        let rate_limit = RateLimit {
-            requests_per_second: 60,
-            torrent_announces_per_second: 1,
-            burst: Duration::from_secs(1),
-            ..RateLimit::default()
-        };
-        let announce =
-            config::Announce { udp_listen: vec!["[2001:db8::1]:6969".parse().unwrap()], ..Default::default() };
-        let emergency = config::Emergency { max_requests_per_second: 1, ..Default::default() };
-        let settings = Settings { announce, rate_limit, emergency, ..Settings::default() };
+        let settings = load(&[
+            "rate_limit.requests_per_second=60",
+            "rate_limit.torrent_announces_per_second=1",
+            "rate_limit.burst=1s",
+            "announce.udp_listen=['[2001:db8::1]:6969']",
+            "emergency.max_requests_per_second=1",
+        ]);
         let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
         let [own, loopback, neighbour] = ["2001:db8::1", "127.0.0.1", "2001:db8::2"];
         let admit = |operation, ip| check(&access, operation, ip);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use foldhash::SharedSeed;
 use foldhash::quality::SeedableRandomState;
 use tidings_common::clock::Uptime;
-use tidings_config::RateLimit;
+use tidings_config::LiveRateLimit;
 use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
 use zerocopy::FromZeros;
 
@@ -185,7 +185,7 @@ impl Balance<'_> {
 
 impl RateLimits {
     /// `seed` keys the hash that maps clients to buckets.
-    pub(crate) fn new(settings: &RateLimit, seed: u64) -> Self {
+    pub(crate) fn new(settings: &LiveRateLimit, seed: u64) -> Self {
         let limits = Self {
             hasher: SeedableRandomState::with_seed(seed, SharedSeed::global_random()),
             host: SharedQuota::default(),
@@ -201,8 +201,8 @@ impl RateLimits {
     }
 
     /// Takes over the limits. A change forgives all debts, which could otherwise outlast the new burst by an hour.
-    pub(super) fn apply(&self, settings: &RateLimit) {
-        let RateLimit { requests_per_second: rate, burst, torrent_announces_per_second, .. } = *settings;
+    pub(super) fn apply(&self, settings: &LiveRateLimit) {
+        let LiveRateLimit { requests_per_second: rate, burst, torrent_announces_per_second, .. } = *settings;
         self.prefix.set(Quota::new(rate.saturating_mul(HOSTS_PER_PREFIX), burst));
         if self.host.set(Quota::new(rate, burst)) {
             self.verified.clear();
@@ -346,13 +346,13 @@ mod tests {
 
     const NOW: Uptime = Uptime::from_secs(9);
 
-    fn limits(settings: RateLimit) -> RateLimits {
+    fn limits(settings: LiveRateLimit) -> RateLimits {
         RateLimits::new(&settings, 3)
     }
 
     /// Returns limits with a burst of 100 requests.
     fn small() -> RateLimits {
-        limits(RateLimit { requests_per_second: 100, burst: Duration::from_secs(1), ..RateLimit::default() })
+        limits(LiveRateLimit { requests_per_second: 100, burst: Duration::from_secs(1), ..LiveRateLimit::default() })
     }
 
     fn host(prefix: u64, number: u64) -> Host {
@@ -380,7 +380,7 @@ mod tests {
             burst in 1u32..5,
             gaps in prop::collection::vec(prop_oneof![0u64..3, 0u64..200, 0u64..5000], 1..400),
         ) {
-            let limits = limits(RateLimit { requests_per_second: rate, burst: Duration::from_secs(burst.into()), ..RateLimit::default() });
+            let limits = limits(LiveRateLimit { requests_per_second: rate, burst: Duration::from_secs(burst.into()), ..LiveRateLimit::default() });
             let capacity = f64::from(rate * burst);
             let (mut tokens, mut at) = (capacity, 0);
             for gap in gaps {
@@ -440,7 +440,7 @@ mod tests {
 
     #[test]
     fn pressure_refuses_the_largest_debtors_first() {
-        let limits = limits(RateLimit::default());
+        let limits = limits(LiveRateLimit::default());
         let hosts = [host(1, 1), host(2, 1), host(3, 1)];
         for (host, requests) in hosts.into_iter().zip([400_000, 20_000, 10]) {
             assert!((0..requests).all(|_| limits.allow(host, NOW)));
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn flood_of_one_host_takes_neither_its_neighbours_nor_stops_along() {
-        let limits = limits(RateLimit::default());
+        let limits = limits(LiveRateLimit::default());
         while limits.allow(host(1, 1), NOW) {}
         limits.pressure.raise(1.0, NOW);
         assert!(limits.allow(host(1, 2), NOW));
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn seedbox_starts_and_stops_but_cannot_flood() {
         for divisor in [1, RATE_LIMIT_DIVISOR] {
-            let limits = limits(RateLimit::default());
+            let limits = limits(LiveRateLimit::default());
             let allowed = |cost, second, count| {
                 let charge = || limits.charge(host(1, 1), Payer::Host, cost, Uptime::from_secs(second), divisor);
                 (0..count).filter(|_| charge().is_ok()).count()
@@ -479,10 +479,10 @@ mod tests {
 
     #[test]
     fn limits_each_torrent_separately() {
-        let limits = limits(RateLimit {
+        let limits = limits(LiveRateLimit {
             torrent_announces_per_second: 100,
             burst: Duration::from_secs(1),
-            ..RateLimit::default()
+            ..LiveRateLimit::default()
         });
         let allowed = |hash: u8| {
             (0..500).filter(|_| limits.allow_torrent(&InfoHash([hash; 20]), false, Uptime::from_secs(9))).count()
@@ -521,7 +521,8 @@ mod tests {
 
     #[test]
     fn divisor_above_the_burst_admits_requests() {
-        let settings = RateLimit { requests_per_second: 1, burst: Duration::from_secs(1), ..RateLimit::default() };
+        let settings =
+            LiveRateLimit { requests_per_second: 1, burst: Duration::from_secs(1), ..LiveRateLimit::default() };
         for divisor in [1, 2, 4, 10, 1000] {
             let limits = RateLimits::new(&settings, 7);
             let allow = |second: &u64| {

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use tidings_config::{AccessMode, Settings};
+use tidings_config::InForce;
 
 use super::Networks;
 
@@ -30,15 +30,18 @@ pub struct Rules {
 }
 
 impl Rules {
-    pub(super) fn new(Settings { announce, rate_limit, acl, .. }: &Settings) -> Self {
+    pub(super) fn new(settings: &InForce) -> Self {
+        let InForce { announce, rate_limit, all, .. } = settings;
         // Readiness checks reach a wildcard listener over loopback.
-        let own = announce.udp_listen.iter().chain(&announce.http_listen).map(|addr| match addr.ip().to_canonical() {
-            ip if !ip.is_unspecified() => IpNet::from(ip),
-            IpAddr::V4(_) => IpNet::from(IpAddr::from(Ipv4Addr::LOCALHOST)),
-            IpAddr::V6(_) => IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST)),
+        let own = all.announce.udp_listen.iter().chain(&all.announce.http_listen).map(|addr| {
+            match addr.ip().to_canonical() {
+                ip if !ip.is_unspecified() => IpNet::from(ip),
+                IpAddr::V4(_) => IpNet::from(IpAddr::from(Ipv4Addr::LOCALHOST)),
+                IpAddr::V6(_) => IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST)),
+            }
         });
         Self {
-            is_closed: acl.mode == AccessMode::Allow,
+            is_closed: settings.is_closed(),
             exempt: rate_limit.exempt_networks.iter().copied().chain(own).collect(),
             default_peers: announce.default_numwant(),
             max_peers: announce.max_numwant,

@@ -22,7 +22,6 @@ pub struct Policy {
 
 impl Policy {
     pub(super) const OPEN: Self = Self { lists: Favour::Answering, seeds: Favour::Answering, records_stops: false };
-    pub(super) const CLOSED: Self = Self { lists: Favour::Safety, seeds: Favour::Answering, records_stops: false };
     pub(super) const PRIVATE: Self = Self { lists: Favour::Safety, seeds: Favour::Safety, records_stops: true };
 
     /// Returns the policy of a node that is not closed.
@@ -32,6 +31,6 @@ impl Policy {
 
     /// Returns the policy of the same node while it serves only listed torrents.
     pub const fn closed(self) -> Self {
-        if self.records_stops { Self::PRIVATE } else { Self::CLOSED }
+        Self { lists: Favour::Safety, ..self }
     }
 }

@@ -27,7 +27,7 @@ fn total_silence_ends_by_the_policy() {
     for (policy, approach, listens, founds) in [
         (Policy::OPEN, Approach::None, 0, Some(0)),
         (Policy::OPEN, Approach::Waits, 3, Some(3)),
-        (Policy::CLOSED, Approach::Asks, 1, Some(10)),
+        (Policy::OPEN.closed(), Approach::Asks, 1, Some(10)),
         (Policy::PRIVATE, Approach::Asks, 3, None),
     ] {
         assert_eq!(Node::new(policy, approach).first_second(State::Stale, |it| it.listens), Some(listens));
@@ -37,7 +37,7 @@ fn total_silence_ends_by_the_policy() {
 
 #[test]
 fn evidence_of_a_cluster_keeps_an_empty_node_unready_and_only_an_open_one_answers() {
-    for (policy, refuses_clients) in [(Policy::OPEN, false), (Policy::CLOSED, true), (Policy::PRIVATE, true)] {
+    for (policy, refuses_clients) in [(Policy::OPEN, false), (Policy::OPEN.closed(), true), (Policy::PRIVATE, true)] {
         let mut node = Node::new(policy, Approach::Asks);
         node.2.evidence = Evidence::Found("a has data".into());
         let status = node.at(600, State::Empty);

@@ -53,7 +53,9 @@ impl Tables {
     /// If they are unreadable or cannot be stored.
     pub fn import_joined_lists(&self) -> io::Result<()> {
         let volume = self.metadata.volume();
-        if volume.list(DIRECTORY).unwrap_or_default().is_empty() || faults::IGNORE_JOINED_LISTS.is_on() {
+        // The lock file of the directory stays after the lists are gone.
+        let has_lists = volume.list(DIRECTORY).unwrap_or_default().iter().any(|name| FILE.ends_with(name));
+        if !has_lists || faults::IGNORE_JOINED_LISTS.is_on() {
             return Ok(());
         }
         let file = volume.file(FILE)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_common::clock::Uptime;
-use tidings_config::{RateLimit, Settings};
+use tidings_config::Settings;
 use tidings_testkit::figures::{Figures, choose};
 use tidings_tracker::access::{Access, Admission, Cost, Emergency, FileLists, Payer};
 
@@ -13,10 +13,8 @@ use tidings_tracker::access::{Access, Admission, Cost, Emergency, FileLists, Pay
 #[test]
 #[ignore = "slow"]
 fn forged_addresses_take_no_memory() {
-    let settings = Settings {
-        rate_limit: RateLimit { exempt_networks: Vec::new(), ..RateLimit::default() },
-        ..Settings::default()
-    };
+    let mut settings = Settings::default();
+    settings.set("rate_limit.exempt_networks", "[]").unwrap();
     let access = Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings)));
     let resident = || procfs::process::Process::myself().unwrap().status().unwrap().vmrss.unwrap() * 1024;
     let count = choose(2_000_000u32, 100_000_000);

@@ -47,7 +47,7 @@ fn public_statistics_are_opt_in() {
     running.stop();
 
     let mut settings = settings();
-    settings.announce.public_stats = true;
+    settings.set("announce.public_stats", "true").unwrap();
     let (running, admin) = node(settings);
     let tracker = running.http();
     announce(&running, 1000, 3, Event::Started, false);

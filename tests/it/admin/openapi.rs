@@ -18,8 +18,8 @@ use super::{HASH, announce, get, get_json, node, request, settings};
 #[test]
 fn responses_match_openapi_document() {
     let mut settings = settings();
-    settings.telemetry.sample_ratio = tidings_config::SampleRatio::Fixed(1.0);
-    let export = TraceOptions::new(&settings, |_| None).map(TraceExport::start).transpose().unwrap();
+    settings.set("telemetry.sample_ratio", "1.0").unwrap();
+    let export = TraceOptions::new(&settings.without_stored(), |_| None).map(TraceExport::start).transpose().unwrap();
     let node = Node::launch(Launch::default(), settings, Arc::new(SystemClock::start()), export.as_ref()).unwrap();
     let admin = node.admin();
     let http = node.http();

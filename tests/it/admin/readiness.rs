@@ -4,7 +4,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde_json::Value;
-use tidings_config::AccessMode;
 use tidings_testkit::http::{self, Connection};
 use tidings_testkit::wait::wait_until;
 
@@ -95,13 +94,13 @@ fn ready_with_allowlist_and_proxies() {
     let path = dir.path().join("list");
     std::fs::write(&path, format!("{HASH}\n")).unwrap();
     let mut settings = settings();
-    settings.acl.mode = AccessMode::Allow;
+    settings.set("acl.mode", "allow").unwrap();
     settings.acl.torrents_file = Some(path);
     settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap(), "::1/128".parse().unwrap()];
     let (listed, admin) = node(settings.clone());
     ready(admin);
     listed.stop();
-    settings.acl.mode = AccessMode::Off;
+    settings.set("acl.mode", "off").unwrap();
     for (header, protocol) in [("x-forwarded-for", false), ("Forwarded", false), ("x-forwarded-for", true)] {
         settings.announce.proxy_header = header.into();
         settings.announce.proxy_protocol = protocol;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_api::{AclAction, AclName, AclRequest};
-use tidings_config::Settings;
 use tidings_protocol::client::{ReplyError, read_announce, read_scrape};
 use tidings_protocol::{Family, InfoHash};
 use tidings_telemetry::outcome::{Action, Reason};
@@ -44,16 +43,16 @@ enum Request {
 /// Starts a node whose rate limit for `rule`, if it is one, has a burst of one request.
 fn start(rule: Refusal) -> Node {
     let mut settings = settings();
-    let Settings { announce, rate_limit, emergency, .. } = &mut settings;
-    announce.udp_proxy_listen = vec!["127.0.0.1:0".parse().unwrap()];
-    announce.trusted_proxies = vec!["127.0.0.0/24".parse().unwrap()];
-    rate_limit.exempt_networks.clear();
-    rate_limit.burst = Duration::from_secs(1);
+    settings.announce.udp_proxy_listen = vec!["127.0.0.1:0".parse().unwrap()];
+    settings.announce.trusted_proxies = vec!["127.0.0.0/24".parse().unwrap()];
+    let mut set = |name, value| settings.set(name, value).unwrap();
+    set("rate_limit.exempt_networks", "[]");
+    set("rate_limit.burst", "1s");
     match rule {
-        Refusal::ClientRateLimit => rate_limit.requests_per_second = 1,
-        Refusal::TorrentRateLimit => rate_limit.torrent_announces_per_second = 1,
+        Refusal::ClientRateLimit => set("rate_limit.requests_per_second", "1"),
+        Refusal::TorrentRateLimit => set("rate_limit.torrent_announces_per_second", "1"),
         // The burst tolerance is 200 ms.
-        Refusal::EmergencyRateLimit => emergency.max_requests_per_second = 5,
+        Refusal::EmergencyRateLimit => set("emergency.max_requests_per_second", "5"),
         _ => {}
     }
     let clock = TestClock::skewed(0);

@@ -16,7 +16,7 @@ const EXEMPT: &str = "203.0.113.2";
 fn blocked_peers_leave_replies_and_counts_until_the_block_is_lifted() {
     let mut settings = settings();
     settings.announce.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
-    settings.rate_limit.exempt_networks = vec![format!("{EXEMPT}/32").parse().unwrap()];
+    settings.set("rate_limit.exempt_networks", &format!("['{EXEMPT}/32']")).unwrap();
     let node = Node::start(settings);
     let access = &node.context().udp.access;
     let announce =

@@ -1,7 +1,7 @@
 //! Generates the reference pages for settings, metrics and the CLI. `UPDATE_GOLDEN=1` rewrites them.
 
 use clap::Command;
-use tidings_config::{COMMON_SETTINGS, SECTIONS};
+use tidings_config::{Key, SECTIONS, Tag};
 use tidings_telemetry::{edge_metrics, metrics, probe_metrics};
 use tidings_testkit::golden::assert_golden;
 
@@ -42,16 +42,18 @@ fn assert_page(name: &str, body: &str) {
 #[test]
 fn settings_page_is_up_to_date() {
     let mut page = SETTINGS_INTRO.to_owned();
-    for name in COMMON_SETTINGS {
+    for name in Key::all().map(|key| key.name).filter(|name| Tag::Common.marks(name)) {
         page += &format!("- [`{name}`](#{})\n", name.replace('.', ""));
     }
     for section in &SECTIONS {
-        page += &format!("\n## `[{}]`\n\n{}\n", section.name, section.docs);
-        for key in section.documented_keys() {
-            page += &format!("\n### `{}.{}`\n\n{}\n\n", section.name, key.name, key.docs);
-            page += &format!("- Default: {}\n", key.default.map_or("unset".into(), |value| format!("`{value}`")));
-            page.extend(key.range.map(|range| format!("- Range: {range}\n")));
-            page.extend(key.example.map(|example| format!("- Example: `{example}`\n")));
+        page += &format!("\n## `[{}]`\n\n{}\n", section.name, section.description());
+        for key in section.keys {
+            page += &format!("\n### `{}`\n\n{}\n\n", key.name, key.description());
+            page +=
+                &format!("- Default: {}\n", key.default_text().map_or("unset".into(), |value| format!("`{value}`")));
+            page.extend(key.range_text().map(|range| format!("- Range: {range}\n")));
+            page.extend(key.example().map(|example| format!("- Example: `{example}`\n")));
+            page.extend(key.is_storable().then_some("- `tidings config set` changes it on all running nodes.\n"));
         }
     }
     assert_page("settings", &page);

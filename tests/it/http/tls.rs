@@ -4,14 +4,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind};
-use tidings_config::{RateLimit, Settings};
+use tidings_config::Settings;
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_testkit::http::Connection;
 use tidings_testkit::tls;
@@ -199,14 +198,11 @@ fn rate_limits_handshakes_per_client() {
     let root = tls::self_signed(directory.path(), "localhost");
     let mut options = options();
     options.proxies.trusted = vec!["127.0.7.4/32".parse().unwrap()];
-    let rate_limit = RateLimit {
-        requests_per_second: 1,
-        // A handshake and its announce.
-        burst: Duration::from_secs(2),
-        exempt_networks: Vec::new(),
-        ..RateLimit::default()
-    };
-    let settings = Settings { rate_limit, ..Settings::default() };
+    let mut settings = Settings::default();
+    // The burst is a handshake and its announce.
+    for (key, value) in [("requests_per_second", "1"), ("burst", "2s"), ("exempt_networks", "[]")] {
+        settings.set(&format!("rate_limit.{key}"), value).unwrap();
+    }
     let blocked = ["127.0.7.3/32".parse::<IpNet>().unwrap()].into_iter().collect();
     let lists = FileLists { blocked, ..FileLists::default() };
     let mut context = context(options);

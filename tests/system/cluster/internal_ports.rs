@@ -128,7 +128,7 @@ impl Insider {
                 versions: VERSIONS,
                 partitions: 256,
                 replicas: 2,
-                peer_ttl: settings.announce.peer_ttl_secs(),
+                peer_ttl: settings.without_stored().announce.peer_ttl_secs(),
                 secret,
                 label: Label { id: ClusterId(secret), mode: Mode::Public },
             },

@@ -19,6 +19,7 @@ mod internal_ports;
 mod join;
 mod late_requests;
 mod lists;
+mod lost_settings;
 mod membership;
 mod misconfigured_nodes;
 mod network_partition;

@@ -118,7 +118,7 @@ fn gossip_without_rpc_fails_readiness() {
             replicate: Default::default(),
             partitions: 8,
             replicas: 2,
-            peer_ttl: settings.announce.peer_ttl_secs(),
+            peer_ttl: settings.without_stored().announce.peer_ttl_secs(),
             secret,
             label: Label { id: ClusterId(secret), mode: Mode::Public },
             versions: VERSIONS,

@@ -24,7 +24,7 @@ fn seeder(number: u32) -> Announce {
     Announce { info_hash: torrent(number), left: 0, ..leecher(6881) }
 }
 
-fn serves(host: &Host<'_>, number: u32) -> bool {
+pub(super) fn serves(host: &Host<'_>, number: u32) -> bool {
     http::get(host.addr(6969), &seeder(number).target()).is_served()
 }
 

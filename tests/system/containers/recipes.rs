@@ -136,6 +136,24 @@ fn lost_volumes_do_not_open_a_closed_tracker() {
 }
 
 #[test]
+#[ignore = "needs docker, compose-v2"]
+fn empty_folders_and_another_user_do_not_open_a_tracker() {
+    let host = Host::new();
+    let file = fs::read_to_string(host.0.path().join("docker-compose.yml")).unwrap();
+    for folders in [&["settings", "data"][..], &["settings"]] {
+        let with_folder = |file: String, name: &&str| file.replace(&format!("- {name}:"), &format!("- ./{name}:"));
+        host.write("docker-compose.yml", &folders.iter().fold(file.clone(), with_folder));
+        let (code, log) = host.run("timeout 20 docker compose run --rm tidings");
+        assert!(code == 2 && log.contains("not set up"), "{folders:?}: {log}");
+    }
+    let run = format!("timeout 20 docker run --rm --network=none --label={}={}", engine::LABEL, engine::project());
+    for flags in ["--user 4711 --env HOME=/tmp --tmpfs /tmp", "--tmpfs /var/lib/tidings:ro"] {
+        let (code, log) = host.run(&format!("{run} {flags} {}", engine::image()));
+        assert!(code == 2 && log.contains("node.data_dir"), "{flags}: {log}");
+    }
+}
+
+#[test]
 #[ignore = "needs docker"]
 fn container_without_settings_keeps_its_state() {
     let label = format!("--label={}={}", engine::LABEL, engine::project());

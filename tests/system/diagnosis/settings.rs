@@ -4,8 +4,8 @@
 use std::fs;
 
 use rustix::process::Signal;
-use tidings_admin::setup::{Facts, NodeFacts, Rule, compare};
-use tidings_config::{KeyDocs, SECTIONS, Settings};
+use tidings_admin::setup::{Facts, NodeFacts, compare};
+use tidings_config::{Key, Rule, Settings};
 use tidings_testkit::figures::choose;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_for_ok;
@@ -22,10 +22,8 @@ struct Change {
     settings: Settings,
 }
 
-fn keys() -> impl Iterator<Item = (String, KeyDocs)> {
-    SECTIONS
-        .iter()
-        .flat_map(|section| section.documented_keys().map(|docs| (format!("{}.{}", section.name, docs.name), docs)))
+fn keys() -> impl Iterator<Item = (String, &'static Key)> {
+    Key::all().map(|key| (key.name.to_owned(), key))
 }
 
 fn other_numbers(number: i64) -> [i64; 6] {
@@ -33,9 +31,11 @@ fn other_numbers(number: i64) -> [i64; 6] {
 }
 
 /// Returns the example, the values that the description quotes, and variations of `current`.
-fn candidates(current: &Value, docs: &KeyDocs) -> Vec<Value> {
-    let quoted = docs.docs.split('`').filter(|span| span.starts_with('"'));
-    let mut values: Vec<Value> = docs.example.into_iter().chain(quoted).filter_map(|text| text.parse().ok()).collect();
+fn candidates(current: &Value, docs: &Key) -> Vec<Value> {
+    let description = docs.description();
+    let quoted = description.split('`').filter(|span| span.starts_with('"'));
+    let mut values: Vec<Value> =
+        docs.example().into_iter().chain(quoted).filter_map(|text| text.parse().ok()).collect();
     match current {
         Value::Boolean(value) => values.push((!value).into()),
         Value::Integer(number) => values.extend(other_numbers(*number).map(Value::from)),
@@ -56,7 +56,7 @@ fn candidates(current: &Value, docs: &KeyDocs) -> Vec<Value> {
 }
 
 /// Returns the valid changes of `key`, or the invalid ones if it cannot change on its own.
-fn changes(base: &Settings, key: &str, docs: &KeyDocs) -> Vec<Change> {
+fn changes(base: &Settings, key: &str, docs: &Key) -> Vec<Change> {
     let (section, name) = key.split_once('.').unwrap();
     let mut changes = Vec::new();
     for value in candidates(&base.get(key).unwrap(), docs) {
@@ -74,11 +74,11 @@ fn changes(base: &Settings, key: &str, docs: &KeyDocs) -> Vec<Change> {
 }
 
 /// Returns the first change that is named, if one of three nodes in a region makes it.
-fn named_change(base: &Settings, key: &str, docs: &KeyDocs) -> Option<Change> {
+fn named_change(base: &Settings, key: &str, docs: &Key) -> Option<Change> {
     let facts = |settings: &Settings| {
         let mut effective = settings.clone();
         effective.limits.fit_into(MEMORY);
-        Facts::of_settings(&effective, tidings_admin::setup::FingerprintKey::new(&[7; 16]))
+        Facts::of_settings(&effective.without_stored(), tidings_admin::setup::FingerprintKey::new(&[7; 16]))
     };
     let usual = facts(base);
     changes(base, key, docs).into_iter().find(|change| {
@@ -102,7 +102,7 @@ fn every_setting_is_compared_unless_it_is_exempt() {
     with_adapter.validate().unwrap();
     assert_eq!(keys().count(), public.entries().len());
     for (key, docs) in keys() {
-        let is_named = [&public, &with_adapter].iter().any(|base| named_change(base, &key, &docs).is_some());
+        let is_named = [&public, &with_adapter].iter().any(|base| named_change(base, &key, docs).is_some());
         // The adapter needs this file, so only its path can change. Its content is what is compared.
         let is_path = key == "unit3d.api_key_file" && Rule::of(&key) == Rule::Content;
         assert_eq!(is_named, Rule::of(&key) != Rule::Exempt && !is_path, "{key}");
@@ -117,7 +117,7 @@ fn changed_setting_is_refused_or_named_by_running_nodes() {
     let base =
         tidings_config::load(Some(&cluster.config("eu-3")), [], &[format!("node.data_dir={data_dir:?}")]).unwrap();
     // The other test shows that only exempt settings and those of the UNIT3D adapter are left out.
-    let changes = keys().filter_map(|(key, docs)| Some((named_change(&base, &key, &docs)?, key)));
+    let changes = keys().filter_map(|(key, docs)| Some((named_change(&base, &key, docs)?, key)));
     for (Change { value, .. }, key) in changes.step_by(choose(12, 1)) {
         cluster.launch("eu-3", &[format!("{key}={value}")]);
         let verdict = wait_for_ok(&format!("{key} = {value} is refused or named"), || {

@@ -121,7 +121,7 @@ fn address_stays_until_all_live_agents_agree() {
         let addresses = ["127.0.0.11", "127.0.0.12"];
         let settings = settings(dir, "dns", &servers, &addresses, SECRET, "us");
         let mut tracker = command(None);
-        tracker.arg("serve");
+        tracker.args(["serve", "--set", "node.data_dir=off"]);
         let _tracker = Process::logging_to(tracker, &dir.join("tracker.log"));
         // The group of an agent stands for its site.
         let [_first, second] = ["11", "12"].map(|group| {

@@ -1,6 +1,7 @@
 //! Interaction with the operating system: resource limits, networking, signals and systemd.
 
 mod canary;
+mod default_places;
 mod descriptors;
 mod disk;
 mod doctor;
@@ -28,9 +29,13 @@ use tidings_testkit::process::{Process, Run};
 use tidings_testkit::route::Route;
 use tidings_testkit::udp_client::Client;
 
-/// Settings that avoid port conflicts between concurrent trackers.
-const EPHEMERAL_PORTS: [&str; 3] =
-    ["announce.udp_listen=[\"127.0.0.1:0\"]", "announce.http_listen=[\"127.0.0.1:0\"]", "admin.listen=off"];
+/// Settings that avoid conflicts between concurrent trackers.
+const EPHEMERAL_PORTS: [&str; 4] = [
+    "node.data_dir=off",
+    "announce.udp_listen=[\"127.0.0.1:0\"]",
+    "announce.http_listen=[\"127.0.0.1:0\"]",
+    "admin.listen=off",
+];
 
 /// Runs the binary in a clean environment, after the shell command `first`.
 fn shell_command(first: &str) -> Command {
@@ -42,7 +47,7 @@ fn shell_command(first: &str) -> Command {
 
 fn without_environment(command: &mut Command) {
     tidings_testkit::binary::clear_environment(command);
-    command.stdin(Stdio::null());
+    command.env("TIDINGS_NODE__DATA_DIR", "off").stdin(Stdio::null());
 }
 
 fn code_and_stderr(output: &Output) -> (Option<i32>, String) {

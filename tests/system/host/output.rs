@@ -18,7 +18,7 @@ fn serve(udp: SocketAddr) -> Command {
     let mut command = command(None);
     command.arg("serve").env("TIDINGS_LOG", "debug");
     let udp = format!("announce.udp_listen=[\"{udp}\"]");
-    command.settings([&udp, "announce.http_listen=[]", "admin.listen=off"]);
+    command.settings([&udp, "announce.http_listen=[]", "admin.listen=off", "node.data_dir=off"]);
     command
 }
 

@@ -11,7 +11,7 @@ use rustix::thread::set_thread_res_uid;
 use tidings_testkit::binary::command;
 use tidings_testkit::network::Network;
 use tidings_testkit::process::Process;
-use tidings_testkit::tracker::TrackerProcess;
+use tidings_testkit::tracker::{TrackerProcess, use_state_home};
 
 use crate::hosts::{Host, token_in, wait_for_cluster};
 
@@ -98,20 +98,21 @@ fn only_the_announce_port_is_open_to_everyone() {
 #[ignore = "needs root"]
 fn root_restores_into_the_default_directory_of_the_service() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TrackerProcess::start_with(None, &[], &[("XDG_STATE_HOME", dir.path().to_str().unwrap())]);
+    let node = TrackerProcess::start(&[format!("node.data_dir={}", dir.path().join("tidings").display())]);
     let backup = dir.path().join("backup");
     let mut save = command(None);
     save.args(["cluster", "backup"]).arg(&backup).args(["--admin", &node.admin.to_string(), "--token-file"]);
     assert!(save.arg(dir.path().join("tidings/admin-token")).output().unwrap().status.success());
 
-    let state = dir.path().join("state");
-    fs::create_dir(&state).unwrap();
+    let state = dir.path().join("state/tidings");
+    fs::create_dir_all(&state).unwrap();
+    let mut restore = command(None);
+    use_state_home(&mut restore, &dir.path().join("state"));
     chown(&state, Some(4711), Some(4711)).unwrap();
     for path in [dir.path(), &backup] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let mut restore = command(None);
-    let output = restore.env("STATE_DIRECTORY", &state).args(["cluster", "restore"]).arg(&backup).output().unwrap();
+    let output = restore.args(["cluster", "restore"]).arg(&backup).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(state.join("tables").metadata().unwrap().uid(), 4711);
 }

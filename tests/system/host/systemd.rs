@@ -35,7 +35,7 @@ fn notifies_start_reload_and_stop() {
     command.arg("serve").env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", "900000");
     let [listen, blocked_setting] =
         [format!("announce.udp_listen=[\"{udp}\"]"), format!("acl.blocked_networks_file={}", blocked.display())];
-    command.settings([&listen, &blocked_setting, "announce.http_listen=[]", "admin.listen=off"]);
+    command.settings([&listen, &blocked_setting, "announce.http_listen=[]", "admin.listen=off", "node.data_dir=off"]);
     let tracker = Process::adopt("the tracker", command.spawn().unwrap(), tempfile::tempfile().unwrap());
     assert!(notification().contains("FDSTORE=1\n"), "sockets must be stored first");
     let started = notification();

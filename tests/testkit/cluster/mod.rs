@@ -120,6 +120,8 @@ impl Cluster {
         });
         let keys = self.dir.path().join("keys");
         let text = text.replace("cluster-configs/keys", keys.to_str().unwrap());
+        // Each start names the node's directory, or none.
+        let text = text.replace("data_dir =", "# data_dir =");
         let path = self.dir.path().join(format!("{node}.toml"));
         let text = text.replace("127.0.", &self.network.prefix());
         // A node that is starting could otherwise read the file while it is empty.

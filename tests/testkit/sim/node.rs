@@ -14,7 +14,6 @@ use tidings_cluster::link::{Health, LinkLimits, Security, VERSIONS};
 use tidings_common::clock::Clock;
 use tidings_common::identity::Label;
 use tidings_common::identity::{Claim, ClusterId, DataLabel, Mode, ModeSettings};
-use tidings_config::AccessMode;
 use tidings_config::Settings;
 use tidings_events::Queue;
 use tidings_node::server::features::Features;
@@ -90,7 +89,7 @@ pub fn settings(world: &World) -> Settings {
     settings.private.enabled = plan.tracker == Tracker::Private;
     settings.private.checkpoint_interval = Duration::from_secs(if plan.profile == Profile::Years { 20 } else { 4 });
     if plan.tracker == Tracker::Closed {
-        settings.acl.mode = AccessMode::Allow;
+        settings.set("acl.mode", "allow").expect("it is valid");
     }
     settings.events.enabled = true;
     settings.limits.max_hint_queue_size = plan.hint_bytes;
@@ -99,7 +98,7 @@ pub fn settings(world: &World) -> Settings {
     settings.limits.max_peers = 100_000;
     // All IPv6 peers are in one network, which counts as one host.
     (settings.limits.max_peers_per_host, settings.limits.max_swarm_peers_per_host) = (100_000, 10_000);
-    settings.announce.peer_ttl = Duration::from_secs(TTL.into());
+    settings.set("announce.peer_ttl", &format!("{TTL}s")).expect("it is valid");
     settings
 }
 
@@ -124,7 +123,7 @@ fn describe(world: &World, node: usize, settings: &Settings, label: Label) -> No
         replicate: settings.cluster.replicate,
         partitions: settings.cluster.partitions,
         replicas: settings.cluster.replicas_per_region,
-        peer_ttl: settings.announce.peer_ttl_secs(),
+        peer_ttl: settings.without_stored().announce.peer_ttl_secs(),
         secret: 7,
         label,
         // A planned upgrade happens at the first restart.
@@ -156,6 +155,7 @@ async fn start(world: &Arc<World>, node: usize, seed: u64) -> turmoil::Result<Me
         features: features(&world.plan),
         me: Some(me.clone()),
         placement_key: [7; 16],
+        is_assigned: false,
         lists: FileLists::load(&settings)?,
         clock: clock.clone(),
         random: StdRng::seed_from_u64(seed),

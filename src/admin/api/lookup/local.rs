@@ -42,14 +42,14 @@ impl LocalLookup {
         );
         let verdict = |(reason, explanation): (Reason, String)| Verdict {
             reason: reason.label().into(),
-            explanation: with_values(&explanation, &context.current().settings),
+            explanation: with_values(&explanation, &context.current().settings.all),
             nodes: vec![node.clone()],
         };
         let describe = |RecentCount { reason, count, age }| RecentOutcome {
             node: node.clone(),
             outcome: if reason.is_warning() { "warning" } else { reason.outcome().into_str() }.into(),
             reason: reason.label().into(),
-            explanation: with_values(reason.explanation(), &context.current().settings),
+            explanation: with_values(reason.explanation(), &context.current().settings.all),
             count,
             age_seconds: age.as_secs(),
         };

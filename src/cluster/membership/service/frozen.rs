@@ -82,10 +82,7 @@ fn key_for_closure() {
         state.me.versions = [4, 5];
         state.terms.closure = closure;
         let keys = BTreeMap::from_iter(state.to_keys());
-        assert_eq!(
-            [&keys["closure"], &keys["versions"]],
-            [text, "4-5"]
-        );
+        assert_eq!([&keys["closure"], &keys["versions"]], [text, "4-5"]);
     }
 }
 

@@ -280,8 +280,8 @@ fn site_rules_restrict_groups_slots_and_clients() {
 #[test]
 fn nobody_uses_up_the_allowance_of_another_user() {
     let mut settings = config::Settings::default();
-    settings.rate_limit.requests_per_second = 64;
-    settings.rate_limit.burst = Duration::from_secs(1);
+    settings.set("rate_limit.requests_per_second", "64").unwrap();
+    settings.set("rate_limit.burst", "1s").unwrap();
     let private = private_with(&settings, users());
     let mut old_and_new = user("rotated", None);
     old_and_new.passkeys.extend(user("leaked", Some(START)).passkeys);

@@ -58,7 +58,7 @@ impl Identity {
             replicate: cluster.replicate,
             partitions: cluster.partitions,
             replicas: cluster.replicas_per_region,
-            peer_ttl: settings.announce.peer_ttl_secs(),
+            peer_ttl: settings.without_stored().announce.peer_ttl_secs(),
             secret: secret.fingerprint(),
             label,
             versions: VERSIONS,

@@ -5,7 +5,7 @@ mod error;
 mod identity;
 mod keys;
 mod membership;
-mod seeds;
+pub(crate) mod seeds;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -25,12 +25,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FORMER: &str = "former ";
 
 /// Returns the file with one address per line, or `None` without a data directory.
-fn file(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn file(settings: &Settings) -> Option<PathBuf> {
     Some(settings.node.data_dir.path()?.join("seeds"))
 }
 
 /// The file is only a hint, so a missing or damaged one counts as empty.
-pub(super) fn read(settings: &Settings) -> Remembered {
+pub(crate) fn read(settings: &Settings) -> Remembered {
     let text = file(settings).and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
     let with = |prefix| text.lines().filter_map(move |line| line.strip_prefix(prefix)?.parse().ok()).take(MAX_ADDRS);
     Remembered { members: with("").collect(), former: with(FORMER).collect() }

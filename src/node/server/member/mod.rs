@@ -56,6 +56,8 @@ pub struct MemberParts {
     pub placement_key: [u8; 16],
     /// Holds the tables and the ledger.
     pub volume: Arc<dyn Volume>,
+    /// Whether the volume has got its cluster identity from a restore or a join.
+    pub is_assigned: bool,
     pub lists: FileLists,
     pub clock: Arc<dyn Clock>,
     pub random: StdRng,
@@ -91,6 +93,7 @@ pub struct Member {
     pub webtorrent: Option<Arc<dyn WebTorrentTracker>>,
     pub(super) supervisor: ActorRef<SupervisorMessage>,
     pub(super) restarts: OwnerRestarts,
+    is_assigned: bool,
     stores: Option<Stores>,
     /// These end when the handover begins, because they would undo its work.
     tenure: Workers,
@@ -151,6 +154,7 @@ impl Restoring {
             lifecycle: SharedLifecycle::default(),
             cluster: None,
             private: None,
+            is_assigned: parts.is_assigned,
             stores: None,
             tenure: core.workers.group(),
             settings,

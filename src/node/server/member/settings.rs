@@ -7,12 +7,14 @@ use tidings_tracker::lifecycle::{Company, Phase, Status};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::settings::{Service, TABLE};
 
-/// `own` are the node's own settings, and `cluster` is `None` on a standalone node.
+/// `own` are the node's own settings, and `cluster` is `None` on a standalone node. `is_assigned` says that the
+/// data has been restored or has joined.
 pub(super) async fn follow(
     own: &Settings,
     tables: &Tables,
     cluster: Option<(&ClusterView, &dyn Gossip)>,
     status: &Status,
+    is_assigned: bool,
 ) {
     let members = cluster.map(|(view, _)| view.members.borrow().clone());
     let others = members.iter().flat_map(|members| &members.0).filter(|member| member.id.as_str() != own.node.id);
@@ -22,7 +24,10 @@ pub(super) async fn follow(
     if let Some((_, gossip)) = cluster {
         gossip.set_terms(Terms { peer_ttl, closure });
     }
-    if closure == Closure::Own && status.phase == Phase::Serving && are_all_closed(own, tables, cluster, status) {
+    if closure == Closure::Own
+        && status.phase == Phase::Serving
+        && are_all_closed(own, tables, cluster, status, is_assigned)
+    {
         let settings = tables.settings.clone();
         if let Err(error) = tables
             .metadata
@@ -42,11 +47,13 @@ fn are_all_closed(
     tables: &Tables,
     cluster: Option<(&ClusterView, &dyn Gossip)>,
     status: &Status,
+    is_assigned: bool,
 ) -> bool {
     let expected = tables.roster.expected(&own.node.id);
     let Some((view, gossip)) = cluster else { return expected.is_empty() };
     // An empty node that hears nobody may be a stray member of an open cluster. The issuer would have lost its CA too.
-    let knows_its_cluster = own.cluster.join_listen.is_some() || !own.cluster.seeds.is_empty();
+    // So may a restored one, because nodes can have joined since its backup.
+    let knows_its_cluster = !is_assigned && (own.cluster.join_listen.is_some() || !own.cluster.seeds.is_empty());
     let is_informed = matches!(status.company, Company::Since(_))
         || (knows_its_cluster && gossip.sightings().absent_seeds.is_empty());
     let members = view.members.borrow().clone();

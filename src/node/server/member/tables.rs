@@ -14,16 +14,15 @@ use tidings_api::MemberState;
 use tidings_cluster::NodeId;
 use tidings_cluster::link::ConnectFailure;
 use tidings_cluster::membership::Gossip;
-use tidings_common::format;
 use tidings_common::identity::Mode;
 use tidings_common::task::BoxFuture;
-use tidings_config::{ACL_MODE, Settings};
+use tidings_config::Settings;
 use tidings_tracker::access::Access;
 use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
 use tidings_tracker::router::Router;
+use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::downloads::{self, Contact};
 use tidings_tracker::tables::roster::Expectation;
-use tidings_tracker::tables::Tables;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Member;
@@ -37,6 +36,8 @@ pub(super) struct TableCopy {
     mode: Mode,
     /// Whether the node has joined with a token, so that its cluster has existed before it.
     has_joined: bool,
+    /// Whether the data has been restored or has joined, so that it may belong to nodes that it does not know.
+    is_assigned: bool,
     tables: Arc<Tables>,
     access: Arc<Access>,
     router: Router,
@@ -50,9 +51,6 @@ pub(super) struct TableCopy {
 pub(super) async fn resume(tables: &Arc<Tables>, settings: &Settings) {
     let mode = mode_settings(settings).mode;
     let has_joined = settings.cluster.issuer.is_some();
-    // A standalone node has no other copy, but the mark for older releases outlasts the loss of its tables.
-    let marker = settings.node.data_dir.path().map(|dir| dir.join(format::marker(format::NEWEST)));
-    let marker = marker.filter(|_| settings.cluster.gossip_listen.is_none());
     let owned = tables.clone();
     let resume = move || {
         match mode {
@@ -61,12 +59,6 @@ pub(super) async fn resume(tables: &Arc<Tables>, settings: &Settings) {
             // A standalone node has no roster. Its tables were all that there are, but it has joined a cluster since.
             Mode::Public if has_joined && owned.roster.list().is_empty() => owned.metadata.note_incomplete(),
             Mode::Public => owned.metadata.resume(),
-        }
-        if owned.settings.current().row(ACL_MODE).is_none()
-            && marker.is_some_and(|marker| marker.exists())
-            && let Err(error) = owned.settings.adopt_closure("the tables of a closed tracker were lost")
-        {
-            tracing::error!(event = "closure_lost", %error, "cannot close the tracker again after the loss of its tables");
         }
         if has_joined && let Err(error) = owned.import_joined_lists() {
             tracing::warn!(event = "joined_lists_failed", "cannot use the access lists from the join: {error}");
@@ -81,6 +73,7 @@ impl TableCopy {
             me: member.settings.node.id.clone(),
             mode: mode_settings(&member.settings).mode,
             has_joined: member.settings.cluster.issuer.is_some(),
+            is_assigned: member.is_assigned,
             tables: member.tables.clone(),
             access: member.access.clone(),
             router: member.core.router.clone(),
@@ -242,7 +235,7 @@ impl Store for TableCopy {
                 view.links.set_has_data(self.has_data());
             }
             let cluster = self.cluster.as_ref().map(|(view, gossip)| (view, &**gossip));
-            super::settings::follow(&self.access.settings, &self.tables, cluster, status).await;
+            super::settings::follow(&self.access.settings, &self.tables, cluster, status, self.is_assigned).await;
         })
     }
 

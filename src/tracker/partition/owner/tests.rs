@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use ractor::{Actor, ActorRef};
 use tidings_common::clock::{Clock, Now, Uptime};
@@ -40,7 +39,7 @@ impl Clock for TestClock {
 pub(super) fn context(clock: Arc<TestClock>) -> Arc<OwnerContext> {
     let hash = KeyedHash::new(&[1; 16]);
     let mut settings = Settings::default();
-    settings.announce.peer_ttl = Duration::from_secs(TTL.into());
+    settings.set("announce.peer_ttl", &format!("{TTL}s")).unwrap();
     Arc::new(OwnerContext {
         hash,
         partitions: PARTITIONS,

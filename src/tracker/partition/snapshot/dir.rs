@@ -18,9 +18,9 @@ const CORRUPT_RETENTION_MILLIS: u64 = 7 * 24 * 3600 * 1000;
 /// Error returned by [`DataDir::open`].
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("cannot write to {}: {error}; give the node's user all files in node.data_dir, or change that setting", path.display())]
+    #[error("cannot write to {}: {error}; give the node's user all files in it, or set node.data_dir to another directory", path.display())]
     Unusable { path: PathBuf, error: io::Error },
-    #[error("the data directory {} is in use by another node; stop that node or change node.data_dir", path.display())]
+    #[error("the data directory {} is in use by another node; stop that node, or set node.data_dir to another directory", path.display())]
     InUse { path: PathBuf },
     #[error("cannot read {}: {error}; check its permissions and the disk", path.display())]
     Unreadable { path: PathBuf, error: io::Error },

@@ -2,12 +2,16 @@
 //!
 //! Each setting has a row, in which the later write wins. A closure is different, because it must outlive an opening that
 //! has not seen it. It has a row for each node that has closed the cluster, and an opening ends those that it knows of.
+//!
+//! A file in the data directory repeats that a closure is stored. If the table is lost, the node stays closed until it has
+//! a row for the mode again.
 
 mod retention;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,11 +22,11 @@ use tidings_cluster::membership::Closure;
 use tidings_common::clock::Clock;
 use tidings_common::volume::Volume;
 use tidings_common::{faults, format};
-use tidings_config::{ACL_MODE, AccessMode, Problem, Settings, Stored};
+use tidings_config::{ACL_MODE, AccessMode, InForce, MAX_STORED_BYTES, Problem, Settings, Stored};
 use tokio::sync::watch;
 
-use self::retention::Retention;
 pub use self::retention::Service;
+use self::retention::{Retention, needed_ttl};
 use crate::access::Access;
 use crate::metadata::{Audit, Metadata, MetadataError, Mutation, RowMap, Schema, Table, TableSnapshot};
 
@@ -35,11 +39,9 @@ const ALLOW: &str = "\"allow\"";
 const CLUSTER: &str = "cluster";
 /// Upper bound of `announce.peer_ttl`, in seconds.
 const MAX_TTL: u16 = 32_000;
-/// Enough for about a thousand exempt networks.
-const MAX_VALUE_BYTES: usize = 32 << 10;
 
 /// The last change of a setting.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Row {
     /// As TOML. `None` once it has been unset.
     pub value: Option<String>,
@@ -66,7 +68,7 @@ impl Schema for SettingsSchema {
     type Index = RowMap<String, Row>;
 
     fn is_valid(_: &String, row: &Row) -> bool {
-        row.value.as_ref().is_none_or(|value| value.len() <= MAX_VALUE_BYTES)
+        row.value.as_ref().is_none_or(|value| value.len() <= MAX_STORED_BYTES)
             && row.peer_ttl.max(row.asked_ttl) <= MAX_TTL
     }
 
@@ -75,29 +77,35 @@ impl Schema for SettingsSchema {
     }
 }
 
-/// The settings in force on this node.
-#[derive(Debug)]
+/// The settings in force on this node, and the rows behind them.
+#[derive(Debug, PartialEq)]
 pub struct Current {
-    pub settings: Settings,
+    pub settings: InForce,
     /// The row that decides about each setting that has ever been stored.
     pub rows: BTreeMap<String, Row>,
 }
 
 impl Current {
-    fn new(own: &Settings, snapshot: &TableSnapshot<SettingsSchema>) -> Self {
+    fn read(own: &Settings, snapshot: &TableSnapshot<SettingsSchema>) -> Self {
         let (closures, rows): (Vec<_>, Vec<_>) =
             snapshot.index().iter().cloned().partition(|(key, _)| key.starts_with(CLOSURE));
         let mut rows = BTreeMap::from_iter(rows);
         let closure =
             closures.into_iter().map(|(_, row)| row).filter(|row| row.value.is_some()).max_by_key(|it| it.time);
         rows.extend(closure.map(|row| (ACL_MODE.to_owned(), row)));
-        let mut current = Self { settings: own.clone(), rows };
-        current.settings = own.with_stored(&current.stored());
-        current
+        Self::new(own, rows)
+    }
+
+    fn new(own: &Settings, rows: BTreeMap<String, Row>) -> Self {
+        let mut stored = stored(&rows);
+        if !stored.contains_key(ACL_MODE) && own.node.data_dir.path().is_some_and(is_marked_closed) {
+            stored.insert(ACL_MODE.into(), ALLOW.into());
+        }
+        Self { settings: own.with_stored(&stored), rows }
     }
 
     pub fn stored(&self) -> Stored {
-        self.rows.iter().filter_map(|(name, row)| Some((name.clone(), row.value.clone()?))).collect()
+        stored(&self.rows)
     }
 
     /// Returns the row of a setting that is stored.
@@ -105,14 +113,23 @@ impl Current {
         self.rows.get(name).filter(|row| row.value.is_some())
     }
 
+    /// Whether this value is stored already. `None` stands for no value.
+    pub fn has_stored(&self, name: &str, value: &Option<String>) -> bool {
+        self.row(name).and_then(|row| row.value.as_ref()) == value.as_ref()
+    }
+
     fn closure(&self, own: &Settings) -> Closure {
-        match (self.settings.acl.mode, self.row(ACL_MODE), own.acl.mode) {
-            (AccessMode::Off | AccessMode::Deny, ..) => Closure::Open,
-            (AccessMode::Allow, None, _) => Closure::Own,
-            (AccessMode::Allow, Some(_), AccessMode::Allow) => Closure::Both,
-            (AccessMode::Allow, Some(_), _) => Closure::Stored,
+        match (self.row(ACL_MODE), own.acl.own_mode()) {
+            _ if !self.settings.is_closed() => Closure::Open,
+            (None, _) => Closure::Own,
+            (Some(_), AccessMode::Allow) => Closure::Both,
+            (Some(_), _) => Closure::Stored,
         }
     }
+}
+
+fn stored(rows: &BTreeMap<String, Row>) -> Stored {
+    rows.iter().filter_map(|(name, row)| Some((name.clone(), row.value.clone()?))).collect()
 }
 
 /// A refused change of the settings.
@@ -136,6 +153,7 @@ pub struct SettingsTable {
     retention: Mutex<Retention>,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
+    volume: Arc<dyn Volume>,
 }
 
 impl SettingsTable {
@@ -145,27 +163,28 @@ impl SettingsTable {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MetadataError> {
         let (sender, current) =
-            watch::channel(Arc::new(Current { settings: access.settings.clone(), rows: BTreeMap::new() }));
+            watch::channel(Arc::new(Current { settings: access.settings.without_stored(), rows: BTreeMap::new() }));
         let is_loaded = Arc::new(AtomicBool::new(false));
         let table = metadata.open_table({
             let is_loaded = is_loaded.clone();
             let access = access.clone();
             let volume = metadata.volume().clone();
             move |snapshot| {
-                let current = Current::new(&access.settings, snapshot);
+                let current = Current::read(&access.settings, snapshot);
                 let before = sender.borrow().clone();
-                if current.rows != before.rows {
+                if current != *before {
                     if is_loaded.load(Relaxed) {
                         log_changes(&before, &current);
                     }
-                    bar_older_releases(&*volume, current.closure(&access.settings));
+                    mark(&*volume, &current);
                     access.apply(&current.settings);
                     sender.send_replace(Arc::new(current));
                 }
             }
         })?;
         is_loaded.store(true, Relaxed);
-        let settings = Self { table, current, retention: Mutex::default(), access, clock };
+        let settings =
+            Self { table, current, retention: Mutex::default(), access, clock, volume: metadata.volume().clone() };
         settings.keep_peers(Service::Starting, 0);
         Ok(settings)
     }
@@ -194,35 +213,41 @@ impl SettingsTable {
         self.access.emergency().normal_peer_ttl()
     }
 
-    /// Returns the TTL that the intervals given so far need, in seconds.
+    /// Returns the TTL that the announces so far need, in seconds.
     pub fn needed_ttl(&self) -> u16 {
-        let in_force = self.access.emergency().peer_ttl(self.clock.uptime());
-        self.retention.lock().asked.max(self.current().settings.announce.peer_ttl_secs()).max(in_force)
+        let normal = self.peer_ttl();
+        let emergency_extension = self.access.emergency().peer_ttl(self.clock.uptime()).saturating_sub(normal);
+        let of_copies = if self.access.settings.cluster.gossip_listen.is_some() { normal } else { 0 };
+        let needed = needed_ttl(&self.current().settings.announce, of_copies).saturating_add(emergency_extension);
+        needed.max(self.retention.lock().former_ttl).min(MAX_TTL)
     }
 
     /// Brings the peer TTL up to date. It must run about once a second. `others` is the longest TTL that another member
     /// asks for, and the result is the one that this node asks for, in seconds.
     pub fn keep_peers(&self, service: Service, others: u16) -> u16 {
         let mut retention = self.retention.lock();
-        retention.update(&self.current(), self.clock.now(), service, others.min(MAX_TTL));
+        let asked = retention.update(&self.current(), self.clock.now(), service, others.min(MAX_TTL));
         self.access.emergency().set_retention(retention.peer_ttl, retention.former_ttl);
-        retention.asked
+        asked
     }
 
-    /// Validates changes together. Returns them as they would be stored, and the settings that would then be in force.
+    /// Validates changes together, and returns them as they would be stored.
     ///
     /// # Errors
     /// If they are invalid on this node, or would open the cluster without saying so.
-    pub fn check(&self, changes: &Changes) -> Result<(Changes, Settings), SettingsError> {
-        let own = &self.access.settings;
-        let mut stored = self.current().stored();
-        let changes = own.check_changes(&stored, changes)?;
+    pub fn check(&self, changes: &Changes) -> Result<Changes, SettingsError> {
+        let changes = self.access.settings.check_changes(&self.current().stored(), changes)?;
         if changes.get(ACL_MODE) == Some(&None) && matches!(self.closure(), Closure::Stored | Closure::Both) {
             return Err(SettingsError::Closed);
         }
-        stored.retain(|name, _| !changes.contains_key(name));
-        stored.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
-        Ok((changes, own.with_stored(&stored)))
+        Ok(changes)
+    }
+
+    /// Returns what would be in force on this node after `changes`, which a node has [checked](Self::check).
+    pub fn preview(&self, changes: &Changes) -> Current {
+        let mut rows = self.current().rows.clone();
+        rows.extend(changes.iter().map(|(name, value)| (name.clone(), Row { value: value.clone(), ..Row::default() })));
+        Current::new(&self.access.settings, rows)
     }
 
     /// Stores changes atomically, even those that change nothing here, because another node may have written meanwhile.
@@ -231,7 +256,7 @@ impl SettingsTable {
     /// # Errors
     /// As for [`Self::check`], or if they cannot be stored.
     pub fn change(&self, changes: &Changes, audit: Audit) -> Result<(), SettingsError> {
-        Ok(self.write(self.check(changes)?.0, audit)?)
+        Ok(self.write(self.check(changes)?, audit)?)
     }
 
     /// Stores a closure that no operator has asked for in so many words. Blocks on disk I/O.
@@ -251,25 +276,30 @@ impl SettingsTable {
         let unset = Row { value: None, author, reason, time, peer_ttl, asked_ttl, rank: 0 };
         let snapshot = self.table.snapshot();
         let closures = || snapshot.index().iter().filter(|(key, _)| key.starts_with(CLOSURE));
+        let current = self.current();
         let mut rows = Vec::new();
         for (name, value) in changes {
-            if name == ACL_MODE && value.as_deref() == Some(ALLOW) {
-                // Above the rank with which any node could end an earlier closure.
+            // A repetition keeps the author, the reason and the time, from which the wait for a lower TTL runs.
+            let repeated = current.rows.get(&name).filter(|row| row.value == value).cloned();
+            let row = repeated.unwrap_or_else(|| Row { value, ..unset.clone() });
+            if name == ACL_MODE && row.value.as_deref() == Some(ALLOW) {
+                // An opening ends a closure by raising its rank by one, and may have done so on a node that is cut off.
                 let rank = closures().map(|(_, row)| row.rank.saturating_add(2)).fold(time, u64::max);
-                rows.push((format!("{CLOSURE}{}", self.access.settings.node.id), Row { value, rank, ..unset.clone() }));
+                rows.push((format!("{CLOSURE}{}", self.access.settings.node.id), Row { rank, ..row }));
                 continue;
             }
-            let is_opening = name == ACL_MODE && value.is_some();
+            let is_opening = name == ACL_MODE && row.value.is_some();
             for (key, closure) in closures().filter(|(_, row)| is_opening && row.value.is_some()) {
                 rows.push((key.clone(), Row { rank: closure.rank.saturating_add(1), ..unset.clone() }));
             }
-            rows.push((name, Row { value, ..unset.clone() }));
+            rows.push((name, row));
         }
         self.table.write(Mutation::Put(rows), audit).map(drop)
     }
 
     /// Discards all rows without a trace that other nodes could fetch. Blocks on disk I/O.
     pub(super) fn forget(&self) -> Result<(), MetadataError> {
+        let _ = self.volume.remove(&marker());
         self.table.forget()
     }
 }
@@ -282,13 +312,26 @@ fn log_changes(before: &Current, after: &Current) {
     }
 }
 
-/// Keeps a release without this table from starting on the data, for as long as it would open the tracker.
-fn bar_older_releases(volume: &dyn Volume, closure: Closure) {
-    let marker = format::marker(format::NEWEST);
-    if closure != Closure::Stored {
-        // It is normally missing. One that stays only prevents a rollback.
-        let _ = volume.remove(&marker);
-    } else if let Err(error) = volume.file(&marker) {
-        tracing::warn!(event = "marker_failed", %error, "cannot mark the data as closed; do not roll this node back");
+/// Returns the name of the file that marks closed data. It is also a format version, so that a release which would ignore
+/// the closure refuses the data.
+fn marker() -> String {
+    format::marker(format::NEWEST)
+}
+
+/// Whether a closure was stored in the data directory `dir` when its tables were last open.
+pub fn is_marked_closed(dir: &Path) -> bool {
+    dir.join(marker()).exists()
+}
+
+/// Makes the marker agree with the stored mode. Without one, it stays as it is.
+fn mark(volume: &dyn Volume, current: &Current) {
+    if current.row(ACL_MODE).is_none() {
+        return;
+    }
+    if !current.settings.is_closed() {
+        // It is normally missing. One that stays closes the node only if the table is lost.
+        let _ = volume.remove(&marker());
+    } else if let Err(error) = volume.file(&marker()) {
+        tracing::warn!(event = "marker_failed", %error, "cannot mark the data as closed");
     }
 }

@@ -72,7 +72,7 @@ impl Node {
     }
 }
 
-fn converge(a: &Node, b: &Node) -> Settings {
+fn converge(a: &Node, b: &Node) -> InForce {
     for _ in 0..2 {
         a.pull(b);
         b.pull(a);
@@ -119,7 +119,7 @@ fn changes_on_two_sides_of_a_cut_end_with_a_ttl_that_suits_the_interval() {
     b.set("announce.peer_ttl=45m");
     let settings = converge(&a, &b);
     assert_eq!((settings.announce.interval_secs(), settings.announce.peer_ttl_secs()), (3600, 5280));
-    assert_eq!(settings.validate(), Ok(()));
+    assert_eq!(settings.all.validate(), Ok(()));
     b.set("announce.max_numwant=20");
 }
 
@@ -152,6 +152,37 @@ fn raise_that_is_soon_undone_still_covers_the_clients_that_got_its_interval() {
         assert!((61..12_000).all(|second| u64::from(node.ttl_at(second)) > second), "{raise}");
         assert_eq!(node.ttl_at(40_000), 3600);
     }
+}
+
+#[test]
+fn undone_raise_of_the_ttl_alone_ends_at_once() {
+    let node = Node::new(1, 0, None);
+    node.set("announce.peer_ttl=8h");
+    assert_eq!(node.ttl_at(2), 3602);
+    node.set("announce.peer_ttl");
+    assert_eq!([3, 5000].map(|second| node.ttl_at(second)), [3600; 2]);
+
+    // Once it has risen, other copies may lack the renewals of two hours.
+    node.set("announce.peer_ttl=8h");
+    assert_eq!(node.ttl_at(40_000), 28_800);
+    node.set("announce.peer_ttl");
+    assert_eq!([40_001, 49_179, 49_180].map(|second| node.ttl_at(second)), [9180, 9180, 3600]);
+}
+
+#[test]
+fn repeated_change_lets_the_ttl_fall_and_still_wins_after_a_cut() {
+    let [repeater, other] = [Node::new(1, 0, None), Node::new(2, 0, None)];
+    let change = "announce.interval=10m announce.peer_ttl=20m";
+    for second in [0, 1800, 3599] {
+        repeater.ttl_at(second);
+        repeater.set(change);
+    }
+    assert_eq!(repeater.ttl_at(3601), 1200);
+    converge(&repeater, &other);
+    other.set("announce.peer_ttl=2h");
+    repeater.ttl_at(3700);
+    repeater.set(change);
+    assert_eq!(converge(&repeater, &other).announce.peer_ttl_secs(), 1200);
 }
 
 #[test]

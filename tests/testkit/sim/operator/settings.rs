@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 use tidings_cluster::membership::Closure;
-use tidings_config::STORABLE;
+use tidings_config::Key;
 use tidings_protocol::InfoHash;
 use tidings_tracker::metadata::testing::audit;
 
@@ -69,7 +69,7 @@ impl Operator<'_> {
         self.run_until(PATIENCE, |it| it.nodes.clone().all(|node| current(it, node).rows == current(it, 0).rows));
         let values = |node| {
             let settings = &current(self, node).settings;
-            STORABLE.iter().map(|name| settings.get(name)).collect::<Vec<_>>()
+            Key::storable().map(|name| settings.all.get(name)).collect::<Vec<_>>()
         };
         for node in self.nodes.clone() {
             let is_valid = current(self, node).row("announce.interval").is_none()
