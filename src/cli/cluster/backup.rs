@@ -68,7 +68,7 @@ pub(crate) struct RestoreArgs {
     /// Without a backup: go on with the data that this node still has, because no other node has the rest
     #[arg(long, conflicts_with = "file")]
     accept_loss: bool,
-    /// Merge a backup although it is of another cluster
+    /// Merge a backup although it is of another cluster. A tracker that has data keeps its own settings
     #[arg(long, conflicts_with = "accept_loss")]
     force: bool,
     /// Settings file [default: /etc/tidings/tidings.toml]
@@ -147,7 +147,9 @@ impl RestoreArgs {
 
         let backup = open(path)?;
         let file = config::file(config).unwrap_or_else(|| config::DEFAULT_FILE.into());
-        let saved_settings = backup.settings().filter(|_| is_unconfigured(&file));
+        // A tracker that runs with the default settings has chosen those.
+        let is_merge = self.force && config::load_node(config, &[]).is_ok_and(|own| backup.is_foreign_to(&own));
+        let saved_settings = backup.settings().filter(|_| is_unconfigured(&file) && !is_merge);
         let settings = match saved_settings {
             Some(text) => config::load_text(&file, text)?,
             None => config::load_node(config, &[])?,
@@ -195,6 +197,10 @@ impl RestoreArgs {
                 "Kept {} as it is, because it has another CA. For the backup's, move it away and restore again.\n",
                 dir.display()
             );
+        }
+        if restored.has_skipped_settings {
+            report += "The backup is of another cluster, so this tracker keeps its own settings, and is as open or closed \
+                       as it was.\n";
         }
         if restored.has_other_ledger {
             report += "Warning: the node had started a new ledger. An account with two days of history in both keeps only \

@@ -10,18 +10,21 @@ use tidings_admin::{BackupPart, Contents};
 use tidings_cluster::key_dir::CA;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
-use tidings_common::identity::{DataLabel, Label, Mode, Origin};
+use tidings_common::identity::{DataLabel, IdentityError, Label, Mode, Origin};
 use tidings_common::volume::{Directory, Volume};
 use tidings_config::Settings;
 use tidings_tracker::access::{Access, Emergency, FileLists};
 use tidings_tracker::metadata::{Metadata, TableRestore};
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
-use tidings_tracker::tables::Tables;
+use tidings_tracker::tables::{self, Tables};
 
 use super::format::{self, Header, Root, SavedFile, Summary};
 use super::{BackupError, io_error};
 use crate::data_dir::{check_data, mode_settings};
 use crate::server::features::{Features, Kept, PrivateFiles};
+
+/// The tables that say how a tracker behaves, rather than what it knows.
+const SETTINGS_TABLES: [&str; 2] = ["emergency", tables::settings::TABLE];
 
 /// An open backup, of which only the beginning has been read.
 pub struct Backup {
@@ -44,7 +47,7 @@ pub struct Restore<'a> {
     is_repeated: bool,
     /// What the backup contains.
     pub summary: Summary,
-    _lock: DataDir,
+    lock: DataDir,
 }
 
 /// What a restore has done, apart from merging.
@@ -57,6 +60,8 @@ pub struct Restored {
     pub skipped: Vec<PathBuf>,
     /// Whether the node had started a new ledger.
     pub has_other_ledger: bool,
+    /// Whether the backup's stored settings were left out, because they are those of another cluster.
+    pub has_skipped_settings: bool,
 }
 
 impl Backup {
@@ -98,6 +103,16 @@ impl Backup {
         self.header.settings.as_deref()
     }
 
+    /// Whether the node with these settings has data, and belongs to another cluster than the backup.
+    pub fn is_foreign_to(&self, settings: &Settings) -> bool {
+        let Some(dir) = settings.node.data_dir.path() else { return false };
+        let check = || -> Result<(), IdentityError> {
+            let data = DataLabel::read(Arc::new(Directory(dir.to_owned())))?;
+            data.requirement(Origin::SameCluster)?.check(self.label)
+        };
+        matches!(check(), Err(IdentityError::ForeignCluster { .. }))
+    }
+
     /// Begins a restore into the data directory, which must exist, and verifies the backup.
     ///
     /// # Errors
@@ -121,17 +136,9 @@ impl Backup {
             // Before the verification, which is slow, so that a kill during it leaves no directory that looks new.
             let label = data.begin_restore(mode_settings(settings), self.label, origin)?;
             match self.verify() {
-                Ok(summary) => Ok(Restore {
-                    backup: self,
-                    settings,
-                    features,
-                    dir,
-                    data,
-                    label,
-                    is_repeated,
-                    summary,
-                    _lock: lock,
-                }),
+                Ok(summary) => {
+                    Ok(Restore { backup: self, settings, features, dir, data, label, is_repeated, summary, lock })
+                }
                 Err(error) => {
                     data.cancel_restore()?;
                     Err(error)
@@ -162,7 +169,22 @@ impl Restore<'_> {
             let (tables, mut private) = open_tables(self.settings, self.features, self.data.open()?)?;
             let mut restored = self.restore_identity()?;
             let mut table_restore = TableRestore::default();
+            // The settings of a trial must not close or retune a tracker that is in use. A blank one has been set up to
+            // take the place of the backup's, so it must be as closed as that was.
+            let is_foreign = self.backup.label.id != self.label.id;
+            if is_foreign && self.is_blank(&tables) {
+                // They come first, because the node is no longer blank if the restore is interrupted and repeated.
+                self.backup.read(|part| match &part.contents {
+                    Contents::Table(part) if SETTINGS_TABLES.contains(&part.table()) => {
+                        Ok(table_restore.add(&tables.metadata, part)?)
+                    }
+                    _ => Ok(()),
+                })?;
+            } else {
+                restored.has_skipped_settings = is_foreign;
+            }
             self.backup.read(|part| match &part.contents {
+                Contents::Table(part) if is_foreign && SETTINGS_TABLES.contains(&part.table()) => Ok(()),
                 Contents::Table(part) => Ok(table_restore.add(&tables.metadata, part)?),
                 Contents::Accounts(page) => {
                     let files = private.as_mut().ok_or(BackupError::NotPrivate)?;
@@ -176,6 +198,13 @@ impl Restore<'_> {
             self.data.finish_restore()?;
             Ok(restored)
         })
+    }
+
+    /// Whether the tracker is known to have no lists, users, settings or clients of its own.
+    fn is_blank(&self, tables: &Tables) -> bool {
+        // A host that has joined, but has yet to copy the tables, cannot tell what its cluster has.
+        let is_uninformed = self.settings.cluster.issuer.is_some() && tables.roster.list().is_empty();
+        tables.is_blank() && !is_uninformed && !self.lock.may_have_peers()
     }
 
     fn restore_identity(&self) -> Result<Restored, BackupError> {

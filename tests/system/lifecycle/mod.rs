@@ -8,6 +8,7 @@ mod credit;
 mod damaged_ledger;
 mod damaged_tables;
 mod disks;
+mod foreign_backups;
 mod identity;
 mod reuse;
 mod revocation;

@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use tidings_common::files;
 use tidings_common::format::{self, FormatError, NewerFormat};
 use tidings_common::identity::Label;
+use tidings_protocol::health_check;
+
+use super::format::{FrameReader, SnapshotError};
+use crate::partition::record_codec;
 
 /// The file that says whose peers the snapshots hold.
 const LABEL_FILE: &str = "site";
@@ -131,6 +135,21 @@ impl DataDir {
     /// Fails if the directory cannot be read.
     pub fn list(&self) -> io::Result<Vec<usize>> {
         Ok(self.numbered(".snap")?.into_iter().map(|(number, _)| number).collect())
+    }
+
+    /// Whether a snapshot may have the record of a client. One that is encrypted or unreadable may.
+    pub fn may_have_peers(&self) -> bool {
+        let has_peers = |number: usize| -> Result<bool, SnapshotError> {
+            let mut frames = FrameReader::open(File::open(self.snapshot(number))?, None)?;
+            while let Some(frame) = frames.read()? {
+                let mut swarms = record_codec::swarms(&frame.batch);
+                if !swarms.all(|swarm| swarm.is_ok_and(|swarm| health_check::is_probe(&swarm.info_hash))) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        !self.list().is_ok_and(|numbers| numbers.into_iter().all(|number| matches!(has_peers(number), Ok(false))))
     }
 
     /// Replaces an owner's snapshot with its temporary file, which must already be synced.
