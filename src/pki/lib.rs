@@ -6,6 +6,7 @@
 #![warn(unreachable_pub)]
 
 mod authority;
+mod backups;
 mod error;
 mod files;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use tidings_common::files::Staged;
 
 pub use self::authority::DAY;
 use self::authority::{Authority, CA_KEY, now};
+pub use self::backups::{AuthorityVersion, lacks_backup};
 pub use self::error::PkiError;
 pub use self::files::with_dir;
 pub use self::generation::{NewerKeys, adopt_keys};
