@@ -345,3 +345,54 @@ fn restore_does_not_open_a_closed_tracker() {
     configure(&new, "[acl]\nmode = \"allow\"");
     assert!(new.restore("-", &backup).status.success());
 }
+
+/// Announces as a seeder of the torrent `aaaa…`, and returns whether that was served.
+fn announce(node: &TrackerProcess, passkey: &str, uploaded: u64) -> bool {
+    let query = format!("info_hash={0}&peer_id={0}&port=6881&uploaded={uploaded}&downloaded=0&left=0", "a".repeat(20));
+    http::get(node.http[0], &format!("/announce/{passkey}?{query}")).is_served()
+}
+
+/// Runs `private user COMMAND`, and returns the new passkey.
+fn new_passkey(host: &Host, node: &TrackerProcess, command: &str) -> String {
+    let output = succeed(host.admin(node.admin, &format!("private user {command} --json")));
+    serde_json::from_slice::<Value>(&output).unwrap()["passkey"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn node_that_an_older_backup_has_restored_displaces_no_newer_one() {
+    const NEWER: &str = "backups/tidings-20200101T000000Z.backup";
+    for lost in ["changes to users", "totals"] {
+        let host = Host::new();
+        fs::create_dir(host.path("backups")).unwrap();
+        let node = host.start(&[]);
+        let passkey = new_passkey(&host, &node, "add ann");
+        succeed(host.admin(node.admin, &format!("private torrent add {}", "61".repeat(20))));
+        assert!(announce(&node, &passkey, 0) && announce(&node, &passkey, 1000));
+        succeed(host.admin(node.admin, "cluster backup older"));
+        if lost == "totals" {
+            assert!(announce(&node, &passkey, 5000));
+        } else {
+            new_passkey(&host, &node, "add bob");
+        }
+        succeed(host.admin(node.admin, &format!("cluster backup {NEWER}")));
+        let newer = fs::read(host.path(NEWER)).unwrap();
+        node.kill();
+        fs::remove_dir_all(host.path("data")).unwrap();
+
+        assert!(host.restore("older", &[]).status.success());
+        let node = host.start(&[]);
+        // Later changes do not make up for the lost ones.
+        new_passkey(&host, &node, "add cid");
+        for target in [NEWER, "backups --keep 1"] {
+            let output = host.admin(node.admin, &format!("cluster backup {target}")).output().unwrap();
+            assert_fails(&output, 1, &format!("has {lost}, which this node has lost"));
+            assert_eq!(fs::read(host.path(NEWER)).unwrap(), newer);
+        }
+
+        node.kill();
+        assert!(host.restore(NEWER, &[]).status.success());
+        let node = host.start(&[]);
+        assert!(announce(&node, &passkey, 9000));
+        succeed(host.admin(node.admin, &format!("cluster backup {NEWER}")));
+    }
+}

@@ -13,7 +13,9 @@ use tidings_common::files;
 use tidings_common::format::FormatError;
 use tidings_common::identity::Origin;
 use tidings_config::{self as config, Settings};
-use tidings_node::backup::{self, Backup, BackupError, Kept, LocalNode, Source, Summary, series};
+use tidings_node::backup::{
+    self, Backup, BackupError, HasLostAnnounces, Kept, LocalNode, Source, Successor, Summary, series,
+};
 use tidings_pki::PkiError;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print, protect_output};
@@ -24,6 +26,9 @@ use super::refuse_newer_node;
 use crate::FEATURES;
 use crate::admin::AdminArgs;
 
+/// A build without private mode cannot read accounts, so it only notices that they are missing.
+const HAS_LOST_ANNOUNCES: HasLostAnnounces =
+    cfg_select! { feature = "private" => tidings_private::has_lost_announces, _ => |_, current| current.is_none() };
 const TERMINAL: &str = "a terminal would corrupt the backup; redirect it, and run kubectl, docker or ssh without -t";
 
 #[derive(Debug, clap::Args)]
@@ -32,8 +37,8 @@ The node keeps serving. The backup has its settings and keys, the access lists a
 and totals. On the issuer, it has the cluster's CA. With --admin, it has no settings and keys.
 
 The file is not encrypted, and only its owner can read it. An existing backup is replaced once the new one is complete.
-The command fails and leaves the old backups alone if one of them is of another cluster, or has a CA, lists, users or
-totals that this node has lost.
+The command fails and leaves the old backups alone if one of them is of another cluster, or has a CA, changes or totals that
+this node has lost. A wrong removal is no loss, so keep several backups with --keep.
 If the command fails while it writes to standard output, no restore accepts what it has written.
 
 Examples:
@@ -89,9 +94,10 @@ impl BackupArgs {
         let local = settings.as_ref().map(|settings| LocalNode { settings, file: file.as_deref() });
         let spinner = ProgressBar::new_spinner();
         let progress = |summary: &Summary| spinner.set_message(describe(summary));
-        let source = Source { client: &target.client, local, progress: &progress };
-        let check = |summary: &Summary| match self.keep {
-            Some(_) => series::check_successor(&self.file, summary),
+        let source =
+            Source { client: &target.client, local, progress: &progress, has_lost_announces: HAS_LOST_ANNOUNCES };
+        let check = |successor: &Successor<'_>| match self.keep {
+            Some(_) => series::check_successor(&self.file, successor),
             None => Ok(()),
         };
         let result = match &path {
@@ -206,7 +212,7 @@ impl RestoreArgs {
             report += "Warning: the node had started a new ledger. An account with two days of history in both keeps only \
                        the larger of the two older parts.\n";
         }
-        summary.has_authority = false;
+        summary.authority = None;
         summary.has_settings = false;
         let data = describe(&summary);
         report += &format!("Merged {data} into {}. Start the node.\n", dir.display());
@@ -249,7 +255,7 @@ fn describe(summary: &Summary) -> String {
     if summary.has_settings {
         parts.push("the settings and keys".to_owned());
     }
-    if summary.has_authority {
+    if summary.authority.is_some() {
         parts.push("the CA".to_owned());
     }
     parts.push("the tables".to_owned());

@@ -3,6 +3,7 @@
 use tidings_api::BackupPage;
 
 use crate::entry::{AccountId, LedgerTime};
+use crate::history::AccountHistory;
 use crate::repair::decode_all;
 use crate::service::Accounting;
 use crate::storage::accounts::Accounts;
@@ -45,4 +46,16 @@ impl Storage {
         }
         Ok(())
     }
+}
+
+/// Whether an account has lost announces since a backup `saved` it. Both are encoded as in a [`BackupPage`].
+///
+/// A late announce can lower the volume, and thinning can drop the latest announce, so only both together show a loss.
+pub fn has_lost_announces(saved: &[u8], current: Option<&[u8]>) -> bool {
+    if current == Some(saved) {
+        return false;
+    }
+    let Some(saved) = AccountHistory::decode(saved) else { return false };
+    let current = current.and_then(AccountHistory::decode).unwrap_or_default();
+    current.latest() < saved.latest() && current.account().volume < saved.account().volume
 }

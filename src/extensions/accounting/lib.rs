@@ -41,6 +41,7 @@ mod timing;
 
 pub use account::{Account, Totals};
 pub use agreement::{Profile, Replica};
+pub use backup::has_lost_announces;
 pub use batch::Batch;
 pub use entry::{AccountId, Client, Counters, Entry, Factors, LedgerTime, Report, UploadRate};
 pub use gain::Gain;

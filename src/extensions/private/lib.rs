@@ -41,6 +41,8 @@ use tidings_tracker::metadata::{Metadata, Schema};
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::roster::{self, Roster};
 
+pub use tidings_accounting::has_lost_announces;
+
 pub use self::authenticate::parse_certificate;
 pub use self::lifecycle::Shortfall;
 pub use self::manage::{ManageError, Withdrawal};

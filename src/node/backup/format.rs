@@ -11,6 +11,7 @@ use serde_bytes::ByteBuf;
 use tidings_admin::{BackupPart, Contents};
 use tidings_common::format::{self, NEWEST};
 use tidings_common::identity::{ClusterId, Label};
+use tidings_pki::AuthorityVersion;
 
 use super::{BackupError, io_error};
 
@@ -49,30 +50,32 @@ pub(super) enum Root {
 /// What a backup contains.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    pub has_authority: bool,
+    pub authority: Option<AuthorityVersion>,
     pub has_settings: bool,
     /// `None` in public mode.
     pub accounts: Option<u64>,
     pub(super) cluster: ClusterId,
-    /// The writers of each table that has ever been written.
-    pub(super) tables: BTreeMap<String, BTreeSet<u64>>,
+    /// The writers of each table, with the stamps of their last changes.
+    pub(super) tables: BTreeMap<String, BTreeMap<u64, u64>>,
     /// The IDs of the ledgers that its accounts belong to.
     pub(super) ledgers: BTreeSet<u64>,
 }
 
 impl Summary {
     fn new(header: &Header) -> Self {
-        let has_authority = header.files.iter().any(|file| file.root == Root::Authority);
-        Self { has_authority, has_settings: header.settings.is_some(), ..Self::default() }
+        let authority = AuthorityVersion::of(|name| {
+            let file = header.files.iter().find(|file| file.root == Root::Authority && file.path == Path::new(name))?;
+            Some(file.contents.to_vec())
+        });
+        Self { authority, has_settings: header.settings.is_some(), ..Self::default() }
     }
 
     fn add(&mut self, part: &BackupPart) {
         self.cluster = part.label.id;
         match &part.contents {
             Contents::Table(table) => {
-                for writer in table.writers() {
-                    self.tables.entry(table.table().to_owned()).or_default().insert(writer);
-                }
+                // A backup has all changes that its first part covers, but not those written while it was read.
+                self.tables.entry(table.table().to_owned()).or_insert_with(|| table.writers().collect());
             }
             Contents::Accounts(page) => {
                 *self.accounts.get_or_insert_default() += page.accounts.len() as u64;
@@ -169,15 +172,24 @@ pub(super) fn read_start(input: impl Read, path: &Path) -> Result<(Header, Label
 /// Reads a backup up to its first accounts, which shows all kinds of data that it has. The checksum is not verified, and
 /// damage after the first part only ends the reading.
 pub(super) fn read_outline(input: impl Read, path: &Path) -> Result<Summary, BackupError> {
-    let (header, mut input) = read_header(input, path)?;
+    let (header, parts) = read_parts(input, path)?;
     let mut summary = Summary::new(&header);
-    summary.add(&read_record(&mut input).ok_or_else(|| BackupError::Malformed(path.to_owned()))?);
-    while summary.accounts.is_none_or(|accounts| accounts == 0)
-        && let Some(part) = read_record(&mut input)
-    {
+    for part in parts {
         summary.add(&part);
+        if summary.accounts > Some(0) {
+            break;
+        }
     }
-    Ok(summary)
+    if summary.tables.is_empty() { Err(BackupError::Malformed(path.to_owned())) } else { Ok(summary) }
+}
+
+/// Returns the header, and the parts up to the end or any damage. The checksum is not verified.
+pub(super) fn read_parts(
+    input: impl Read,
+    path: &Path,
+) -> Result<(Header, impl Iterator<Item = BackupPart>), BackupError> {
+    let (header, mut input) = read_header(input, path)?;
+    Ok((header, std::iter::from_fn(move || read_record(&mut input))))
 }
 
 /// Reads a whole backup, passing each part to `visit`. The checksum is verified only at the end.

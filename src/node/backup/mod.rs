@@ -28,7 +28,7 @@ use tidings_tracker::partition::snapshot::DataDirError;
 use self::format::{Header, Root, SavedFile, Writer};
 pub use self::format::{Summary, fuzz};
 pub use self::restore::{Backup, Restore, Restored, accept_loss};
-pub use self::succession::Loss;
+pub use self::succession::{HasLostAnnounces, Loss, Successor};
 use crate::enrollment::LISTS_FILE;
 use crate::server::StartError;
 pub use crate::server::features::Kept;
@@ -101,6 +101,7 @@ pub struct Source<'a> {
     pub local: Option<LocalNode<'a>>,
     /// Called after each part.
     pub progress: &'a dyn Fn(&Summary),
+    pub has_lost_announces: HasLostAnnounces,
 }
 
 /// A file that is deleted on drop, unless it has been renamed.
@@ -121,7 +122,7 @@ impl Source<'_> {
     pub async fn save(
         self,
         path: &Path,
-        check: impl FnOnce(&Summary) -> Result<(), BackupError>,
+        check: impl FnOnce(&Successor<'_>) -> Result<(), BackupError>,
     ) -> Result<Summary, BackupError> {
         // A slip of the shell's completion must not replace the CA's key.
         format::check_replaceable(path)?;
@@ -130,11 +131,14 @@ impl Source<'_> {
         // A leftover may have wider permissions, or be a link.
         let _ = fs::remove_file(&temporary.0);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary.0).map_err(&failed)?;
+        let has_lost_announces = self.has_lost_announces;
         let summary = self.stream(&file, path).await?;
+        let successor = Successor { path: &temporary.0, summary: &summary, has_lost_announces };
         if path.exists() {
-            succession::check_successor(path, &summary)?;
+            successor.check_outline(path)?;
+            successor.check_accounts(path)?;
         }
-        check(&summary)?;
+        check(&successor)?;
         file.sync_all().map_err(&failed)?;
         fs::rename(&temporary.0, path).map_err(&failed)?;
         sync_dir(path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))).map_err(failed)?;

@@ -9,7 +9,7 @@ use tidings_common::clock::Now;
 use tidings_common::files::TEMPORARY;
 
 use super::format::check_replaceable;
-use super::{BackupError, Summary, io_error, succession};
+use super::{BackupError, Successor, io_error};
 
 /// The form of a name, in which `0` stands for any digit. Names sort by time.
 const PATTERN: &str = "tidings-00000000T000000Z.backup";
@@ -32,9 +32,14 @@ pub fn newest(dir: &Path) -> Result<PathBuf, BackupError> {
 ///
 /// # Errors
 /// [`BackupError::LastCopy`] if one has what the new one lacks, or if the directory or a backup cannot be read.
-pub fn check_successor(dir: &Path, new: &Summary) -> Result<(), BackupError> {
-    for path in list(dir, PATTERN)?.iter().rev() {
-        succession::check_successor(path, new)?;
+pub fn check_successor(dir: &Path, new: &Successor<'_>) -> Result<(), BackupError> {
+    let paths = list(dir, PATTERN)?;
+    for path in paths.iter().rev() {
+        new.check_outline(path)?;
+    }
+    // Comparing accounts takes long, and the newest backup has passed the same check against the one before it.
+    if let Some(newest) = paths.last() {
+        new.check_accounts(newest)?;
     }
     Ok(())
 }

@@ -48,10 +48,10 @@ impl TablePart {
         &self.table
     }
 
-    /// Returns the random IDs of all processes that have ever written to the table. No change of the table removes one,
-    /// so two copies with a common history share a writer.
-    pub fn writers(&self) -> impl Iterator<Item = u64> {
-        self.page.seen.iter().map(|(writer, _)| writer)
+    /// Returns the random ID of each process that has ever written to the table, with the stamp of its last change.
+    /// Neither a deletion nor a replacement lowers a stamp, so a copy with a lower one lacks changes.
+    pub fn writers(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.page.seen.iter()
     }
 }
 
