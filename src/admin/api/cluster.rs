@@ -11,6 +11,7 @@ use tidings_api::{ClockStatus, ClusterStatus, ManagerStatus};
 use tidings_cluster::gossip_transport::clocks::ClockReading;
 use tidings_tracker::lifecycle::{Leave, Lifecycle, Phase, Unconfirmed};
 use tidings_tracker::tables::roster::Expectation;
+use tidings_tracker::workers::run_blocking;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
@@ -60,6 +61,12 @@ pub(super) async fn leave(
     query: Result<Query<LeaveQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(LeaveQuery { wait }) = query.map_err(|_| ApiError::Query)?;
+    // The handover covers what is replicated, and the CA is not.
+    if let Some(dir) = state.context.settings.cluster.authority_dir.clone()
+        && run_blocking(move || tidings_pki::lacks_backup(&dir)).await
+    {
+        return Err(ApiError::LastAuthority);
+    }
     let mut lifecycle = state.context.lifecycle.subscribe();
     state.context.lifecycle.send_modify(Lifecycle::ask_to_leave);
     let list = |unconfirmed: &[Unconfirmed]| unconfirmed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

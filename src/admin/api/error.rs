@@ -83,6 +83,11 @@ pub enum ApiError {
         "this node has stopped, but has not left, because no node has confirmed the last changes to {0}; keep its disk"
     )]
     LeaveUnfinished(String),
+    #[error(
+        "this node stays, because it is the issuer, and no backup has its current CA. Run `tidings cluster backup FILE` \
+         on its host without --admin, and copy that file to another machine"
+    )]
+    LastAuthority,
     #[error("this node is stopping without having left; keep its disk")]
     LeaveInterrupted,
     #[error("the node is stopping")]
@@ -114,6 +119,7 @@ impl ApiError {
             Self::Plan(PlanError::QuotaExceeded)
             | Self::LeaveRefused(_)
             | Self::LeaveUnfinished(_)
+            | Self::LastAuthority
             | Self::LeaveInterrupted
             | Self::Unlisted(_)
             | Self::MemberRunning(_)
