@@ -18,7 +18,7 @@ use tidings_node::backup::{
 };
 use tidings_pki::PkiError;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{counted, print, protect_output};
+use tidings_tools::output::{counted, print, protect_output, warn};
 use tidings_tools::runtime::block_on;
 
 use super::node::make_data_dir;
@@ -112,6 +112,11 @@ impl BackupArgs {
             BackupError::Client(error) => target.failure(error),
             error => failure(error),
         })?;
+        if let Some(settings) = &settings
+            && let Err(error) = note_authority(settings, &summary, path.as_deref())
+        {
+            warn(format!("`tidings cluster leave` will not know that a backup has the CA: {error}"));
+        }
         let Some(path) = path else {
             let _ = writeln!(io::stderr(), "Wrote a backup with {}.", describe(&summary));
             return Ok(());
@@ -222,6 +227,15 @@ impl RestoreArgs {
         }
         print(&report)
     }
+}
+
+/// Lets the issuer know that its CA has a copy, unless the backup at `path` would be discarded with the data directory.
+fn note_authority(settings: &Settings, summary: &Summary, path: Option<&Path>) -> anyhow::Result<()> {
+    let (Some(dir), Some(saved)) = (&settings.cluster.authority_dir, &summary.authority) else { return Ok(()) };
+    if let (Some(path), Some(data_dir)) = (path, settings.node.data_dir.path()) {
+        anyhow::ensure!(!path.canonicalize()?.starts_with(data_dir.canonicalize()?), "it is in the data directory");
+    }
+    Ok(tidings_pki::with_dir(dir, || saved.note_backup(dir))?)
 }
 
 /// Chooses the exit code. A retry cannot help with data that this release cannot read.

@@ -20,6 +20,9 @@ The node goes on serving until other nodes have confirmed its lists, counts, pee
 the command exits with 0. If no node confirms them within cluster.leave_timeout, the command fails and says what is
 missing, and the node stays. Interrupting the command does not interrupt the node.
 
+The issuer stays until `tidings cluster backup` has saved its current CA. A node that leaves deletes its snapshots, if
+other nodes have all their peers. Its tables, totals, keys and event files stay.
+
 Requires the API token, which the node writes to admin.token_file on its first start. The default is the file
 admin-token in node.data_dir or, if that is off, in cluster.keys_dir. Without --token-file, the path comes from the
 settings file or the environment.

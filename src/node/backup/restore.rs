@@ -246,6 +246,9 @@ impl Restore<'_> {
                 // Any of them may have been revoked, or used by a node that has been, since the backup.
                 tidings_pki::revoke_all_tokens(dir)?;
                 restored.is_issuer = true;
+                if let Some(saved) = &self.summary.authority {
+                    saved.note_backup(dir)?;
+                }
             }
         }
         Ok(restored)

@@ -57,6 +57,7 @@ fn replacing_one_node_after_the_other_keeps_the_totals() {
 fn last_copy_does_not_leave() {
     let network = Network::loopback();
     let [mut eu, mut us] = cluster(&network, ["eu-1", "us-1"]);
+    eu.back_up("tidings.backup");
     us.kill();
     eu.upload(1..=USERS, MB);
     wait_until("us-1 is down", || eu.members_up() == 1);

@@ -10,6 +10,7 @@ mod damaged_tables;
 mod disks;
 mod foreign_backups;
 mod identity;
+mod leaving;
 mod reuse;
 mod revocation;
 mod withdrawals;

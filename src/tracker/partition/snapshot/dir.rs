@@ -190,6 +190,20 @@ impl DataDir {
         }
     }
 
+    /// Removes every file that has peers, including the unpublished and the corrupt ones.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read or synced, or a file cannot be removed.
+    pub(crate) fn remove_all(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.snapshots)? {
+            let entry = entry?;
+            if entry.file_name().as_encoded_bytes().starts_with(b"owner-") {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        files::sync_dir(&self.snapshots)
+    }
+
     /// Renames a corrupt snapshot for later inspection, and prunes older corrupt files. Returns the new path.
     ///
     /// # Errors

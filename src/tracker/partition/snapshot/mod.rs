@@ -144,6 +144,15 @@ impl Snapshots {
         }
         is_complete
     }
+
+    /// Stops the thread and deletes the snapshots, whose addresses nothing would expire once the node has left. It waits
+    /// for ten seconds at most.
+    pub async fn delete(self) {
+        self.control.stop(Stop::AndDelete);
+        if timeout(FINISH_TIMEOUT, self.exited.cancelled()).await.is_err() {
+            tracing::warn!(event = "snapshots_kept", "the disk is too slow to delete the snapshots");
+        }
+    }
 }
 
 impl Drop for Snapshots {
@@ -196,6 +205,7 @@ fn visit_blocking<T: Send + 'static>(
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
     AfterSync,
+    AndDelete,
     Immediately,
 }
 

@@ -125,8 +125,10 @@ impl SnapshotWriter {
                 None => self.prepare_idle_pause(last_sync + self.context.config.interval),
             };
             let woken = self.context.control.wait(pause);
-            if woken.stop == Some(Stop::Immediately) {
-                return self.abort_compaction();
+            match woken.stop {
+                Some(Stop::Immediately) => return self.abort_compaction(),
+                Some(Stop::AndDelete) => return self.delete(),
+                Some(Stop::AfterSync) | None => {}
             }
             self.refill_restarted();
             drop(woken.refills);
@@ -187,6 +189,15 @@ impl SnapshotWriter {
                 }
                 self.step();
             }
+        }
+    }
+
+    fn delete(self) {
+        match self.context.dir.remove_all() {
+            Ok(()) => {
+                tracing::info!(event = "snapshots_deleted", "deleted the snapshots, whose peers other nodes have")
+            }
+            Err(error) => tracing::warn!(event = "snapshots_kept", %error, "cannot delete the snapshots"),
         }
     }
 
