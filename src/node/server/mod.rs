@@ -313,11 +313,17 @@ impl Node {
             self.threads.stop_frontends().await;
             tracing::debug!(event = "frontends_stopped", "frontends stopped");
         };
-        let exit = self.member.depart(reach, can_write, stop_serving).await;
+        let mut snapshots = self.snapshots;
+        let delete_peers = async {
+            if let Some(snapshots) = snapshots.take() {
+                snapshots.delete().await;
+            }
+        };
+        let exit = self.member.depart(reach, can_write, stop_serving, delete_peers).await;
         if exit.was_alone && exit.departure == Departure::Stop && reach == Reach::Cluster {
             last_stop::mark_alone(&self.context.settings, &*self.context.clock);
         }
-        let has_snapshot = OptionFuture::from(self.snapshots.map(Snapshots::finish)).await == Some(true);
+        let has_snapshot = OptionFuture::from(snapshots.map(Snapshots::finish)).await == Some(true);
         tracing::debug!(event = "snapshots_finished", has_snapshot, "final snapshot finished");
         if let Some(unconfirmed) = exit.unconfirmed_peers {
             report_handover(unconfirmed, has_snapshot, exit.departure);

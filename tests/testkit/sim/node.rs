@@ -249,7 +249,7 @@ pub async fn run(world: Arc<World>, node: usize) -> turmoil::Result {
         let _ = serving.await;
     };
     let has_disk = world.node(node, |state| state.has_disk);
-    let exit = member.depart(Reach::Cluster, has_disk, stop_serving).await;
+    let exit = member.depart(Reach::Cluster, has_disk, stop_serving, async {}).await;
     end_process(&world, node, &running, exit, has_disk).await;
     Ok(())
 }

@@ -74,8 +74,15 @@ impl Member {
     }
 
     /// Turns unready, hands over while the node still serves, runs `stop_serving`, and hands over the last changes. The
-    /// owners go on running, for the snapshot. `has_disk` tells whether that can be written.
-    pub async fn depart(&self, reach: Reach, has_disk: bool, stop_serving: impl Future<Output = ()>) -> Exit {
+    /// owners go on running, for the snapshot. `has_disk` tells whether that can be written. If the node leaves and
+    /// others have all its peers, `delete_peers` runs before the operator hears of it and switches the host off.
+    pub async fn depart(
+        &self,
+        reach: Reach,
+        has_disk: bool,
+        stop_serving: impl Future<Output = ()>,
+        delete_peers: impl Future<Output = ()>,
+    ) -> Exit {
         let stores = self.stores();
         self.tenure.stop().await;
         let mut departure = Departure::Stop;
@@ -110,6 +117,10 @@ impl Member {
         if signs_off && view.is_some() {
             stores.tables.sign_off(departure, Instant::now() + CONFIRMATION_TIME).await;
         }
+        let unconfirmed_peers = stores.peers.as_ref().map(|peers| peers.unconfirmed.load(Relaxed));
+        if departure == Departure::Leave && unconfirmed.is_empty() && unconfirmed_peers == Some(0) {
+            delete_peers.await;
+        }
         self.lifecycle.send_modify(|it| it.end_handover(unconfirmed));
 
         self.workers.stop().await;
@@ -117,7 +128,6 @@ impl Member {
         if let Some(cluster) = &self.cluster {
             cluster.stop().await;
         }
-        let unconfirmed_peers = stores.peers.as_ref().map(|peers| peers.unconfirmed.load(Relaxed));
         Exit { departure, unconfirmed_peers, was_alone }
     }
 }
