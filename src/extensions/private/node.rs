@@ -12,7 +12,7 @@ use tidings_node::backup::Kept;
 use tidings_node::server::features::{NodeParts, PrivateFiles, PrivateMode};
 use tidings_node::server::{Node, StartError};
 use tidings_tracker::access::Access;
-use tidings_tracker::metadata::Metadata;
+use tidings_tracker::metadata::{Metadata, Removals};
 use tidings_tracker::workers::Workers;
 
 use crate::directory::Directory;
@@ -81,6 +81,12 @@ impl PrivateFiles for Files {
 
     fn restore(&mut self, page: &BackupPage) -> Result<(), StartError> {
         self.storage.restore(page).map_err(storage_error)
+    }
+
+    fn removals(&self) -> Vec<Box<dyn Removals>> {
+        let Directory { users, torrents, .. } = &self.directory;
+        // A site has the last word, and would remove them again.
+        if self.directory.has_site() { Vec::new() } else { vec![users.removals(), torrents.removals()] }
     }
 
     fn accept_loss(&mut self) -> Result<Kept, StartError> {

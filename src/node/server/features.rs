@@ -18,7 +18,7 @@ use tidings_tracker::frontend::http::UpgradeHandler;
 use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::gate::Authorizer;
 use tidings_tracker::lifecycle::Store;
-use tidings_tracker::metadata::Metadata;
+use tidings_tracker::metadata::{Metadata, Removals};
 use tidings_tracker::partition::AnnounceSink;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::workers::Workers;
@@ -110,6 +110,9 @@ pub trait PrivateFiles: Send {
 
     /// Merges a page of a backup into the accounts. Fails if it is malformed or a file cannot be written.
     fn restore(&mut self, page: &BackupPage) -> Result<(), StartError>;
+
+    /// Begins a comparison of the users and the torrents with a backup that has been merged into them.
+    fn removals(&self) -> Vec<Box<dyn Removals>>;
 
     /// Declares the accounts complete as they are, and counts the rows. Fails if a file cannot be written.
     fn accept_loss(&mut self) -> Result<Kept, StartError>;

@@ -43,6 +43,11 @@ impl TablePart {
         self.page.changes.len()
     }
 
+    /// Returns the encoded changes, in the order of their versions.
+    pub(super) fn changes(&self) -> impl Iterator<Item = &[u8]> {
+        self.page.changes.iter().map(|bytes| bytes.as_slice())
+    }
+
     /// Returns the name of the table.
     pub fn table(&self) -> &str {
         &self.table

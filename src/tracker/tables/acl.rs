@@ -10,8 +10,8 @@ use tidings_protocol::InfoHash;
 use crate::access::grammar::{ClientGrammar, Grammar, InvalidEntry, NetworkGrammar, Parser, TorrentGrammar};
 use crate::access::{Access, LayeredHashes, NetworkIndex, ReplicatedLists, is_client_prefix};
 use crate::metadata::{
-    Audit, ChangeHeader, ChangeKind, Index, MAX_CHANGE_ROWS, Metadata, MetadataError, Mutation, RowMap, Schema, Table,
-    Unchanged,
+    Audit, ChangeHeader, ChangeKind, Index, MAX_CHANGE_ROWS, Metadata, MetadataError, Mutation, Reinstate, Removals,
+    RowMap, Schema, Table, Unchanged,
 };
 
 /// A withdrawal of up to this many entries is always stored. A larger one is an import, which must be cheap to repeat.
@@ -41,6 +41,12 @@ macro_rules! acl_schema {
 
             fn log_change(header: &ChangeHeader) {
                 log_change(AclName::$name, header);
+            }
+        }
+
+        impl Reinstate for $name {
+            fn describe(key: &$key, (): &()) -> String {
+                key.to_text()
             }
         }
     };
@@ -285,6 +291,12 @@ impl Acls {
             AclName::BlockedNetworks => &self.networks,
             AclName::BlockedClients => &self.clients,
         }
+    }
+
+    /// Begins a comparison of each list with a backup that has been merged into it.
+    pub fn removals(&self) -> Vec<Box<dyn Removals>> {
+        let Self { denied, allowed, networks, clients } = self;
+        vec![denied.table.removals(), allowed.table.removals(), networks.table.removals(), clients.table.removals()]
     }
 
     /// Returns the changes that have put `hashes` into `denied-torrents`. Blocks on disk I/O.

@@ -5,6 +5,7 @@ mod banned_users;
 mod frozen;
 mod grace;
 mod progress;
+mod reinstate;
 mod restrictions;
 mod user;
 

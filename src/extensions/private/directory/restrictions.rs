@@ -43,6 +43,18 @@ impl Restrictions {
         self.iter().filter(|entry| entry.imposed > entry.lifted).map(|entry| entry.level).max()
     }
 
+    /// Returns the strictest ban that `earlier` has in force, or that has been imposed since. A removal replaces the ban
+    /// before it, so nothing shows whether that had been lifted.
+    pub(super) fn ban_since(&self, earlier: &Self) -> Option<Level> {
+        let was_lifted = |entry: &Restriction| {
+            earlier
+                .iter()
+                .any(|old| (old.writer, old.level) == (entry.writer, entry.level) && old.lifted >= entry.imposed)
+        };
+        let bans = self.iter().filter(|entry| entry.level != Level::Removed && !was_lifted(entry));
+        bans.map(|entry| entry.level).max()
+    }
+
     /// Lifts all restrictions that this copy has.
     pub(super) fn lift(&mut self) {
         let lifted: Vec<_> = self.iter().map(|entry| Restriction { lifted: entry.imposed, ..entry }).collect();

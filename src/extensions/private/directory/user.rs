@@ -125,6 +125,30 @@ impl User {
         }
     }
 
+    /// Returns the passkey that was current when this user was removed, if the row shows which.
+    pub(super) fn last_passkey(&self) -> Option<PasskeyDigest> {
+        match self.lineage.revoked[..] {
+            [(generation, _), (other, _), ..] if generation == other => None,
+            [(_, digest), ..] => Some(digest),
+            [] => None,
+        }
+    }
+
+    /// Returns the row that undoes the removal of this user, of whom a backup has `saved` what the removal has erased.
+    pub(super) fn reinstated(&self, saved: &Self, passkey: Option<PasskeyDigest>, writer: Writer) -> Self {
+        let mut user = Self { name: saved.name.clone(), factors: saved.factors, ..self.clone() };
+        user.revise();
+        match self.lineage.restrictions.ban_since(&saved.lineage.restrictions) {
+            Some(level) => user.lineage.restrictions.impose(level, writer),
+            None => user.lineage.restrictions.lift(),
+        }
+        // This is the lowest valid generation, so that the passkey yields to any that this node has not heard of.
+        let generation = self.lineage.revoked_below;
+        user.passkeys.extend(passkey.map(|digest| Passkey { digest, grace: None, generation }));
+        user.normalize();
+        user
+    }
+
     /// Whether this passkey is the latest, and has not been replaced.
     pub(crate) fn has_current_passkey(&self, digest: PasskeyDigest) -> bool {
         self.passkeys.first().is_some_and(|current| current.digest == digest && current.grace.is_none())
@@ -162,7 +186,21 @@ impl User {
         lineage.restrictions.merge(&older.lineage.restrictions);
         lineage.former_name = self.lineage.former_name.or(other.lineage.former_name);
         merged.normalize();
+        merged.end_reinstated_passkeys();
         Some(merged)
+    }
+
+    /// A node may have reinstated a passkey without knowing that another had replaced it. Its successor then has no lower
+    /// generation, so `revoked_below` cannot tell them apart. A grace period that is over can, and outlives any merge.
+    fn end_reinstated_passkeys(&mut self) {
+        let all = self.passkeys.clone();
+        for passkey in &mut self.passkeys {
+            let is_reinstated = self.lineage.revoked.iter().any(|(_, digest)| *digest == passkey.digest);
+            let has_successor = all.iter().any(|it| it.digest != passkey.digest && it.generation >= passkey.generation);
+            if is_reinstated && has_successor {
+                passkey.grace.get_or_insert(Grace::starting(0, 0));
+            }
+        }
     }
 
     fn next_generation(&self) -> u32 {
@@ -261,6 +299,11 @@ impl UserIndex {
     pub(crate) fn is_replaced(&self, digest: PasskeyDigest) -> bool {
         self.find_passkey(digest).is_some_and(|(_, grace, _)| grace.is_some())
             || self.by_revoked_passkey.floor(&(digest, u32::MAX)).is_some_and(|((found, _), ())| *found == digest)
+    }
+
+    /// Whether a user other than the one with this ID has a passkey, or has had it.
+    pub(super) fn is_known_for_another(&self, digest: PasskeyDigest, id: u32) -> bool {
+        self.find_passkey(digest).is_some() || ids_of(&self.by_revoked_passkey, digest).any(|other| other != id)
     }
 
     /// Returns the IDs of the users with this name, in order.
@@ -439,6 +482,45 @@ mod tests {
                     assert_eq!(merged.is_removed(), matches!(withdrawal, Remove));
                     assert!(merged.is_removed() || merged.factors == other.factors, "the edit is kept too");
                 }
+            }
+        }
+    }
+
+    /// Removes a user, and reinstates her from a backup with [`ann`].
+    fn reinstated(user: &User) -> User {
+        let removed = edited(&[Edit::Remove], user);
+        removed.reinstated(&ann(), removed.last_passkey(), Writer(1))
+    }
+
+    fn valid_passkeys(user: &User) -> Vec<PasskeyDigest> {
+        user.passkeys.iter().filter(|it| it.grace.is_none_or(|it| !it.has_ended(0))).map(|it| it.digest).collect()
+    }
+
+    #[test]
+    fn reinstating_undoes_only_the_removal() {
+        let user = reinstated(&ann());
+        assert_eq!((user.name.as_str(), user.access, valid_passkeys(&user)), ("ann", UserAccess::Full, vec![key(0)]));
+        assert_eq!(
+            user.merge(&edited(&[Edit::Remove], &ann())).unwrap().access,
+            UserAccess::Disabled,
+            "a second removal"
+        );
+        assert_eq!(user.merge(&ann()).unwrap(), user, "the restore is repeated");
+        for grace in [None, Some(60)] {
+            let user = reinstated(&edited(&[Edit::Rotate(1, grace), Edit::Access(UserAccess::SeedOnly)], &ann()));
+            assert_eq!((user.access, valid_passkeys(&user)), (UserAccess::SeedOnly, vec![key(1)]));
+        }
+    }
+
+    #[test]
+    fn reinstated_passkey_yields_to_a_rotation_that_arrives_later() {
+        let user = reinstated(&ann());
+        for grace in [None, Some(60)] {
+            let rotated = edited(&[Edit::Rotate(1, grace)], &ann());
+            for merged in [user.merge(&rotated).unwrap(), rotated.merge(&user).unwrap()] {
+                assert_eq!(valid_passkeys(&merged), [key(1)]);
+                assert_eq!(merged.merge(&user).unwrap(), merged);
+                assert!(!valid_passkeys(&reinstated(&merged)).contains(&key(0)));
             }
         }
     }
