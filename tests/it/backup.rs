@@ -396,3 +396,83 @@ fn node_that_an_older_backup_has_restored_displaces_no_newer_one() {
         succeed(host.admin(node.admin, &format!("cluster backup {NEWER}")));
     }
 }
+
+/// Runs a restore that must succeed, and returns its output.
+#[track_caller]
+fn restore(host: &Host, arguments: &str) -> String {
+    text(&succeed(host.command(&format!("cluster restore {arguments} --config tidings.toml"))))
+}
+
+#[test]
+fn restore_counts_lists_and_reinstates_what_a_replacement_has_removed() {
+    // The larger replacement rewrites the list, and so leaves no tombstones.
+    for count in [3, 2000] {
+        let host = public_host();
+        let hash = |number: u32| format!("{number:040x}");
+        let export = |node: &TrackerProcess| text(&succeed(host.admin(node.admin, "acl export denied-torrents")));
+        fs::write(host.path("right"), (1..=count + 1).map(|number| hash(number) + "\n").collect::<String>()).unwrap();
+        fs::write(host.path("wrong"), hash(9999)).unwrap();
+        let node = start_public(&host);
+        succeed(host.admin(node.admin, "acl import denied-torrents right --reason notice-4711"));
+        succeed(host.admin(node.admin, &format!("acl remove denied-torrents {}", hash(count + 1))));
+        succeed(host.admin(node.admin, "acl add blocked-networks 192.0.2.0/24"));
+        let saved = export(&node);
+        succeed(host.admin(node.admin, "cluster backup good"));
+        succeed(host.admin(node.admin, "acl import denied-torrents wrong --replace"));
+        succeed(host.admin(node.admin, "acl remove blocked-networks 192.0.2.0/24"));
+        node.terminate();
+
+        for _ in 0..2 {
+            let output = restore(&host, "good");
+            assert!(output.contains(&format!("{count} entries of denied-torrents")), "{output}");
+            assert!(output.contains("--reinstate=denied-torrents,blocked-networks"), "{output}");
+        }
+        let preview = restore(&host, "good --reinstate --dry-run");
+        assert_eq!(preview.matches("denied-torrents: ").count(), count as usize, "{preview}");
+        assert!(preview.contains("blocked-networks: 192.0.2.0/24"), "{preview}");
+        let output = restore(&host, "good --reinstate=denied-torrents");
+        assert!(output.contains(&format!("Reinstated {count} entries of denied-torrents")), "{output}");
+        assert!(!restore(&host, "good --reinstate=denied-torrents").contains("Reinstated"));
+
+        let node = start_public(&host);
+        assert_eq!(export(&node), saved + &hash(9999) + "\n");
+        assert_eq!(succeed(host.admin(node.admin, "acl export blocked-networks")), b"");
+        let history = text(&succeed(host.admin(node.admin, "acl history denied-torrents")));
+        assert!(history.lines().nth(1).unwrap().contains("notice-4711"), "{history}");
+        succeed(host.admin(node.admin, "cluster backup good"));
+    }
+}
+
+#[test]
+fn reinstating_undoes_removals_but_no_revocation_or_ban() {
+    let host = Host::new();
+    let node = host.start(&[]);
+    let run = |command: &str| succeed(host.admin(node.admin, &format!("private {command}")));
+    let torrent = "61".repeat(20);
+    run(&format!("torrent add {torrent}"));
+    let [ann, bob, cid, dan] =
+        ["ann", "bob", "cid", "dan"].map(|name| new_passkey(&host, &node, &format!("add {name}")));
+    assert!(announce(&node, &ann, 0) && announce(&node, &ann, 4711));
+    succeed(host.admin(node.admin, "cluster backup good"));
+    let rotated = new_passkey(&host, &node, "rotate bob");
+    run("user set cid --access disabled");
+    for name in ["ann", "bob", "cid", "dan"] {
+        run(&format!("user remove {name}"));
+    }
+    run("user add dan");
+    run(&format!("torrent remove {torrent}"));
+    node.terminate();
+
+    let output = restore(&host, "good");
+    assert!(output.contains("3 entries of users") && output.contains("1 entry of torrents"), "{output}");
+    let preview = restore(&host, "good --dry-run");
+    assert!(preview.contains("users: ann (ID ") && preview.contains("Cannot reinstate dan"), "{preview}");
+    assert!(restore(&host, "good --reinstate").contains("Reinstated 3 entries of users"));
+    assert!(!restore(&host, "good").contains("Removed since"));
+
+    let node = host.start(&[]);
+    let user: Value = serde_json::from_slice(&succeed(host.admin(node.admin, "private user show ann --json"))).unwrap();
+    assert_eq!(user["totals"]["uploaded"], 4711);
+    let served = [&ann, &rotated, &bob, &cid, &dan].map(|passkey| announce(&node, passkey, 0));
+    assert_eq!(served, [true, true, false, false, false]);
+}

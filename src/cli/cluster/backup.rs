@@ -8,18 +8,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
+use tidings_api::AclName;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
 use tidings_common::format::FormatError;
 use tidings_common::identity::Origin;
 use tidings_config::{self as config, Settings};
 use tidings_node::backup::{
-    self, Backup, BackupError, HasLostAnnounces, Kept, LocalNode, Source, Successor, Summary, series,
+    self, Backup, BackupError, HasLostAnnounces, Kept, LocalNode, Restored, Source, Successor, Summary, series,
 };
 use tidings_pki::PkiError;
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print, protect_output, warn};
 use tidings_tools::runtime::block_on;
+use tidings_tracker::metadata::Removed;
 
 use super::node::make_data_dir;
 use super::refuse_newer_node;
@@ -29,6 +31,15 @@ use crate::admin::AdminArgs;
 /// A build without private mode cannot read accounts, so it only notices that they are missing.
 const HAS_LOST_ANNOUNCES: HasLostAnnounces =
     cfg_select! { feature = "private" => tidings_private::has_lost_announces, _ => |_, current| current.is_none() };
+/// The tables whose removed entries can be reinstated.
+const REINSTATED: [&str; 6] = [
+    AclName::DeniedTorrents.as_str(),
+    AclName::AllowedTorrents.as_str(),
+    AclName::BlockedNetworks.as_str(),
+    AclName::BlockedClients.as_str(),
+    "users",
+    "torrents",
+];
 const TERMINAL: &str = "a terminal would corrupt the backup; redirect it, and run kubectl, docker or ssh without -t";
 
 #[derive(Debug, clap::Args)]
@@ -62,8 +73,12 @@ Stop the node first. The backup is merged into the data that the node still has,
 stay. Keys are restored only where they are missing, and the settings only if this host has none of its own. If the
 command is interrupted, the node does not start until it has been repeated.
 
+Entries that have been removed since the backup stay removed, and the command counts them. To undo a wrong removal, list
+them with --dry-run, and then add --reinstate. A user returns with the passkey and any ban from the time of the removal.
+
 Examples:
-  tidings cluster restore /var/backups/tidings.backup
+  tidings cluster restore /var/backups/tidings
+  tidings cluster restore tidings.backup --reinstate=users --dry-run
   tidings cluster restore --accept-loss")]
 pub(crate) struct RestoreArgs {
     /// A file from `tidings cluster backup`, a directory for its newest one, or - for standard input, which is first
@@ -76,6 +91,15 @@ pub(crate) struct RestoreArgs {
     /// Merge a backup although it is of another cluster. A tracker that has data keeps its own settings
     #[arg(long, conflicts_with = "accept_loss")]
     force: bool,
+    /// Also bring back what has been removed since the backup, in all of these tables or in the named ones
+    #[arg(
+        long, value_name = "TABLE", conflicts_with = "accept_loss", num_args = 0..=1, require_equals = true,
+        value_delimiter = ',', value_parser = REINSTATED, default_missing_values = REINSTATED
+    )]
+    reinstate: Vec<String>,
+    /// List what has been removed since the backup, and change nothing
+    #[arg(long, conflicts_with = "accept_loss")]
+    dry_run: bool,
     /// Settings file [default: /etc/tidings/tidings.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -174,8 +198,12 @@ impl RestoreArgs {
                 file.display()
             )));
         }
-        let dir = prepare_data_dir(&settings)?;
         let origin = if self.force { Origin::Any } else { Origin::SameCluster };
+        if self.dry_run {
+            refuse_newer_node(&settings)?;
+            return print(&self.preview(&backup.preview(&settings, FEATURES, origin).map_err(failure)?));
+        }
+        let dir = prepare_data_dir(&settings)?;
         let restore = backup.begin(&settings, FEATURES, origin).map_err(failure)?;
         let mut report = String::new();
         if let Some(text) = saved_settings {
@@ -188,38 +216,12 @@ impl RestoreArgs {
             }
         }
         let mut summary = restore.summary.clone();
-        let restored = restore.finish().map_err(anyhow::Error::from)?;
-        if restored.key_files > 0 {
-            report += &format!("Restored {}.\n", counted(restored.key_files, "key file", "key files"));
-        }
-        if let Some(other) = backup.node().filter(|node| *node != settings.node.id) {
-            report +=
-                &format!("The backup has the keys of {other}, which were not restored to {}.\n", settings.node.id);
-            if settings.cluster.keys_dir.is_none() {
-                report += &format!("To make this host {other}, move {} away and restore again.\n", file.display());
-            }
-        }
-        if restored.is_issuer {
-            report += "Revoked all join tokens. Unless another node is running, repeat the revocations of nodes made after \
-                       the backup before you start this one.\n";
-        }
-        for dir in &restored.skipped {
-            report += &format!(
-                "Kept {} as it is, because it has another CA. For the backup's, move it away and restore again.\n",
-                dir.display()
-            );
-        }
-        if restored.has_skipped_settings {
-            report += "The backup is of another cluster, so this tracker keeps its own settings, and is as open or closed \
-                       as it was.\n";
-        }
-        if restored.has_other_ledger {
-            report += "Warning: the node had started a new ledger. An account with two days of history in both keeps only \
-                       the larger of the two older parts.\n";
-        }
+        let restored = restore.finish(&self.reinstate).map_err(anyhow::Error::from)?;
+        report += &describe_restored(&restored, &backup, &settings, &file);
         summary.authority = None;
         summary.has_settings = false;
         let data = describe(&summary);
+        report += &self.describe_removals(&restored.removed);
         report += &format!("Merged {data} into {}. Start the node.\n", dir.display());
         if settings.private.enabled {
             report +=
@@ -227,6 +229,82 @@ impl RestoreArgs {
         }
         print(&report)
     }
+
+    fn reinstates(&self, table: &str) -> bool {
+        self.reinstate.iter().any(|name| name == table)
+    }
+
+    /// Lists the entries that `--reinstate` would bring back, or with the given tables does.
+    fn preview(&self, removed: &[Removed]) -> String {
+        let mut text = String::new();
+        for Removed { table, entries, .. } in removed {
+            if self.reinstate.is_empty() || self.reinstates(table) {
+                text.extend(entries.iter().map(|entry| format!("{table}: {entry}\n")));
+            }
+        }
+        text + &self.describe_removals(removed) + "Nothing was changed.\n"
+    }
+
+    fn describe_removals(&self, removed: &[Removed]) -> String {
+        let mut text = String::new();
+        let mut kept = Vec::new();
+        for Removed { table, entries, displaced } in removed {
+            let count = counted(entries.len(), "entry", "entries");
+            match (entries.len(), self.reinstates(table)) {
+                (0, _) => {}
+                (_, true) if self.dry_run => text += &format!("Would reinstate {count} of {table}.\n"),
+                (_, true) => text += &format!("Reinstated {count} of {table}.\n"),
+                (_, false) => {
+                    text += &format!("Removed since the backup, and not brought back: {count} of {table}.\n");
+                    kept.push(*table);
+                }
+            }
+            for entry in displaced {
+                text += &format!("Cannot reinstate {entry} in {table}, because another entry has its name or ID.\n");
+            }
+        }
+        if !kept.is_empty() {
+            let flag = format!("--reinstate={}", kept.join(","));
+            text += &format!("To bring them back, repeat this command with {flag}. With --dry-run, it lists them.\n");
+        }
+        if text.is_empty() && (self.dry_run || !self.reinstate.is_empty()) {
+            text += "This node knows of no removal since the backup. If it has lost its disk, let it catch up first.\n";
+        }
+        text
+    }
+}
+
+/// Says what a restore has done with the keys and settings, and what is left to the operator.
+fn describe_restored(restored: &Restored, backup: &Backup, settings: &Settings, file: &Path) -> String {
+    let mut report = String::new();
+    if restored.key_files > 0 {
+        report += &format!("Restored {}.\n", counted(restored.key_files, "key file", "key files"));
+    }
+    if let Some(other) = backup.node().filter(|node| *node != settings.node.id) {
+        report += &format!("The backup has the keys of {other}, which were not restored to {}.\n", settings.node.id);
+        if settings.cluster.keys_dir.is_none() {
+            report += &format!("To make this host {other}, move {} away and restore again.\n", file.display());
+        }
+    }
+    if restored.is_issuer {
+        report += "Revoked all join tokens. Unless another node is running, repeat the revocations of nodes made after \
+                   the backup before you start this one.\n";
+    }
+    for dir in &restored.skipped {
+        report += &format!(
+            "Kept {} as it is, because it has another CA. For the backup's, move it away and restore again.\n",
+            dir.display()
+        );
+    }
+    if restored.has_skipped_settings {
+        report += "The backup is of another cluster, so this tracker keeps its own settings, and is as open or closed \
+                   as it was.\n";
+    }
+    if restored.has_other_ledger {
+        report += "Warning: the node had started a new ledger. An account with two days of history in both keeps only \
+                   the larger of the two older parts.\n";
+    }
+    report
 }
 
 /// Lets the issuer know that its CA has a copy, unless the backup at `path` would be discarded with the data directory.

@@ -15,7 +15,8 @@ use crate::faults;
 use crate::record_log::{LogError, RecordLog, Survey, Uncommitted};
 use crate::volume::{File, Lock, Volume, Work};
 
-const LABEL_LOG: &str = "site";
+/// The directory of the log that holds the label.
+pub const LABEL_LOG: &str = "site";
 /// The logs that hold a cluster's data.
 const DATA_LOGS: [&str; 3] = ["tables", "journal", "accounts"];
 /// The label of data that has lost every copy of its own. It may be private, so it counts as that.

@@ -19,7 +19,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::data_label::{Claim, DataLabel, IdentityError, ModeSettings, Origin, Requirement};
+pub use self::data_label::{Claim, DataLabel, IdentityError, LABEL_LOG, ModeSettings, Origin, Requirement};
 use crate::faults;
 
 /// Identifies a cluster for its whole life, whatever happens to its keys. Displays as 16 hexadecimal digits.

@@ -2,7 +2,7 @@
 //!
 //! A backup has the node's settings and keys, its metadata tables and, in private mode, all accounts. Peers are left
 //! out, because they announce again. Restoring merges, as if the backup were a node that had been away, so it never
-//! undoes a later change and never overwrites a key.
+//! overwrites a key, and undoes a later removal only if it is asked to.
 
 mod format;
 #[cfg(test)]

@@ -10,11 +10,11 @@ use tidings_admin::{BackupPart, Contents};
 use tidings_cluster::key_dir::CA;
 use tidings_common::clock::{Clock, SystemClock};
 use tidings_common::files;
-use tidings_common::identity::{DataLabel, IdentityError, Label, Mode, Origin};
-use tidings_common::volume::{Directory, Volume};
+use tidings_common::identity::{DataLabel, IdentityError, LABEL_LOG, Label, Mode, Origin};
+use tidings_common::volume::{Directory, Memory, Volume};
 use tidings_config::Settings;
 use tidings_tracker::access::{Access, Emergency, FileLists};
-use tidings_tracker::metadata::{Metadata, TableRestore};
+use tidings_tracker::metadata::{Metadata, MetadataError, Removed, TABLES_DIR, TablePart, TableRestore};
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
 use tidings_tracker::tables::{self, Tables};
 
@@ -62,6 +62,8 @@ pub struct Restored {
     pub has_other_ledger: bool,
     /// Whether the backup's stored settings were left out, because they are those of another cluster.
     pub has_skipped_settings: bool,
+    /// The entries of the backup that the merge has not brought back, whether or not they were then reinstated.
+    pub removed: Vec<Removed>,
 }
 
 impl Backup {
@@ -124,10 +126,7 @@ impl Backup {
         features: Features,
         origin: Origin,
     ) -> Result<Restore<'a>, BackupError> {
-        let features = features.select(settings)?;
-        if self.label.mode == Mode::Private && !settings.private.enabled {
-            return Err(BackupError::NotPrivate);
-        }
+        let features = self.select(settings, features)?;
         let dir = settings.node.data_dir.path().ok_or(BackupError::NoDataDir)?;
         tidings_pki::with_dir(dir, || {
             let lock = lock(dir)?;
@@ -147,6 +146,70 @@ impl Backup {
         })
     }
 
+    /// Returns the entries that a restore would find removed, without changing anything.
+    ///
+    /// # Errors
+    /// If the node is running, its tables are unreadable, or the backup is damaged or has another origin.
+    pub fn preview(
+        &self,
+        settings: &Settings,
+        features: Features,
+        origin: Origin,
+    ) -> Result<Vec<Removed>, BackupError> {
+        let features = self.select(settings, features)?;
+        let dir = settings.node.data_dir.path().ok_or(BackupError::NoDataDir)?;
+        self.verify()?;
+        // Only a merge shows which removals win, so it runs on a copy.
+        let copy = Arc::new(Memory::default());
+        if dir.exists() {
+            tidings_pki::with_dir(dir, || {
+                let _lock = lock(dir)?;
+                copy_tables(dir, &*copy).map_err(io_error("read", dir))
+            })?;
+        }
+        let mut data = DataLabel::read(copy)?;
+        data.begin_restore(mode_settings(settings), self.label, origin)?;
+        let (tables, private) = open_tables(settings, features, data.open()?)?;
+        let mut table_restore = TableRestore::default();
+        self.read_tables(|part| table_restore.add(&tables.metadata, part))?;
+        self.removals(&tables, private.as_deref(), &[])
+    }
+
+    /// Returns the features that a restore needs.
+    fn select(&self, settings: &Settings, features: Features) -> Result<Features, BackupError> {
+        let features = features.select(settings)?;
+        if self.label.mode == Mode::Private && !settings.private.enabled {
+            return Err(BackupError::NotPrivate);
+        }
+        Ok(features)
+    }
+
+    /// Finds the entries that are missing although the backup has been merged, and reinstates those of the named tables.
+    fn removals(
+        &self,
+        tables: &Tables,
+        private: Option<&dyn PrivateFiles>,
+        reinstate: &[String],
+    ) -> Result<Vec<Removed>, BackupError> {
+        let mut all = tables.acls.removals();
+        all.extend(private.into_iter().flat_map(PrivateFiles::removals));
+        self.read_tables(|part| all.iter_mut().try_for_each(|removals| removals.add(part)))?;
+        all.into_iter().map(|removals| Ok(removals.finish(reinstate)?)).collect()
+    }
+
+    /// Reads the tables of a backup that has been verified.
+    fn read_tables(&self, mut visit: impl FnMut(&TablePart) -> Result<(), MetadataError>) -> Result<(), BackupError> {
+        (&self.file).rewind().map_err(io_error("read", &self.path))?;
+        for part in format::read_parts(&self.file, &self.path)?.1 {
+            let Contents::Table(table) = &part.contents else { return Ok(()) };
+            visit(table)?;
+            if part.next.is_none() {
+                return Ok(());
+            }
+        }
+        Err(BackupError::Malformed(self.path.clone()))
+    }
+
     /// Reads the whole backup.
     fn verify(&self) -> Result<Summary, BackupError> {
         self.read(|_| Ok(()))
@@ -160,11 +223,12 @@ impl Backup {
 
 impl Restore<'_> {
     /// Merges the tables and accounts into the data directory. If the backup is of the same node, also restores its
-    /// missing keys. The node then counts as having the tables, so that it waits for no node that is gone.
+    /// missing keys. The node then counts as having the tables, so that it waits for no node that is gone. The
+    /// tables named in `reinstate` get the entries back that have been removed since the backup.
     ///
     /// # Errors
     /// If a file cannot be written. The restore must then be repeated.
-    pub fn finish(self) -> Result<Restored, BackupError> {
+    pub fn finish(self, reinstate: &[String]) -> Result<Restored, BackupError> {
         tidings_pki::with_dir(self.dir, || {
             let (tables, mut private) = open_tables(self.settings, self.features, self.data.open()?)?;
             let mut restored = self.restore_identity()?;
@@ -174,11 +238,11 @@ impl Restore<'_> {
             let is_foreign = self.backup.label.id != self.label.id;
             if is_foreign && self.is_blank(&tables) {
                 // They come first, because the node is no longer blank if the restore is interrupted and repeated.
-                self.backup.read(|part| match &part.contents {
-                    Contents::Table(part) if SETTINGS_TABLES.contains(&part.table()) => {
-                        Ok(table_restore.add(&tables.metadata, part)?)
+                self.backup.read_tables(|part| {
+                    if SETTINGS_TABLES.contains(&part.table()) {
+                        table_restore.add(&tables.metadata, part)?;
                     }
-                    _ => Ok(()),
+                    Ok(())
                 })?;
             } else {
                 restored.has_skipped_settings = is_foreign;
@@ -192,6 +256,7 @@ impl Restore<'_> {
                     Ok(files.restore(page)?)
                 }
             })?;
+            restored.removed = self.backup.removals(&tables, private.as_deref(), reinstate)?;
             if self.summary.accounts.is_some() || private.is_none() {
                 tables.metadata.mark_complete()?;
             }
@@ -273,6 +338,17 @@ pub fn accept_loss(settings: &Settings, features: Features) -> Result<Kept, Back
         tables.metadata.mark_complete()?;
         Ok(kept)
     })
+}
+
+/// Copies the tables of the data directory `dir`, and its label.
+fn copy_tables(dir: &Path, to: &dyn Volume) -> io::Result<()> {
+    for log in [LABEL_LOG, TABLES_DIR].into_iter().filter(|log| dir.join(log).is_dir()) {
+        for file in Directory(dir.to_owned()).list(log)? {
+            let name = format!("{log}/{file}");
+            to.file(&name)?.write_at(0, &fs::read(dir.join(&name))?)?;
+        }
+    }
+    Ok(())
 }
 
 fn lock(dir: &Path) -> Result<DataDir, BackupError> {
