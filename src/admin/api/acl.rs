@@ -183,7 +183,7 @@ fn overruled_block(entries: &[String], access: &Access) -> Option<String> {
     entries.iter().find_map(|entry| {
         networks.clear();
         parser.parse_entry(entry, &mut networks).ok()?;
-        let exemption = networks.iter().find_map(|network| access.exemption(*network))?;
+        let exemption = networks.iter().find_map(|network| access.lists().exemption_within(*network))?;
         Some(format!("an exemption overrules {entry}: {exemption}"))
     })
 }

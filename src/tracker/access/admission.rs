@@ -107,18 +107,18 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Charges a request from the canonical address `ip`. Exempt clients always pass.
+    /// Charges a request from the canonical address `ip`. Exempt clients pay nothing.
     ///
     /// # Errors
     /// If the address is blocked, or a rate limit is exceeded.
     #[inline]
     pub fn charge(&self, ip: IpAddr, payer: Payer, cost: Cost) -> Result<(), Refusal> {
         let Access { rates, emergency, .. } = self.access;
-        if self.lists.rules.exempt.contains(ip) {
-            return Ok(());
-        }
         if !self.lists.blocklist_is_empty() && self.lists.blocks(ip) {
             return Err(Refusal::BlockedNetwork);
+        }
+        if self.lists.rules.exempt.contains(ip) {
+            return Ok(());
         }
         if !faults::FREE_REQUESTS.is_on() {
             let divisor = emergency.rate_limit_divisor(self.uptime);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use tidings_swarm::PeerFilter;
 
+use super::exemptions::Exemptions;
 use super::{AccessLists, NetworkIndex, Networks};
 
 /// The current list of bans. Owners check all their peers whenever it is replaced, so it is replaced only if it changes.
@@ -17,7 +18,7 @@ pub struct Bans(ArcSwap<BanList>);
 pub struct BanList {
     file: Networks,
     table: NetworkIndex,
-    exempt: Networks,
+    exempt: Exemptions,
     /// Sorted IDs.
     users: Arc<[u32]>,
     /// Counts the changes that have added a user who may have peers.
@@ -80,7 +81,6 @@ impl BanList {
 
 impl PeerFilter for BanList {
     fn hides(&self, ip: IpAddr, user: Option<u32>) -> bool {
-        let is_listed = self.file.contains(ip) || self.table.contains(ip);
-        (is_listed && !self.exempt.contains(ip)) || user.is_some_and(|user| self.has_user(user))
+        self.exempt.is_blocked(ip, &self.file, &self.table) || user.is_some_and(|user| self.has_user(user))
     }
 }

@@ -6,6 +6,7 @@ mod admission;
 mod bans;
 mod client_stats;
 mod emergency;
+mod exemptions;
 pub mod grammar;
 mod hybrids;
 mod info_hashes;
@@ -225,7 +226,7 @@ impl AccessLists {
         }
     }
 
-    /// Names the list that blocks a client, and the widest blocked network around it.
+    /// Names the list that blocks a client, and the widest blocked network around it, whatever is exempt.
     pub fn blocked_by(&self, client: IpAddr) -> Option<String> {
         if let Some(network) = self.replicated.blocked.network_of(client) {
             return Some(format!("it is in blocked-networks, which covers {network}"));
@@ -249,9 +250,26 @@ impl AccessLists {
         self.files.blocked.is_empty() && self.replicated.blocked.is_empty()
     }
 
-    pub(crate) fn blocks(&self, client: IpAddr) -> bool {
-        self.files.blocked.contains(client) || self.replicated.blocked.contains(client)
+    /// Whether a block is in force for a client, whose address must be canonical.
+    pub fn blocks(&self, client: IpAddr) -> bool {
+        self.rules.exempt.is_blocked(client, &self.files.blocked, &self.replicated.blocked)
     }
+
+    /// Describes the exemption that overrules a block of the network `blocked`, wholly or in part.
+    pub fn exemption_within(&self, blocked: IpNet) -> Option<String> {
+        self.rules.exempt.within(blocked).map(describe_exemption)
+    }
+
+    /// Describes the exemption that keeps a client from being blocked.
+    pub fn exemption_of(&self, client: IpAddr) -> Option<String> {
+        self.rules.exempt.narrowest(client).filter(|_| !self.blocks(client)).map(describe_exemption)
+    }
+}
+
+fn describe_exemption(network: IpNet) -> String {
+    format!(
+        "{network} is exempt, as part of rate_limit.exempt_networks or the node's own address, and only a narrower block applies there"
+    )
 }
 
 impl Access {
@@ -341,18 +359,6 @@ impl Access {
     /// Notifies the receiver after each later change of any list.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
-    }
-
-    /// Whether a client skips the network blocklist and the rate limits.
-    pub fn is_exempt(&self, client: IpAddr) -> bool {
-        self.lists().rules.exempt.contains(client)
-    }
-
-    /// Describes the exemption that overlaps `blocked`, for an operator who has tried to block it.
-    pub fn exemption(&self, blocked: IpNet) -> Option<String> {
-        let exempt = &self.lists().rules.exempt;
-        let network = exempt.network_of(exempt.first_in(blocked)?)?;
-        Some(format!("{network} is never blocked, as part of rate_limit.exempt_networks or the node's own address"))
     }
 
     /// Returns the host that pays for what a client causes.

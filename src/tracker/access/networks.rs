@@ -1,15 +1,18 @@
 //! IP address sets.
 
+use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 
 /// A set of IP addresses, stored as sorted, disjoint, non-adjacent ranges. Clones share their data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
     v4: Arc<[(u32, u32)]>,
     v6: Arc<[(u128, u128)]>,
+    /// The entries that lie within a wider one. They add no address, but can be narrower than an exemption.
+    nested: Option<Arc<Self>>,
 }
 
 /// The first and the last address of a range.
@@ -29,7 +32,7 @@ impl Networks {
         }
         merge(&mut v4, |end| end.checked_add(1));
         merge(&mut v6, |end| end.checked_add(1));
-        Self { v4: v4.into(), v6: v6.into() }
+        Self { v4: v4.into(), v6: v6.into(), nested: None }
     }
 
     /// Whether the set contains `ip`, which must be canonical.
@@ -55,11 +58,9 @@ impl Networks {
         }
     }
 
-    /// Returns the lowest address of `network` that the set contains. This reads all ranges.
-    pub(crate) fn first_in(&self, network: IpNet) -> Option<IpAddr> {
-        let v4 = self.v4.iter().map(|(first, _)| IpAddr::V4((*first).into()));
-        let v6 = self.v6.iter().map(|(first, _)| IpAddr::V6((*first).into()));
-        [network.network()].into_iter().chain(v4).chain(v6).find(|ip| network.contains(ip) && self.contains(*ip))
+    /// Returns the narrowest entry that contains `ip`, which must be canonical. Adjacent entries count as one.
+    pub(super) fn narrowest(&self, ip: IpAddr) -> Option<IpNet> {
+        self.nested.as_ref().and_then(|nested| nested.narrowest(ip)).or_else(|| self.network_of(ip))
     }
 
     /// Returns the number of ranges, after adjacent ones have been merged.
@@ -75,7 +76,28 @@ impl Networks {
 
 impl FromIterator<IpNet> for Networks {
     fn from_iter<I: IntoIterator<Item = IpNet>>(nets: I) -> Self {
-        Self::from_ranges(nets.into_iter().map(|net| (net.network(), net.broadcast())))
+        let mut nets: Vec<_> = nets.into_iter().map(|net| net.trunc()).collect();
+        // Each network is then directly followed by its subnets.
+        nets.sort_unstable();
+        nets.dedup();
+        let mut nested = Vec::new();
+        nets.dedup_by(|net, outer| {
+            let is_nested = outer.contains(&*net);
+            if is_nested {
+                nested.push(*net);
+            }
+            is_nested
+        });
+        let nested = (!nested.is_empty()).then(|| Arc::new(Self::from_iter(nested)));
+        Self { nested, ..Self::from_ranges(nets.into_iter().map(|net| (net.network(), net.broadcast()))) }
+    }
+}
+
+/// Nodes compare their files by this hash, so it covers only the addresses, as it does in every release.
+impl Hash for Networks {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.v4.hash(state);
+        self.v6.hash(state);
     }
 }
 

@@ -90,6 +90,21 @@ impl NetworkIndex {
         enclosing.filter(|net| self.entries.get(net).is_some()).last()
     }
 
+    /// Returns the narrowest entry that contains `ip`, which must be canonical.
+    pub(super) fn narrowest(&self, ip: IpAddr) -> Option<IpNet> {
+        let mut bound = IpNet::from(ip);
+        loop {
+            let (entry, ()) = self.entries.floor(&bound)?;
+            if entry.contains(&ip) {
+                return Some(*entry);
+            }
+            // An earlier entry that contains the address also contains this one.
+            while !bound.contains(entry) {
+                bound = bound.supernet()?;
+            }
+        }
+    }
+
     /// Recomputes the outermost ranges inside a network that was just added or removed.
     fn reindex(&mut self, changed: IpNet) {
         let range = (changed.network(), changed.broadcast());
@@ -312,6 +327,7 @@ mod tests {
                 }
                 for ip in (0..32).map(|bits| address(v6, bits)).chain([address(!v6, 0), address(!v6, 31)]) {
                     prop_assert_eq!(index.contains(ip), model.iter().any(|net| net.contains(&ip)));
+                    prop_assert_eq!(index.narrowest(ip), model.iter().copied().rfind(|net| net.contains(&ip)));
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use tidings_config::InForce;
 
-use super::Networks;
+use super::exemptions::Exemptions;
 
 /// The values in force.
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub struct Rules {
     pub(super) is_closed: bool,
     /// Includes the node's listen addresses, so that neither a flood nor a blocklist that covers the data centre can
     /// fail its readiness checks.
-    pub(super) exempt: Networks,
+    pub(super) exempt: Exemptions,
     /// Peers per reply if the client does not specify a number.
     pub default_peers: u16,
     /// Maximum peers per reply.

@@ -199,11 +199,16 @@ fn strangers_raise_no_condition() {
 #[test]
 fn exemption_that_overrules_a_block_is_named() {
     let mirror = Mirror::start("");
-    for command in ["acl add blocked-networks 10.1.0.5", "lookup 10.1.0.5", "acl add blocked-networks 8.0.0.0/6"] {
+    for command in ["acl add blocked-networks 10.0.0.0/8", "lookup 10.1.0.5", "acl add blocked-networks 8.0.0.0/6"] {
         let text = mirror.run(command);
-        assert!(text.contains("10.0.0.0/8 is never blocked, as part of rate_limit.exempt_networks"), "{text}");
+        assert!(text.contains("10.0.0.0/8 is exempt, as part of rate_limit.exempt_networks"), "{text}");
     }
-    for command in ["acl add blocked-networks 198.51.100.5", "lookup 198.51.100.5", "lookup 192.168.0.6"] {
+    for command in [
+        "acl add blocked-networks 198.51.100.5 10.1.0.5",
+        "lookup 198.51.100.5",
+        "lookup 10.1.0.5",
+        "lookup 192.168.0.6",
+    ] {
         assert!(!mirror.run(command).contains("exempt_networks"), "{command}");
     }
 }

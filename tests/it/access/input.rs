@@ -6,6 +6,7 @@ use std::process::Command;
 use tidings_testkit::binary::binary;
 use tidings_testkit::http;
 use tidings_testkit::process::Run;
+use tidings_testkit::udp_client::leecher;
 use tidings_testkit::wait::wait_until;
 
 use crate::operator::Operator;
@@ -40,6 +41,23 @@ fn import_applies_the_whole_file_or_nothing() {
     let (code, text) = operator.command("acl import blocked-networks list --replace").outcome();
     assert!(code == 2 && text.contains("list:2: ") && text.contains("cut off: \"2001:db8:7::/4\""), "{text}");
     assert_eq!(operator.succeed("acl export blocked-networks"), expected);
+}
+
+#[test]
+fn block_applies_if_it_is_narrower_than_the_exempt_network() {
+    let operator = Operator::new();
+    let node = operator.start(&["announce.trusted_proxies=['127.0.0.1/32']"]);
+    let announce = |client: &str| http::announce_for(client, node.http[0], &leecher(6881));
+    assert!(announce("10.9.0.5").is_served());
+    operator.succeed("acl add blocked-networks 10.0.0.0/8 127.0.0.0/8 127.0.0.1 192.168.0.0/16 fc00::/7");
+    assert_eq!(http::peer_addresses(&announce("10.9.0.6")), ["10.9.0.5"]);
+
+    operator.succeed("acl add blocked-networks 10.9.0.5");
+    assert!(!announce("10.9.0.5").is_served());
+    wait_until("its peer is hidden", || http::peer_addresses(&announce("10.9.0.6")).is_empty());
+    assert!(announce("10.9.0.6").is_served());
+    assert!(operator.succeed("lookup 10.9.0.5").contains("blocked_network"));
+    operator.succeed("probe --health");
 }
 
 #[test]

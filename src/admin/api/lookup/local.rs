@@ -77,7 +77,7 @@ fn verdicts(context: &Context, request: &LookupRequest) -> Vec<(Reason, String)>
     let explained = |reason: Reason| (reason, reason.explanation().to_owned());
     let mut verdicts = Vec::new();
     match request.subject {
-        Subject::Client(ip) if !access.is_exempt(ip) => {
+        Subject::Client(ip) if lists.blocks(ip) => {
             verdicts.extend(lists.blocked_by(ip).map(|list| (Reason::BlockedNetwork, list)));
         }
         Subject::User(id) => verdicts.extend(users.and_then(|users| users.user_verdict(id)).map(explained)),

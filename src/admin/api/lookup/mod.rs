@@ -204,7 +204,7 @@ pub(crate) async fn find(
     let access = &context.http.access;
     if let Subject::Client(ip) = subject
         && let Some((block, exemption)) =
-            access.all_lists().blocked_by(ip).zip(access.exemption(ip.to_canonical().into()))
+            access.all_lists().blocked_by(ip).zip(access.lists().exemption_of(ip.to_canonical()))
     {
         report.notes.push(format!("{block}, but {exemption}"));
     }

@@ -203,7 +203,7 @@ impl Connections {
         let mut changes = access.changes();
         loop {
             let lists = access.all_lists();
-            let is_blocked = |client: Client| lists.blocks(client.ip) && !access.is_exempt(client.ip);
+            let is_blocked = |client: Client| lists.blocks(client.ip);
             for entry in self.remove_where(is_blocked) {
                 self.close(&entry, Reason::BlockedNetwork);
             }
