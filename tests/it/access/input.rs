@@ -70,7 +70,14 @@ fn arguments_and_the_api_share_the_grammar() {
     assert_eq!(operator.succeed("acl export blocked-networks"), "");
 
     let (code, text) = operator.command("acl add blocked-clients XX0012").outcome();
-    assert!(code == 0 && text.matches("no known peer ID").count() == 1, "{text}");
+    assert!(code == 2 && text.contains("write -XX0012-"), "{text}");
+    let (code, text) = operator.command("acl add blocked-networks").arg("198.51.100.0 (/24)").outcome();
+    assert!(code == 2 && text.contains("write 198.51.100.0/24"), "{text}");
+    // A list may have such an entry, on purpose or from an earlier release.
+    operator.succeed("acl add blocked-clients id:XX0012");
+    fs::write(operator.path("list"), operator.succeed("acl export blocked-clients")).unwrap();
+    assert!(operator.succeed("acl import blocked-clients list --replace").contains("0 entries added and 0 removed"));
+    assert!(operator.succeed("acl remove blocked-clients XX0012").contains("1 entry removed"));
     let body = r#"{"action": "replace", "entries": ["-XL*,leeches"], "author": "ann", "reason": "test"}"#;
     let authorization = http::authorization(&operator.path("tidings"));
     assert_eq!(http::submit(node.admin, "POST /api/v1/acl/blocked-clients", &authorization, body).status, 200);

@@ -14,11 +14,12 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Maximum number of lines that a report quotes, and that can be titles.
 const MAX_REPORTED_LINES: usize = 5;
 
-const TITLE: Remark = Remark(Severity::Warning, "skipped as a title");
-const BINARY: Remark = Remark(Severity::Invalid, "the file is not text, or is UTF-16 without a byte order mark");
+const TITLE: Remark = Remark::new(Severity::Warning, "skipped as a title");
+const BINARY: Remark = Remark::new(Severity::Invalid, "the file is not text, or is UTF-16 without a byte order mark");
 const COMMENTED: Remark =
-    Remark(Severity::Invalid, "a # before the entry makes it a comment; put the name in double quotes");
-const SEMICOLON: Remark = Remark(Severity::Ambiguous, "a comment or an empty column; remove the semicolon, or write #");
+    Remark::new(Severity::Invalid, "a # before the entry makes it a comment; put the name in double quotes");
+const SEMICOLON: Remark =
+    Remark::new(Severity::Ambiguous, "a comment or an empty column; remove the semicolon, or write #");
 
 /// A list file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
@@ -74,11 +75,10 @@ pub fn read_list<G: Grammar>(path: &Path, key: &'static str, limit: usize) -> Re
             MAX_REPORTED_LINES => lines.push(format!("{}:{number}: the same goes for further lines", path.display())),
             _ => {}
         };
-        let is_like_entry =
-            |text| !matches!(verdict::<G>(text), Err(Remark(Severity::NoEntry | Severity::Unlikely, _)));
+        let is_like_entry = |text| !matches!(verdict::<G>(text), Err(Remark(Severity::NoEntry, _)));
         let is_first = entries.is_empty();
         if is_first && let Some(cause) = other_format(line) {
-            report(&mut invalid, Remark(Severity::Invalid, cause));
+            report(&mut invalid, Remark::new(Severity::Invalid, cause));
             break;
         }
         let result = match line.strip_prefix(';') {
@@ -98,14 +98,13 @@ pub fn read_list<G: Grammar>(path: &Path, key: &'static str, limit: usize) -> Re
                 Severity::Invalid | Severity::NoEntry if line.contains('\0') && !follows_return => {
                     report(&mut invalid, BINARY)
                 }
-                Severity::Unlikely | Severity::NoEntry
+                Severity::NoEntry
                     if is_first && titles.len() < MAX_REPORTED_LINES && is_title(line) && !follows_return =>
                 {
-                    entries.clear();
                     report(&mut titles, remark);
                     report(&mut warnings, TITLE);
                 }
-                Severity::Warning | Severity::Unlikely => report(&mut warnings, remark),
+                Severity::Warning => report(&mut warnings, remark),
                 Severity::Invalid | Severity::NoEntry if !follows_return => report(&mut invalid, remark),
                 // Some programs take a carriage return for a part of its line, and what follows it for a name.
                 _ => report(&mut ambiguous, remark),

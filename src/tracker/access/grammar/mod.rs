@@ -1,7 +1,8 @@
 //! How people write the entries of access lists, in files, on the command line and in the API.
 //!
 //! A line has any number of entries, followed by names, and by a comment after `#`. A grammar accounts for all of it: what
-//! it ignores as a name must not look like an entry.
+//! it ignores as a name must look neither like an entry nor like a part of one, and what it takes for an entry must be
+//! able to match a client.
 
 mod clients;
 mod file;
@@ -9,6 +10,8 @@ mod networks;
 #[cfg(test)]
 mod tests;
 mod torrents;
+
+use std::borrow::Cow;
 
 use csv_core::ReadFieldResult;
 use tidings_protocol::Torrent;
@@ -25,7 +28,7 @@ const QUOTED_HASH: &str = "\u{1e}";
 /// Maximum number of characters of a line that a message quotes.
 const MAX_QUOTED: usize = 120;
 const OPEN_QUOTE: Remark =
-    Remark(Severity::Ambiguous, "a quoted cell does not end on its line; remove its line breaks");
+    Remark::new(Severity::Ambiguous, "a quoted cell does not end on its line; remove its line breaks");
 
 /// The grammar of one kind of list. It may learn from a file's earlier lines what its columns mean.
 pub trait Grammar: Default {
@@ -44,15 +47,13 @@ pub trait Grammar: Default {
 }
 
 /// What is wrong with a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remark(Severity, &'static str);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remark(Severity, Cow<'static, str>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The line was read, but the result may surprise.
     Warning,
-    /// The line was read, but may as well be a title.
-    Unlikely,
     /// The line has several meanings. Its most literal one was appended, which a node enforces for want of a better.
     Ambiguous,
     /// The line has something like an entry, but none.
@@ -62,7 +63,11 @@ pub enum Severity {
 }
 
 impl Remark {
-    fn describe(self, line: &str) -> String {
+    const fn new(severity: Severity, cause: &'static str) -> Self {
+        Self(severity, Cow::Borrowed(cause))
+    }
+
+    fn describe(&self, line: &str) -> String {
         let start: String = line.chars().take(MAX_QUOTED).take_while(|it| *it != '\0').collect();
         format!("{}: {start:?}{}", self.1, if start.len() < line.len() { "…" } else { "" })
     }
@@ -94,9 +99,7 @@ impl<G: Grammar> Parser<G> {
         for line in lines.filter(|line| !line.is_empty() || text.is_empty()) {
             match self.parse_line(line.trim(), entries) {
                 Ok(()) => {}
-                Err(remark @ Remark(Severity::Warning | Severity::Unlikely, _)) => {
-                    warning = Some(remark.describe(line))
-                }
+                Err(remark @ Remark(Severity::Warning, _)) => warning = Some(remark.describe(line)),
                 Err(remark) => return Err(InvalidEntry(remark.describe(line))),
             }
         }

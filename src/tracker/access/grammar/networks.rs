@@ -8,25 +8,25 @@ use tidings_api::AclName;
 use super::{Grammar, Remark, Severity, is_delimiter, is_padding, is_separator, skip_separators, split_word};
 
 const EXPECTED: &str = "expected a network, an address or a range";
-const BROKEN: Remark = Remark(Severity::Ambiguous, "the network or range is incomplete, reversed or mistyped");
+const BROKEN: Remark = Remark::new(Severity::Ambiguous, "the network or range is incomplete, reversed or mistyped");
 const AMONG_NAMES: Remark =
-    Remark(Severity::Ambiguous, "another address stands among the names; give it its own line, or put it after #");
+    Remark::new(Severity::Ambiguous, "another address stands among the names; give it its own line, or put it after #");
 const PAIR: Remark =
-    Remark(Severity::Ambiguous, "a range or two addresses; write FIRST-LAST, or give each its own line");
-const SIZE: Remark = Remark(
-    Severity::Ambiguous,
-    "the number may be the size of a network; write ADDRESS/LENGTH, or put the number after #",
-);
-const LEVEL: Remark = Remark(
+    Remark::new(Severity::Ambiguous, "a range or two addresses; write FIRST-LAST, or give each its own line");
+const LEVEL: Remark = Remark::new(
     Severity::Ambiguous,
     "the number may be an access level that allows the range; remove it, or the whole line",
 );
 const CUT_OFF: Remark =
-    Remark(Severity::Ambiguous, "the prefix is far shorter than its address, as if it were cut off");
-const ALLOWED: Remark = Remark(Severity::Warning, "not blocked, because its access level is 128 or more");
-const NETMASK: Remark = Remark(Severity::Warning, "a netmask alone blocks nobody; write ADDRESS/MASK");
-const TOO_MANY: Remark = Remark(Severity::Invalid, "the line exceeds the limit of 2,000,000 networks");
-const WIDE: Remark = Remark(Severity::Warning, "this blocks a large part of the Internet");
+    Remark::new(Severity::Ambiguous, "the prefix is far shorter than its address, as if it were cut off");
+const ALLOWED: Remark = Remark::new(Severity::Warning, "not blocked, because its access level is 128 or more");
+const NETMASK: Remark = Remark::new(Severity::Warning, "a netmask alone blocks nobody; write ADDRESS/MASK");
+const TOO_MANY: Remark = Remark::new(Severity::Invalid, "the line exceeds the limit of 2,000,000 networks");
+const WIDE: Remark = Remark::new(Severity::Warning, "this blocks a large part of the Internet");
+
+/// What people write before a prefix length.
+const SLASHES: [char; 5] = ['/', '\\', '⁄', '∕', '／'];
+const BRACKETS: [char; 6] = ['(', ')', '[', ']', '{', '}'];
 
 /// The length of the longest address: IPv6 that ends in IPv4.
 const MAX_ADDRESS_BYTES: usize = 45;
@@ -101,7 +101,7 @@ impl NetworkGrammar {
         let named = if split_item(text).is_none_or(|(item, _)| item.starts_with_name()) {
             split_named(head).zip(Some(tail)).or_else(|| split_named(line).zip(Some("")))
         } else {
-            match *columns.insert(self.read_columns(text)) {
+            match columns.insert(self.read_columns(text)).clone() {
                 Err(Remark(Severity::Ambiguous, _)) => split_named(head).zip(Some(tail)),
                 result => return result,
             }
@@ -121,12 +121,14 @@ impl NetworkGrammar {
         }
         self.items.clear();
         self.items.push(item);
-        Ok(())
+        self.check_size([name, tail])
     }
 
     fn read_columns(&mut self, text: &str) -> Result<(), Remark> {
         let mut rest = text;
         let mut tail = "";
+        // Where the entries begin.
+        let mut start = 0;
         loop {
             if let Some((item, after)) = split_item(rest) {
                 match (self.items.last_mut(), item) {
@@ -144,13 +146,15 @@ impl NetworkGrammar {
                 tail = after;
                 rest = skip_separators(after);
             } else if !self.items.is_empty() {
-                return self.read_tail(text, tail);
+                self.read_tail(text, tail)?;
+                return self.check_size([&text[..start], tail]);
             } else {
                 let (column, after) = rest.split_once(is_delimiter).unwrap_or((rest, ""));
                 rest = skip_separators(after);
+                start = text.len() - rest.len();
                 match has_other(column, None) {
-                    true => return Err(Remark(Severity::Invalid, EXPECTED)),
-                    false if rest.is_empty() => return Err(Remark(Severity::NoEntry, EXPECTED)),
+                    true => return Err(Remark::new(Severity::Invalid, EXPECTED)),
+                    false if rest.is_empty() => return Err(Remark::new(Severity::NoEntry, EXPECTED)),
                     false => {}
                 }
             }
@@ -160,6 +164,7 @@ impl NetworkGrammar {
     /// Accounts for what follows the entries of `text`.
     fn read_tail(&mut self, text: &str, tail: &str) -> Result<(), Remark> {
         let (word, _) = split_word(skip_separators(tail).trim_start_matches('/'));
+        let word = if let [Item::Address(_)] = self.items[..] { word.trim_matches(BRACKETS) } else { word };
         let number: Option<u64> = word.parse().ok();
         if let [Item::Address(first), Item::Address(last)] = self.items[..] {
             let is_level = number.is_some_and(|it| it <= 255) && tail.trim_start_matches(' ').starts_with(is_delimiter);
@@ -185,9 +190,8 @@ impl NetworkGrammar {
             }
             ([Item::Range(..)], Some(_)) => self.numbers = Numbers::Other,
             (&[Item::Address(address)], Some(number)) if self.numbers != Numbers::Other => {
-                let is_count = number >= 256 && number.is_multiple_of(256) && network_at(address, 24).is_some();
-                if is_count || network_at(address, number).is_some_and(|net| net != IpNet::from(address)) {
-                    return Err(SIZE);
+                if let Some(net) = network_of_size(address, number) {
+                    return Err(meant_network(net));
                 }
                 if !(8..=u64::from(IpNet::from(address).prefix_len())).contains(&number) {
                     self.numbers = Numbers::Other;
@@ -196,6 +200,30 @@ impl NetworkGrammar {
             _ => {}
         }
         if has_other(tail, self.items.first().copied()) { Err(AMONG_NAMES) } else { Ok(()) }
+    }
+
+    /// Checks that the `names` around a single address do not say how large a network it begins.
+    fn check_size(&self, names: [&str; 2]) -> Result<(), Remark> {
+        let Some(&Item::Address(address)) = self.items.last() else { return Ok(()) };
+        // Feeds have scores and dates beside their hosts, so a bare number counts only beside an unlikely host.
+        let begins_block = network_at(address, u64::from(IpNet::from(address).prefix_len()) - 8).is_some();
+        for word in names.into_iter().flat_map(|names| names.split(|it| is_separator(it) || "([{<=".contains(it))) {
+            let digits = word.trim_matches(|it: char| !it.is_ascii_alphanumeric());
+            let Ok(number) = digits.parse::<u64>() else { continue };
+            let meant = if word.starts_with(SLASHES) {
+                let net = number.try_into().ok().and_then(|length| IpNet::new(address, length).ok());
+                net.filter(|net| *net != IpNet::from(address))
+            } else if begins_block && self.numbers != Numbers::Other {
+                // 255 may be what is left of the last address, as in "192.0.2.0 through 255".
+                network_of_size(address, if number == 255 { 256 } else { number })
+            } else {
+                None
+            };
+            if let Some(net) = meant {
+                return Err(meant_network(net));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -248,6 +276,21 @@ fn is_unicast(net: &IpNet) -> bool {
 /// Returns the network with this prefix length, if it begins at `address`.
 fn network_at(address: IpAddr, length: u64) -> Option<IpNet> {
     IpNet::new(address, length.try_into().ok()?).ok().filter(|net| net.network() == address)
+}
+
+/// Returns the network that begins at `address`, if `number` may be its prefix length or its number of addresses.
+fn network_of_size(address: IpAddr, number: u64) -> Option<IpNet> {
+    let host = IpNet::from(address);
+    if number >= 256 && number.is_multiple_of(256) {
+        let length = u64::from(host.prefix_len()).saturating_sub(number.ilog2().into());
+        return network_at(address, 24).map(|block| network_at(address, length).unwrap_or(block));
+    }
+    network_at(address, number).filter(|net| *net != host)
+}
+
+fn meant_network(net: IpNet) -> Remark {
+    let cause = format!("the number may be the size of a network; write {}, or put the number after #", net.trunc());
+    Remark(Severity::Ambiguous, cause.into())
 }
 
 /// Whether an address is reserved (RFC 1112 §4), and written only as a netmask. The broadcast address is also a bound.

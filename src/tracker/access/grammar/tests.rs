@@ -146,6 +146,53 @@ fn doubtful_network_is_refused_or_named() {
     assert_warns::<NetworkGrammar>("large part", &[("0.0.0.0/0", "0.0.0.0/0"), ("2000::/4", "2000::/4")]);
 }
 
+#[test]
+fn size_beside_an_address_is_refused_with_the_network() {
+    let sizes = [
+        "(/24)",
+        "[/24]",
+        "(24)",
+        "[24]",
+        "\\24",
+        "⁄24",
+        "office /24",
+        "office (/24)",
+        "prefix 24",
+        "prefix=24",
+        "(256 addresses)",
+        "through 255",
+        ".. .255",
+        "- office (/24)",
+        ",office,24",
+    ];
+    for size in sizes {
+        assert_refuses::<NetworkGrammar>("write 198.51.100.0/24,", &[&format!("198.51.100.0 {size}")]);
+    }
+    let others =
+        ["198.51.100.7 (/24)", "/24,198.51.100.0", "Office (/24):198.51.100.0", "192.0.2.1,90\n198.51.100.0 (/24)"];
+    assert_refuses::<NetworkGrammar>("write 198.51.100.0/24,", &others);
+    assert_refuses::<NetworkGrammar>("write 198.51.100.128/25,", &["198.51.100.128 (25)"]);
+    assert_refuses::<NetworkGrammar>("write 2001:db8::/32,", &["2001:db8:: (/32)", "2001:db8:: prefix 32"]);
+    let names = ["198.51.100.0 # /24", "198.51.100.0 (/32)", "198.51.100.0,2026/01/24 12:24,http://example.org/24"];
+    assert_reads::<NetworkGrammar>("198.51.100.0/32", &names);
+    assert_reads::<NetworkGrammar>("198.51.100.8/32", &["198.51.100.8,scanner,30", "30,198.51.100.8"]);
+}
+
+#[test]
+fn client_that_would_match_nobody_is_refused_with_its_spelling() {
+    for (text, likely) in [
+        ("XX0012", "-XX0012-"),
+        ("XX0012-,leeches", "-XX0012-"),
+        ("XX0012\n-XL", "-XX0012-"),
+        ("qB", "-qB"),
+        ("-XX????-", "-XX"),
+        ("Xunlei", "agent:Xunlei"),
+        ("Bad/1.0", "agent:Bad/1.0"),
+    ] {
+        assert_refuses::<ClientGrammar>(&format!("write {likely} or"), &[text]);
+    }
+}
+
 /// An upgrade must not stop a node, or lift a block.
 #[test]
 fn ambiguous_line_keeps_its_literal_meaning() {
@@ -202,10 +249,8 @@ fn client_is_stored_as_it_matches() {
     reads("-XL M7- agent:Bad/1", &["-XL*, M7-, agent:Bad/1", "Agent: Bad/1, leeches\nM7-\n-XL"]);
     reads("agent:Some/5 (X; Y, Z)", &["agent:Some/5 (X; Y, Z),reason", "\"agent:Some/5 (X; Y, Z)\" reason"]);
     reads("agent:A, #B", &[&quote_client("agent:A, #B")]);
-    assert_warns::<ClientGrammar>(
-        "no known peer ID",
-        &[("XX0012", "XX0012"), ("Bad/1.0", "Bad/1.0"), ("-X?00", "-X?00")],
-    );
+    reads("XX0012", &["id:XX0012", "id:XX0012*,leeches", &quote_client("XX0012")]);
+    assert_refuses::<ClientGrammar>("no pattern", &["agent:*Bad*", "agent:^Bad", "agent:Bad/*.1"]);
     assert_refuses::<ClientGrammar>(
         "expected a peer ID",
         &["-XL\nSome Client 2.9", "agent:", "-XL0012-0123456789abcd"],

@@ -6,7 +6,7 @@ use tidings_protocol::{InfoHash, Torrent};
 use super::{COLUMN_END, Grammar, Remark, Severity, is_delimiter, skip_separators, split_word};
 
 const EXPECTED: &str = "expected an info hash or a magnet link";
-const AMONG_NAMES: Remark = Remark(
+const AMONG_NAMES: Remark = Remark::new(
     Severity::Ambiguous,
     "another hash, or a part of one, stands among the names; give it its own line, or put it after #",
 );
@@ -33,11 +33,11 @@ impl Grammar for TorrentGrammar {
         while !self.read_entry(&mut rest, entries) {
             let (column, after) = rest.split_at(rest.find(|it| is_delimiter(it) || it == '#').unwrap_or(rest.len()));
             if has_other_hash(column, &[]) || is_link(column) {
-                return Err(Remark(Severity::Invalid, EXPECTED));
+                return Err(Remark::new(Severity::Invalid, EXPECTED));
             }
             rest = skip_separators(after);
             if rest.is_empty() {
-                return Err(Remark(Severity::NoEntry, EXPECTED));
+                return Err(Remark::new(Severity::NoEntry, EXPECTED));
             }
         }
         while !rest.is_empty()
