@@ -53,9 +53,8 @@ this node has lost. A wrong removal is no loss, so keep several backups with --k
 If the command fails while it writes to standard output, no restore accepts what it has written.
 
 Examples:
-  tidings cluster backup /var/backups/tidings.backup
   tidings cluster backup /var/backups/tidings --keep 14
-  (umask 077; kubectl exec tidings-0 -c tidings -- tidings cluster backup - >new && mv new tidings.backup)
+  (umask 077; kubectl exec tidings-0 -c tidings -- tidings cluster backup - >new && mv new $(date +%s).backup)
   tidings cluster backup tidings.backup --admin 10.0.0.1:7070 --token-file admin-token")]
 pub(crate) struct BackupArgs {
     /// The file to write, or - for standard output

@@ -32,7 +32,7 @@ impl Host {
     fn relocate(&self, text: &str) -> String {
         let root = self.0.path().display();
         let mut text = text.to_owned();
-        for path in ["/srv/", "/usr/local/", "/etc/tidings"] {
+        for path in ["/srv/", "/usr/local/", "/etc/tidings", "/var/backups"] {
             text = text.replace(path, &format!("{root}{path}"));
         }
         text
@@ -108,13 +108,19 @@ fn https_is_served_and_checked_against_the_root_certificates() {
 }
 
 #[test]
-#[ignore = "needs docker, compose-v2"]
+#[ignore = "needs docker, compose-v2, root"]
 fn lost_volumes_do_not_open_a_closed_tracker() {
     let host = Host::new();
     host.succeed("docker compose run --rm tidings cluster init --region eu --set acl.mode=allow");
     host.succeed("docker compose up --wait");
-    host.succeed(&guide::commands("install", 7).join("\n"));
-    assert_eq!(host.succeed("stat --format %a tidings.backup"), "600\n");
+    let back_up = guide::commands("install", 7).join("\n").replace("sudo ", "");
+    host.succeed(&back_up);
+    assert_eq!(host.succeed("stat --format %a /var/backups/tidings/*"), "600\n");
+    // This stands for cron, and keeps the job's command.
+    let crontab = "crontab() { [ $1 = - ] && cut -d ' ' -f 6- >nightly; }";
+    host.succeed(&format!("{crontab}\n{}", guide::commands("backup", 2).join("\n")));
+    host.succeed("sh nightly");
+    let backups = host.succeed("sha256sum /var/backups/tidings/*");
 
     for volumes in ["settings", "settings data"] {
         host.succeed("docker compose down");
@@ -129,8 +135,16 @@ fn lost_volumes_do_not_open_a_closed_tracker() {
         );
         assert!(!log.contains("is running"), "{log}");
     }
-    assert_ne!(host.run(&guide::commands("install", 7).join("\n")).0, 0);
-    host.succeed("docker compose run --rm -T tidings cluster restore - <tidings.backup");
+    assert_ne!(host.run(&back_up).0, 0);
+
+    host.succeed("docker compose run --rm tidings cluster init --region eu");
+    host.succeed("docker compose up --wait --force-recreate");
+    let (code, text) = host.run("sh nightly");
+    assert!(code == 1 && text.contains("is of another cluster"), "{text}");
+    assert_eq!(host.succeed("sha256sum /var/backups/tidings/*"), backups);
+
+    host.succeed("docker compose down --volumes");
+    host.succeed(&guide::commands("backup", 5)[0].replace("FILE", "$(ls /var/backups/tidings/* | tail -n 1)"));
     host.succeed("docker compose up --wait --force-recreate");
     assert!(host.succeed("docker compose exec tidings tidings probe").contains("has an allow list"));
 }
