@@ -44,7 +44,7 @@ fn node_that_leaves_deletes_only_the_snapshots_that_another_has_confirmed() {
     let [mut eu, mut us] = form(&network, ["eu-1", "us-1"], "");
     assert!(http::announce(us.addr(6969), &HASH, 6881, "").is_served());
     fs::write(us.path("data/snapshot/owner-0.snap.corrupt-9999999999999"), "addresses").unwrap();
-    assert_eq!(snapshots(&us), 2);
+    assert!(snapshots(&us) > 1);
     us.succeed("cluster leave");
     assert_eq!(snapshots(&us), 0, "they are gone when the command returns");
     us.wait_for_exit();

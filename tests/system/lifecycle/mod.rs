@@ -11,6 +11,7 @@ mod disks;
 mod foreign_backups;
 mod identity;
 mod leaving;
+mod reinstating;
 mod reuse;
 mod revocation;
 mod withdrawals;
