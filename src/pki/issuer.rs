@@ -36,8 +36,7 @@ pub struct Credentials {
     pub(super) shared: SharedFiles,
     /// `None` if the node's certificate is not due for renewal.
     pub(super) certificate: Option<String>,
-    /// That of `shared`. `None` from an issuer with version 1 of the protocol.
-    #[serde(default)]
+    /// That of `shared`. `None` for the issuer's own node, which keeps none.
     pub(super) generation: Option<Generation>,
 }
 

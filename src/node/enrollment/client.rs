@@ -78,7 +78,7 @@ async fn exchange(
     mut config: ClientConfig,
     request: impl FnOnce(IpAddr) -> Request,
 ) -> Result<(Enrollment, IpAddr), ClientError> {
-    config.alpn_protocols = message::protocol_names();
+    config.alpn_protocols = vec![message::protocol_name(VERSION)];
     let mut addrs = Vec::new();
     let exchange = async {
         addrs.extend(lookup_host(address).await?);

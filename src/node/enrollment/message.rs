@@ -15,9 +15,7 @@ use tidings_common::identity::{Label, Requirement};
 use tidings_pki::{Credentials, NewerKeys, Pin, TokenSecret};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The version of these messages. `tests/formats/enrollment` has its samples. Version 2 adds the members' hosts and the
-/// generation of the shared keys to a reply, which version 1 ignores, and [`Request::Return`], which only answers such a
-/// reply. It also lets the access lists follow the reply to a join, up to the end of the stream.
+/// The version of these messages. `tests/formats/enrollment` has its samples.
 pub(super) const VERSION: u16 = 2;
 const TOKEN_VERSION: u16 = 1;
 /// Covers the handshake, the request and the reply on a lossy intercontinental path.
@@ -57,16 +55,12 @@ pub struct Enrollment {
     pub hosts: Vec<IpAddr>,
     /// The issuer's settings that nodes compare, as `section.key=value`.
     pub settings: Vec<String>,
-    /// The encoded access lists, for a joining host.
+    /// The encoded access lists, for a joining host. They follow the reply, up to the end of the stream.
     #[serde(skip)]
     pub lists: Vec<u8>,
 }
 
-/// Returns the names by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301), the latest first.
-pub(super) fn protocol_names() -> Vec<Vec<u8>> {
-    vec![protocol_name(VERSION), protocol_name(VERSION - 1)]
-}
-
+/// Returns the name by which both sides agree on a version in the TLS handshake (ALPN, RFC 7301).
 pub(super) fn protocol_name(version: u16) -> Vec<u8> {
     format!("tidings-enrollment/{version}").into_bytes()
 }

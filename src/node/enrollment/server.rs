@@ -84,13 +84,12 @@ impl Issuer {
             let mut stream = BufReader::new(acceptor.accept(stream).await?);
             let tls = stream.get_ref().get_ref().1;
             let certificate = tls.peer_certificates().and_then(<[_]>::first).cloned();
-            let takes_lists = tls.alpn_protocol() == Some(&message::protocol_name(VERSION));
             let max_bytes = if certificate.is_some() { MAX_REPLY_BYTES } else { MAX_REQUEST_BYTES };
             let request = message::read(&mut stream, max_bytes).await?;
-            let takes_lists = takes_lists && matches!(request, Request::Join { .. });
+            let is_join = matches!(request, Request::Join { .. });
             let reply = spawn_blocking(move || self.reply(&request, address, certificate.as_ref())).await?;
             message::write(&mut stream, &reply).await?;
-            Ok::<_, io::Error>((stream, takes_lists && reply.is_ok()))
+            Ok::<_, io::Error>((stream, is_join && reply.is_ok()))
         };
         let (mut stream, sends_lists) = timeout(EXCHANGE_TIMEOUT, answer).await??;
         if sends_lists {
@@ -201,7 +200,7 @@ pub(super) fn tls_config(dir: &Path) -> anyhow::Result<ServerConfig> {
         .with_client_cert_verifier(clients.build()?)
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?;
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = message::protocol_names();
+    config.alpn_protocols = vec![message::protocol_name(VERSION)];
     Ok(config)
 }
 
