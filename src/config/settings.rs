@@ -296,9 +296,9 @@ section! {
     /// Serve the cluster-wide certificate obtained by `tidings-edge certificate` instead of local files. HTTPS
     /// connections fail until it has been issued.
     pub shared: bool = false;
-    /// Offer HTTP/2, over which rtorrent shares connections between torrents. Transmission 3.00 loses some announces
-    /// over it, and none without.
-    pub http2: bool = true;
+    /// Choose HTTP/2 for clients that also offer HTTP/1.1. rtorrent then shares connections between torrents, but
+    /// Transmission 3.00 loses some announces. A client that offers only HTTP/2 always gets it.
+    pub http2: bool = false;
 }
 
 section! {
