@@ -100,21 +100,23 @@ fn client_without_a_common_group_gets_an_alert() {
 }
 
 #[test]
-fn http_2_can_be_turned_off() {
+fn client_that_offers_both_versions_gets_http_2_only_if_it_is_preferred() {
     let directory = tempfile::tempdir().unwrap();
     let root = tls::self_signed(directory.path(), "localhost");
-    let tls = Tls::load(&directory.path().join("cert.pem"), &directory.path().join("key.pem")).unwrap();
-    let tracker = Tracker::with(HttpContext { tls: Some(Arc::new(tls.with_http2(false))), ..context(options()) });
-    let mut config = client_config(&root);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    assert_eq!(handshake(&tracker, config).alpn_protocol(), Some(&b"http/1.1"[..]));
+    for (setting, expected) in [(Settings::default().tls.http2, &b"http/1.1"[..]), (true, b"h2")] {
+        let tls = Tls::load(&directory.path().join("cert.pem"), &directory.path().join("key.pem")).unwrap();
+        let tracker = Tracker::with(HttpContext { tls: Some(Arc::new(tls.with_http2(setting))), ..context(options()) });
+        let mut config = client_config(&root);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        assert_eq!(handshake(&tracker, config).alpn_protocol(), Some(expected));
+    }
 }
 
 #[test]
-fn http_2_is_negotiated() {
+fn client_that_offers_only_http_2_is_served() {
     let (tracker, root) = start();
     let mut config = client_config(&root);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"h2".to_vec()];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(tracker.addr).await.unwrap();

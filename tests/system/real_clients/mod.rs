@@ -8,6 +8,7 @@ mod counts;
 mod downloads;
 mod floating;
 mod host_failure;
+mod https;
 mod magnet;
 mod makers;
 mod namespace;

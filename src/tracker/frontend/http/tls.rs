@@ -122,15 +122,16 @@ impl Tls {
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_cert_resolver(current.clone());
-        config.alpn_protocols = alpn_protocols(true);
+        config.alpn_protocols = alpn_protocols(false);
         config.ticketer = ring::Ticketer::new()?;
         Ok(Self { config: Arc::new(config), mutual: None, current, files })
     }
 
-    /// Sets whether clients are offered HTTP/2, which is the default. Call it before [`Self::load_client_cas`].
+    /// Sets whether a client that offers both versions gets HTTP/2 instead of HTTP/1.1. Call it before
+    /// [`Self::load_client_cas`].
     #[must_use]
-    pub fn with_http2(mut self, is_offered: bool) -> Self {
-        Arc::make_mut(&mut self.config).alpn_protocols = alpn_protocols(is_offered);
+    pub fn with_http2(mut self, is_preferred: bool) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols = alpn_protocols(is_preferred);
         self
     }
 
@@ -274,9 +275,15 @@ impl Tls {
     }
 }
 
-fn alpn_protocols(with_http2: bool) -> Vec<Vec<u8>> {
+/// Returns the versions of HTTP, of which rustls picks the first that the client offers (RFC 7301).
+///
+/// Transmission 3.00 offers HTTP/2, but loses some of the announces that it sends over it, and the handshake does not
+/// say which client is calling. HTTP/1.1 therefore comes first by default. HTTP/2 stays in the list for the proxies
+/// that offer nothing else.
+fn alpn_protocols(prefers_http2: bool) -> Vec<Vec<u8>> {
     let http1 = b"http/1.1".to_vec();
-    if with_http2 { vec![b"h2".to_vec(), http1] } else { vec![http1] }
+    let http2 = b"h2".to_vec();
+    if prefers_http2 { vec![http2, http1] } else { vec![http1, http2] }
 }
 
 fn change_times(cert: &Path, key: &Path) -> ChangeTimes {
