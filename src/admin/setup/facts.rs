@@ -16,6 +16,12 @@ use toml::Value;
 
 /// The name of the fact about the keys with which nodes accept each other's connection IDs.
 pub const CONNECTION_ID_KEYS: &str = "the set of connection ID keys";
+/// The name of the fact about the keys that encrypt and decrypt gossip.
+pub const GOSSIP_KEY_RING: &str = "the set of gossip keys";
+/// The name of the fact about the CAs that a node trusts.
+pub const TRUSTED_CAS: &str = "the set of cluster CAs";
+/// The name of the fact about the CA of the node's own certificate.
+pub const SIGNING_CA: &str = "the CA that signed the node certificate";
 
 /// The text of a setting of which only the presence is compared.
 const SET: &str = "set";
@@ -98,6 +104,11 @@ impl Facts {
     pub fn add_fingerprint(&mut self, name: &str, summary: &str, fingerprint: u64) {
         self.values.insert(name.into(), Fact { text: summary.into(), fingerprint: Some(fingerprint) });
         self.scopes.insert(name.into(), Scope::Cluster);
+    }
+
+    /// Returns what [`Self::add_fingerprint`] has added under `name`.
+    pub fn fingerprint(&self, name: &str) -> Option<u64> {
+        self.values.get(name)?.fingerprint
     }
 
     /// Notes whether the node exports traces, which its variables decide too.

@@ -104,6 +104,17 @@ impl FileSet {
         }
     }
 
+    /// Calls `load` if the file at `path` is in this set and has changed. If that succeeds, the change counts as in use.
+    pub fn load_if_changed<T>(&mut self, path: &Path, load: impl FnOnce() -> Option<T>) -> Option<T> {
+        let file = self.0.iter_mut().find(|file| file.path == path)?;
+        if !file.has_changed().ok()? {
+            return None;
+        }
+        let loaded = load()?;
+        file.loaded = file.on_disk;
+        Some(loaded)
+    }
+
     fn changes(&mut self, remedy: &str) -> Vec<String> {
         let mut changes = Vec::new();
         for file in &mut self.0 {

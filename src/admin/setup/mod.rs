@@ -22,7 +22,9 @@ use parking_lot::Mutex;
 
 pub use self::certificate::Chain;
 pub use self::comparison::{Difference, NodeFacts, compare};
-pub use self::facts::{CONNECTION_ID_KEYS, Facts, FingerprintKey, add_host_facts};
+pub use self::facts::{
+    CONNECTION_ID_KEYS, Facts, FingerprintKey, GOSSIP_KEY_RING, SIGNING_CA, TRUSTED_CAS, add_host_facts,
+};
 pub use self::files::{Applied, FileSet, LoadedFiles, SettingsFile};
 pub use self::inheritance::Inheritance;
 pub use self::past::{Past, acl_change};
