@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, RevocationReason,
-    RevokedCertParams, SerialNumber, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData,
+    RevocationReason, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use tidings_cluster::NodeId;
 use tidings_cluster::key_dir::CA;
@@ -110,6 +110,11 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate()?;
         Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
+    }
+
+    /// Whether it comes from [`Self::from_seed`]. Every other CA has a P-256 key.
+    pub(super) fn is_derived(&self) -> bool {
+        self.issuer.key().algorithm() == &PKCS_ED25519
     }
 
     pub(super) fn pin(&self) -> Pin {

@@ -53,6 +53,11 @@ pub enum PkiError {
     AmbiguousStep,
     #[error("the file already has the maximum of {MAX_KEYS} keys; remove old ones with --step drop")]
     TooManyKeys,
+    #[error(
+        "the keys in {0} are derived from the secret of `tidings cluster bootstrap`, so a change would reach no other \
+         node. To rotate them, stop all nodes and bootstrap them with a new secret"
+    )]
+    Bootstrapped(PathBuf),
     #[error("no join token has the ID {0:?}; see `tidings cluster token list`")]
     UnknownToken(String),
     #[error("the secret must have at least {0} characters; generate one with `openssl rand -hex 32`")]

@@ -17,6 +17,7 @@ use super::error::PkiError;
 use super::files::{publish, read, remove, replace, stage};
 use super::issuer::{Credentials, Refusal};
 use super::node_dirs::{SharedFiles, current_dirs};
+use super::rollout::forget_shared_keys;
 
 /// The file with a generation, in a node's directory and in the CA's. No node ID starts with a dot.
 pub(super) const GENERATION: &str = ".generation";
@@ -114,6 +115,7 @@ pub fn adopt_keys(dir: &Path, NewerKeys { shared, generation }: &NewerKeys) -> R
     if generation.number < current.number || *generation == current {
         return Ok(false);
     }
+    forget_shared_keys(dir)?;
     let mut staged = Staged::default();
     for node in current_dirs(dir)? {
         for (name, text) in shared.keys() {

@@ -237,7 +237,7 @@ mod tests {
 
     use super::*;
     use crate::generation::GENERATION;
-    use crate::{DAY, certified_nodes, create_token, ensure, revoke_node, revoke_token, rotate_authority};
+    use crate::{DAY, RotatedKey, certified_nodes, create_token, ensure, revoke_node, revoke_token, rotate};
 
     const VALIDITY: Duration = Duration::from_hours(365 * 24);
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -440,7 +440,7 @@ mod tests {
         assert_eq!([VALIDITY, 2 * VALIDITY].map(|validity| is_renewed("b", validity)), [Some(false), Some(true)]);
         assert_eq!(["a", "B"].map(|id| is_renewed(id, VALIDITY)), [None, None]);
         for expected in [false, true] {
-            rotate_authority(dir, None, VALIDITY).unwrap();
+            rotate(dir, RotatedKey::Authority, None, VALIDITY).unwrap();
             assert_eq!(is_renewed("b", VALIDITY), Some(expected));
         }
         revoke(dir, &["b".into()]).unwrap();

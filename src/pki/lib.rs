@@ -18,6 +18,7 @@ mod ledger;
 mod node_dirs;
 pub mod pin;
 mod revocation;
+mod rollout;
 mod rotation;
 mod tokens;
 
@@ -38,8 +39,11 @@ pub use self::issuer::{Credentials, ISSUER_NAME, Refusal, current_pin, enroll, i
 use self::node_dirs::SharedFiles;
 pub use self::node_dirs::{check_id, renew, renew_due};
 pub use self::pin::Pin;
-pub use self::revocation::{CertifiedNode, adopt_revocations, certified_nodes, has_issued, revoke, revoke_node};
-pub use self::rotation::{Rotation, SharedKey, Step, replace_placement_key, rotate_authority, rotate_shared_key};
+pub use self::revocation::{
+    CertifiedNode, adopt_revocations, certified_nodes, has_issued, revoke, revoke_node, was_revoked,
+};
+pub use self::rollout::{Cause, Distribution, Missing, Progress, Rollout, answer_inquiry, is_asked};
+pub use self::rotation::{RotatedKey, Rotation, Step, replace_placement_key, rotate};
 pub use self::tokens::{
     JoiningHost, TokenRecord, TokenSecret, create_token, read_tokens, revoke_all_tokens, revoke_token,
 };

@@ -99,6 +99,16 @@ pub fn has_issued(dir: &Path, id: &str) -> Result<bool, PkiError> {
     Ok(read_ledger(&dir.join(ISSUED))?.iter().any(|it| it.node.eq_ignore_ascii_case(id)))
 }
 
+/// Whether any certificate of a node was ever revoked. It may have joined again since.
+pub fn was_revoked(dir: &Path, id: &str) -> Result<bool, PkiError> {
+    // A restored issuer that has never heard of the node knows its revocation only by the serial number.
+    let is_about = |entry: &LedgerEntry| {
+        entry.node.eq_ignore_ascii_case(id)
+            || NodeRevocation::from_serial(&entry.serial).is_some_and(|it| it.end_for(&id.into()).is_some())
+    };
+    Ok(read_ledger(&dir.join(REVOKED))?.iter().any(is_about))
+}
+
 /// A node that holds a valid certificate.
 pub struct CertifiedNode {
     pub node: String,

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tidings_cluster::gossip_transport::keyring::MAX_KEYS;
 use tidings_cluster::key_dir::{CA, GOSSIP_KEYS, SECRET};
 use tidings_common::files::Staged;
@@ -18,6 +19,19 @@ use super::revocation::write_crls;
 /// File name of the incoming CA's certificate.
 const CA_NEXT: &str = "ca.next.pem";
 
+/// A key that can be rotated without downtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str, serialize_all = "kebab-case")]
+pub enum RotatedKey {
+    Gossip,
+    ConnectionIds,
+    Authority,
+}
+
+impl RotatedKey {
+    pub const ALL: [Self; 3] = [Self::Gossip, Self::ConnectionIds, Self::Authority];
+}
+
 /// A completed rotation step and the number of node directories it updated.
 pub struct Rotation {
     pub step: Step,
@@ -25,7 +39,8 @@ pub struct Rotation {
 }
 
 /// One of the three steps of a rotation without downtime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum, strum::IntoStaticStr)]
+#[serde(rename_all = "snake_case")]
 #[strum(const_into_str, serialize_all = "snake_case")]
 pub enum Step {
     /// Accept the new key without using it yet
@@ -50,12 +65,33 @@ struct KeyFile {
     last: Option<Step>,
 }
 
-/// Performs `step`, or by default the next step.
-pub fn rotate_shared_key(dir: &Path, kind: SharedKey, step: Option<Step>) -> Result<Rotation, PkiError> {
+/// Performs the next step in `dir`, which must equal `requested` if that is given. `validity` is that of new certificates.
+///
+/// The caller must know that all nodes have the previous step. On an issuer, a [`Rollout`](crate::Rollout) finds that out.
+pub fn rotate(dir: &Path, key: RotatedKey, requested: Option<Step>, validity: Duration) -> Result<Rotation, PkiError> {
+    let step = next_step(dir, key, requested)?;
+    let nodes = match key {
+        RotatedKey::Gossip => rotate_shared_key(dir, SharedKey::Gossip, step)?,
+        RotatedKey::ConnectionIds => rotate_shared_key(dir, SharedKey::ConnectionIds, step)?,
+        RotatedKey::Authority => rotate_authority(dir, step, validity)?,
+    };
+    Ok(Rotation { step, nodes })
+}
+
+/// Returns the step that is due, which must equal `requested` if that is given.
+pub(super) fn next_step(dir: &Path, key: RotatedKey, requested: Option<Step>) -> Result<Step, PkiError> {
+    match key {
+        RotatedKey::Gossip => KeyFile::read(dir, SharedKey::Gossip)?.next_step(requested),
+        RotatedKey::ConnectionIds => KeyFile::read(dir, SharedKey::ConnectionIds)?.next_step(requested),
+        RotatedKey::Authority => next_authority_step(dir).check_requested(requested),
+    }
+}
+
+/// Returns the number of node directories updated.
+fn rotate_shared_key(dir: &Path, kind: SharedKey, step: Step) -> Result<usize, PkiError> {
     let mut keys = KeyFile::read(dir, kind)?;
-    let step = keys.next_step(step)?;
     keys.apply(step, || hex::encode(rand::random::<[u8; 32]>())[..kind.digits()].to_owned());
-    Ok(Rotation { step, nodes: keys.write(dir, kind)? })
+    keys.write(dir, kind)
 }
 
 /// Replaces the placement key and returns the number of node directories updated.
@@ -67,15 +103,15 @@ pub fn replace_placement_key(dir: &Path) -> Result<usize, PkiError> {
     keys.write(dir, SharedKey::ConnectionIds)
 }
 
-/// A shared key that can be rotated without downtime.
+/// A symmetric key, which has a [`KeyFile`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SharedKey {
+enum SharedKey {
     Gossip,
     ConnectionIds,
 }
 
 impl SharedKey {
-    pub fn file(self) -> &'static str {
+    fn file(self) -> &'static str {
         match self {
             Self::Gossip => GOSSIP_KEYS,
             Self::ConnectionIds => SECRET,
@@ -93,7 +129,7 @@ impl SharedKey {
 
 impl Step {
     /// Returns this step, unless the operator requested a different one.
-    pub(super) fn check_requested(self, requested: Option<Self>) -> Result<Self, PkiError> {
+    fn check_requested(self, requested: Option<Self>) -> Result<Self, PkiError> {
         match requested {
             Some(requested) if requested != self => Err(PkiError::StepOutOfOrder { requested, next: self }),
             _ => Ok(self),
@@ -166,20 +202,19 @@ impl KeyFile {
     }
 }
 
-/// Performs the next rotation step, which must equal `requested` if that is given.
-pub fn rotate_authority(dir: &Path, requested: Option<Step>, validity: Duration) -> Result<Rotation, PkiError> {
-    let step = next_step(dir).check_requested(requested)?;
+/// Returns the number of node directories updated.
+fn rotate_authority(dir: &Path, step: Step, validity: Duration) -> Result<usize, PkiError> {
     let nodes = members(dir)?.len();
     match step {
         Step::Add => add(dir)?,
         Step::Use => activate(dir, validity)?,
         Step::Drop => drop_old(dir)?,
     }
-    Ok(Rotation { step, nodes })
+    Ok(nodes)
 }
 
 /// Derived from the files present, so that an interrupted step is repeated.
-fn next_step(dir: &Path) -> Step {
+fn next_authority_step(dir: &Path) -> Step {
     let exists = |name: &str| dir.join(name).exists();
     match (exists(CA_NEXT_KEY), exists(CA_OLD_KEY)) {
         (true, _) => Step::Use,
@@ -204,7 +239,8 @@ fn activate(dir: &Path, validity: Duration) -> Result<(), PkiError> {
         renew_node(dir, &id, &authority, validity)?;
     }
     if !dir.join(CA_OLD_KEY).exists() {
-        rename(&dir.join(CA_KEY), &dir.join(CA_OLD_KEY))?;
+        // A copy, because an issuer that is interrupted here must still be able to sign.
+        replace(&dir.join(CA_OLD_KEY), &read(&dir.join(CA_KEY))?)?;
     }
     rename(&dir.join(CA_NEXT_KEY), &dir.join(CA_KEY))
 }

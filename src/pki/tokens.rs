@@ -12,7 +12,7 @@ use super::authority::{MAX_CLOCK_SKEW, now, unix_seconds};
 use super::error::PkiError;
 use super::files::{io_error, replace};
 
-const TOKENS: &str = "tokens.json";
+pub(super) const TOKENS: &str = "tokens.json";
 const ID_LEN: usize = 8;
 /// Time by which the clock may be set back after the creation of a token.
 const TOLERATED_STEP: Duration = Duration::from_hours(1);

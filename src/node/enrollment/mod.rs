@@ -10,6 +10,7 @@ mod frozen;
 mod message;
 mod renewal;
 mod revocation;
+mod schedule;
 mod server;
 
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use std::sync::Arc;
 pub use client::{ClientError, join};
 pub use message::JoinToken;
 pub(crate) use revocation::{LISTS_FILE, RevocationMark, SavedLists};
+pub(crate) use schedule::fingerprints;
 use tidings_admin::Context;
 use tidings_tracker::workers::Workers;
 use tokio::net::TcpListener;
 
 /// Starts the workers that the node's settings ask for. `listener` is bound to `cluster.join_listen`.
-pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers {
+pub(crate) fn start(context: &Arc<Context>, listener: Option<TcpListener>) -> Workers {
     let workers = context.workers.group();
     let settings = Arc::new(context.settings.clone());
     if let (Some(listener), Some(cluster), Some(dir)) = (listener, &context.cluster, &settings.cluster.authority_dir) {
@@ -42,7 +44,7 @@ pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Workers
         workers.spawn("referrals", state, |(settings, membership)| renewal::ask_for_members(settings, membership));
     }
     if settings.cluster.authority_dir.is_some() || settings.cluster.issuer.is_some() {
-        workers.spawn("certificate-renewal", settings, renewal::run);
+        workers.spawn("certificate-renewal", context.clone(), renewal::run);
     }
     workers
 }

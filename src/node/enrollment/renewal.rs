@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::ensure;
+use tidings_admin::Context;
 use tidings_cluster::Membership;
 use tidings_config::Settings;
 use tidings_pki as pki;
@@ -12,10 +13,13 @@ use tokio::time::sleep;
 
 use super::client::{self, ClientError};
 use super::message::Request;
+use super::schedule::{KeySets, Schedule, key_set};
 use super::{RevocationMark, SavedLists};
 
-/// Also the time that a key rotation needs to reach all nodes.
+/// Also the time that a revocation list or a new read token needs to reach all key directories.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which a node checks whether it is time to fetch its keys.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The first wait of a node that has met nobody. It doubles up to [`MAX_INTERVAL`].
 const REFERRAL_DELAY: Duration = Duration::from_secs(2);
 
@@ -40,12 +44,17 @@ pub(super) async fn ask_for_members(settings: Arc<Settings>, membership: Weak<Me
     }
 }
 
-pub(super) async fn run(settings: Arc<Settings>) {
+pub(super) async fn run(context: Arc<Context>) {
+    let settings = Arc::new(context.settings.clone());
     let interval = (settings.cluster.certificate_validity / 20).min(MAX_INTERVAL);
+    let mut schedule = Schedule::new(interval, context.clock.uptime());
     let mut is_failing = false;
     loop {
-        // The first attempt waits too, because the issuer may be starting at the same time.
-        sleep(interval).await;
+        sleep(context.clock.until_tick(CHECK_INTERVAL)).await;
+        let key_sets: KeySets = context.setup.known.load().values().map(|facts| key_set(facts)).collect();
+        if !schedule.is_due(key_sets, context.clock.uptime()) {
+            continue;
+        }
         let result = refresh(settings.clone()).await;
         match &result {
             Ok(changed) if changed.is_empty() => {}

@@ -10,7 +10,7 @@ use tidings_tracker::outcomes::KernelLosses;
 use tidings_tracker::workers::Workers;
 use tokio::time::sleep;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, rotation};
 use super::core::Core;
 use super::features::PrivateMode;
 use super::{heap, inspection};
@@ -48,6 +48,9 @@ pub(crate) fn spawn_node_workers(workers: &Workers, context: &Arc<Context>, clus
     workers.spawn("seeders", context.clone(), admin::watch_seeders);
     workers.spawn("outliers", context.clone(), admin::health::outliers::compare);
     let keys = cluster.and_then(|cluster| cluster.keys.clone());
+    if let Some(keys) = &keys {
+        rotation::spawn_workers(workers, context, keys);
+    }
     workers.spawn("inspection", (context.clone(), keys), |(context, keys)| inspection::run(context, keys));
     let losses = KernelLosses {
         outcomes: context.outcomes.clone(),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tidings_admin::setup::{Applied, FileSet, FingerprintKey, Setup};
+use tidings_admin::setup::{Applied, FileSet, Setup};
 use tidings_cluster::KeyDir;
 use tidings_common::clock::Clock;
 use tidings_common::format::{self, FormatError};
@@ -11,7 +11,6 @@ use tidings_common::identity::ClusterId;
 use tidings_config::Settings;
 use tidings_tracker::access::{FileLists, ListError};
 use tidings_tracker::frontend::http::{LoadedCertificate, Tls};
-use tidings_tracker::frontend::udp::ConnectionIds;
 use tidings_tracker::partition::snapshot::{DataDir, DataDirError};
 
 use super::claim::ClaimedIdentity;
@@ -124,8 +123,7 @@ impl Reloaded {
             installed.0.push("TLS certificate");
         }
         if let Some(secret) = self.secret {
-            files.has_new_placement_key = FingerprintKey::new(&secret.placement) != setup.key;
-            frontends.udp.connection_ids.store(Arc::new(ConnectionIds::new(&secret.connection_ids)));
+            secret.install(&frontends.udp.connection_ids, &mut files, setup.key);
             installed.0.push("connection id keys");
         }
         if let (Some(keys), Some(cluster)) = (self.cluster_keys, cluster) {

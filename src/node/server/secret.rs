@@ -8,6 +8,7 @@ use std::{fs, io};
 use arc_swap::ArcSwap;
 use hex::FromHex;
 use siphasher::sip::SipHasher24;
+use tidings_admin::setup::{FingerprintKey, LoadedFiles};
 use tidings_cluster::key_dir::SECRET;
 use tidings_common::clock::Clock;
 use tidings_common::files;
@@ -93,7 +94,18 @@ impl Secret {
         hasher.finish()
     }
 
-    fn read(path: &Path) -> Result<Self, SecretError> {
+    /// Puts a reloaded secret to use. A running node cannot change its placement key, so it only notes a new one.
+    pub(super) fn install(
+        &self,
+        connection_ids: &ArcSwap<ConnectionIds>,
+        files: &mut LoadedFiles,
+        key: FingerprintKey,
+    ) {
+        files.has_new_placement_key = FingerprintKey::new(&self.placement) != key;
+        connection_ids.store(Arc::new(ConnectionIds::new(&self.connection_ids)));
+    }
+
+    pub(super) fn read(path: &Path) -> Result<Self, SecretError> {
         let text =
             tidings_common::text::read(path).map_err(|error| SecretError::Read { path: path.to_owned(), error })?;
         Self::parse(&text).ok_or_else(|| SecretError::Malformed { path: path.to_owned() })

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidings_testkit::delay_line::Wan;
 use tidings_testkit::http;
@@ -119,18 +119,18 @@ fn certificates_renew_keys_rotate_and_revocation_excludes() {
     let network = Network::loopback();
     let [eu, mut us] = form(&network, ["eu-1", "us-1"], "--set cluster.certificate_validity=30s");
     let key = us.read("data/keys/node.key");
+    let first_expiry = Instant::now() + Duration::from_secs(30);
 
     let authority = eu.path("data/authority");
     for kind in ["gossip", "authority"] {
         for _ in 0..3 {
             eu.succeed(&format!("cluster keys rotate {} {kind} --days 0.0004", authority.display()));
-            let is_synced =
-                |name| us.read(&format!("data/keys/{name}")) == eu.read(&format!("data/authority/eu-1/{name}"));
-            wait_until("the files are fetched", || ["gossip.keys", "ca.pem"].into_iter().all(is_synced));
-            // Both nodes reload their files, and the first certificates expire during the six steps.
-            sleep(Duration::from_secs(6));
+            for name in ["gossip.keys", "ca.pem"] {
+                assert_eq!(us.read(&format!("data/keys/{name}")), eu.read(&format!("data/authority/eu-1/{name}")));
+            }
         }
     }
+    sleep(first_expiry.saturating_duration_since(Instant::now()));
     us.kill();
     us.start();
     wait_for_cluster(&[&eu, &us]);
@@ -171,8 +171,8 @@ fn root_writes_keys_as_the_data_directory_owner() {
         std::os::unix::fs::chown(path, Some(4321), Some(4321)).unwrap();
     }
     host.succeed(&host.setup("init"));
-    host.succeed(&format!("cluster keys rotate {} gossip", host.path("data/authority").display()));
-    for name in ["", "ca.key", "tokens.json", "eu-1/node.key", "eu-1/gossip.keys"] {
+    host.succeed(&format!("cluster keys rotate {} placement", host.path("data/authority").display()));
+    for name in ["", "ca.key", "tokens.json", "eu-1/node.key", "eu-1/secret"] {
         assert_eq!(fs::metadata(host.path("data/authority").join(name)).unwrap().uid(), 4321, "{name}");
     }
     let settings = fs::metadata(host.path("etc/tidings.toml")).unwrap();

@@ -17,6 +17,7 @@ mod failover;
 mod gateway;
 mod internal_ports;
 mod join;
+mod key_rotation;
 mod late_requests;
 mod lists;
 mod lost_settings;

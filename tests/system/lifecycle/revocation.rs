@@ -124,7 +124,10 @@ fn rotation_changes_the_pseudonyms() {
     pseudonyms(&eu, 1);
     assert_eq!(pseudonyms(&eu, 2), 1);
     for _ in 0..3 {
-        eu.succeed(&format!("cluster keys rotate {} connection-ids", eu.path("data/authority").display()));
+        eu.succeed(&format!(
+            "cluster keys rotate {} connection-ids --compromised",
+            eu.path("data/authority").display()
+        ));
     }
     eu.restart();
     eu.wait_until_ready();

@@ -1,15 +1,18 @@
 //! `tidings cluster keys`: creates, renews, revokes and rotates cluster keys.
 
+mod rotate;
+
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use clap::Subcommand;
-use tidings_cluster::key_dir::{CRL, SECRET};
-use tidings_pki::{self as pki, Created, DAY, Rotation, SharedKey, Step};
+use tidings_cluster::key_dir::CRL;
+use tidings_pki::{self as pki, Created, DAY};
 use tidings_tools::failure::Failure;
 use tidings_tools::output::{counted, print};
+
+use self::rotate::Rotate;
 
 /// Maximum interval between expiry checks with `renew --watch`.
 const MAX_WATCH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -103,75 +106,33 @@ struct Revoke {
     nodes: Vec<String>,
 }
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Rotation takes three steps. After each one, copy the changed files to all nodes and send them SIGHUP:
-  add    accept the new key without using it yet
-  use    use the new key and keep accepting the old one
-  drop   stop accepting the old key
-To avoid downtime, finish each step on every node before starting the next. Wait an hour between `use` and
-`drop`, because clients may still hold connection IDs signed with the old key.
-
-The placement key is replaced in a single step and requires a full cluster restart.")]
-struct Rotate {
-    /// Cluster key directory
-    dir: PathBuf,
-    /// Key to rotate
-    key: KeyKind,
-    /// Step to perform [default: the next one]
-    #[arg(long)]
-    step: Option<Step>,
-    #[command(flatten)]
-    validity: Validity,
-}
-
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum KeyKind {
-    /// Encrypts gossip (gossip.keys)
-    Gossip,
-    /// Signs UDP connection IDs (secret)
-    ConnectionIds,
-    /// Signs node certificates (ca.pem, ca.key)
-    Authority,
-    /// Maps torrents to partitions (secret); requires a full cluster restart
-    Placement,
-}
-
 impl Args {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.action {
             Action::Renew(renew) if renew.watch => renew.watch(),
-            action => {
-                let dir = action.dir().to_owned();
-                print(&pki::with_dir(&dir, || action.run())?)
-            }
+            action => print(&action.run()?),
         }
     }
 }
 
 impl Action {
-    fn dir(&self) -> &Path {
-        match self {
-            Self::Init(Init { nodes: Nodes { dir, .. }, .. })
-            | Self::Add(Nodes { dir, .. })
-            | Self::Renew(Renew { dir, .. })
-            | Self::Revoke(Revoke { dir, .. })
-            | Self::Rotate(Rotate { dir, .. }) => dir,
-        }
-    }
-
     /// Returns the text to print.
     fn run(self) -> Result<String, Failure> {
         Ok(match self {
             Self::Init(Init { nodes: Nodes { dir, nodes, validity }, if_missing }) => {
                 let init = if if_missing { pki::init_missing } else { pki::init };
-                created_message(&dir, &init(&dir, &nodes, validity.duration)?)
+                created_message(&dir, &pki::with_dir(&dir, || init(&dir, &nodes, validity.duration))?)
             }
             Self::Add(Nodes { dir, nodes, validity }) => {
-                created_message(&dir, &pki::add(&dir, &nodes, validity.duration)?)
+                created_message(&dir, &pki::with_dir(&dir, || pki::add(&dir, &nodes, validity.duration))?)
             }
-            Self::Renew(renew) => renew.message(&pki::renew(&renew.dir, &renew.nodes, renew.validity.duration)?),
-            Self::Revoke(Revoke { dir, nodes }) => revoked_message(&dir, &nodes, pki::revoke(&dir, &nodes)?),
+            Self::Renew(renew) => {
+                let Renew { dir, nodes, validity, .. } = &renew;
+                renew.message(&pki::with_dir(dir, || pki::renew(dir, nodes, validity.duration))?)
+            }
+            Self::Revoke(Revoke { dir, nodes }) => {
+                revoked_message(&dir, &nodes, pki::with_dir(&dir, || pki::revoke(&dir, &nodes))?)
+            }
             Self::Rotate(rotate) => rotate.run()?,
         })
     }
@@ -201,68 +162,6 @@ impl Renew {
             counted(renewed.len(), "certificate", "certificates"),
             self.validity.duration.div_duration_f64(DAY),
             list_dirs(&self.dir, renewed),
-        )
-    }
-}
-
-impl Rotate {
-    fn run(&self) -> Result<String, Failure> {
-        match self.key {
-            KeyKind::Gossip => self.shared_key(SharedKey::Gossip, "gossip"),
-            KeyKind::ConnectionIds => self.shared_key(SharedKey::ConnectionIds, "connection-ids"),
-            KeyKind::Authority => self.authority(),
-            KeyKind::Placement if self.step.is_some() => {
-                Err(Failure::Settings(anyhow!("--step does not apply to the placement key")))
-            }
-            KeyKind::Placement => Ok(format!(
-                "Replaced the placement key for {}. Nodes with different placement keys reject each other.\n\
-                 Now stop all nodes, copy {SECRET} to each, and start them again.\n",
-                counted(pki::replace_placement_key(&self.dir)?, "node", "nodes"),
-            )),
-        }
-    }
-
-    fn shared_key(&self, key: SharedKey, name: &str) -> Result<String, Failure> {
-        let rotation = pki::rotate_shared_key(&self.dir, key, self.step)?;
-        let (effect, wait) = match rotation.step {
-            Step::Add => ("the new key is accepted but not used yet", ""),
-            Step::Use => ("the new key is in use and the old key is still accepted", "wait an hour and "),
-            Step::Drop => ("the old key is no longer accepted", ""),
-        };
-        Ok(self.message(name, &rotation, effect, key.file(), wait))
-    }
-
-    fn authority(&self) -> Result<String, Failure> {
-        let rotation = pki::rotate_authority(&self.dir, self.step, self.validity.duration)?;
-        let (effect, files) = match rotation.step {
-            Step::Add => ("the new authority is trusted but not used yet", "ca.pem"),
-            Step::Use => ("the new authority has reissued all certificates", "node.pem, node.key and any crl.pem"),
-            Step::Drop => ("the old authority is no longer trusted", "ca.pem"),
-        };
-        Ok(self.message("authority", &rotation, effect, files, ""))
-    }
-
-    fn message(
-        &self,
-        name: &str,
-        &Rotation { step, nodes }: &Rotation,
-        effect: &str,
-        files: &str,
-        wait: &str,
-    ) -> String {
-        let next = match step {
-            Step::Add | Step::Use => {
-                format!("Then {wait}run: tidings cluster keys rotate {} {name}", self.dir.display())
-            }
-            Step::Drop => "That completes the rotation.".to_owned(),
-        };
-        format!(
-            "Step {} of 3, {}: {effect}.\n\
-             Updated {}. Nodes that joined with a token fetch {files} within two minutes; give any others a copy.\n\
-             After that, send every node SIGHUP.\n{next}\n",
-            step as u8 + 1,
-            step.into_str(),
-            counted(nodes, "node", "nodes"),
         )
     }
 }

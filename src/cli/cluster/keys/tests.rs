@@ -384,6 +384,16 @@ fn authority_rotates_without_downtime() {
 }
 
 #[test]
+fn bootstrapped_keys_are_not_rotated() {
+    let temporary = tempfile::tempdir().unwrap();
+    pki::bootstrap(temporary.path(), &[7; 32], "a", DAY).unwrap();
+    for key in ["gossip", "connection-ids", "authority", "placement"] {
+        let (code, error) = run(&["rotate", temporary.path().to_str().unwrap(), key]).unwrap_err();
+        assert!(code == 2 && error.contains("bootstrap them with a new secret"), "{key}: {error}");
+    }
+}
+
+#[test]
 fn rotation_skips_revoked_nodes() {
     let (_temporary, dir) = new_cluster(&["a", "b"]);
     let load = |id| load(&Path::new(&dir).join(id), id);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tidings_admin::setup::{Facts, FingerprintKey};
+use tidings_admin::setup::{Facts, FingerprintKey, GOSSIP_KEY_RING, SIGNING_CA, TRUSTED_CAS};
 use tidings_cluster::gossip_transport::keyring::KeyRing;
 use tidings_cluster::key_dir::{Authorities, CA, CERT, CRL, GOSSIP_KEYS, KEY};
 use tidings_cluster::link::{IdentityProof, Links, Security};
@@ -130,11 +130,12 @@ impl Keys {
 
     /// Adds the keys in use that all nodes must share.
     pub(crate) fn add_to(&self, facts: &mut Facts, key: FingerprintKey) {
-        // The order counts, because the first key encrypts.
-        facts.add_fingerprint("the set of gossip keys", "", key.fingerprint(self.gossip.load().keys()));
-        let authorities = self.authorities.load();
-        facts.add_fingerprint("the set of cluster CAs", "", key.fingerprint(&authorities.trusted));
-        facts.add_fingerprint("the CA that signed the node certificate", "", key.fingerprint(&authorities.signer));
+        add_key_facts(facts, key, &self.gossip.load(), &self.authorities.load());
+    }
+
+    /// Returns `cluster.keys_dir`.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Returns why the files on disk are not in use, if they have changed and could not be loaded.
@@ -163,6 +164,14 @@ impl Keys {
     pub(crate) fn load_again(&self, clock: &dyn Clock) -> Result<KeyDir, KeyDirError> {
         KeyDir::load(&self.dir, &self.id, clock)
     }
+}
+
+/// Adds the fingerprints of a node's gossip keys and CAs.
+pub(super) fn add_key_facts(facts: &mut Facts, key: FingerprintKey, gossip: &KeyRing, authorities: &Authorities) {
+    // The order counts, because the first key encrypts.
+    facts.add_fingerprint(GOSSIP_KEY_RING, "", key.fingerprint(gossip.keys()));
+    facts.add_fingerprint(TRUSTED_CAS, "", key.fingerprint(&authorities.trusted));
+    facts.add_fingerprint(SIGNING_CA, "", key.fingerprint(&authorities.signer));
 }
 
 /// Replaces the certificate of a node that has the CA, if it is not valid now. Returns whether any file has changed.

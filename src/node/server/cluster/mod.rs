@@ -6,6 +6,7 @@ mod identity;
 mod keys;
 mod membership;
 pub(crate) mod seeds;
+pub(super) mod rotation;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use siphasher::sip::SipHasher24;
 use tidings_protocol::udp::ConnectionId;
@@ -27,6 +28,9 @@ pub struct ConnectionIds {
 }
 
 impl ConnectionIds {
+    /// Time for which a client may use an id.
+    pub const LIFETIME: Duration = Duration::from_secs(MAX_AGE as u64);
+
     /// The first key issues ids; all keys are accepted, which allows rotation.
     pub fn new(keys: &[[u8; 16]]) -> Self {
         Self { keys: keys.iter().map(SipHasher24::new_with_key).collect() }
