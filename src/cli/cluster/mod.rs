@@ -224,8 +224,8 @@ enum Command {
     ///
     /// Anyone with ca.key can issue node certificates, so never copy it out of DIR.
     ///
-    /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch changed
-    /// files within a minute.
+    /// In a cluster from `tidings cluster init`, DIR is the issuer's cluster.authority_dir, and nodes fetch and
+    /// load changed files by themselves.
     #[command(verbatim_doc_comment)]
     Keys(keys::Args),
     /// Print the token that grants read access to the admin API of every node, for Prometheus and the console
