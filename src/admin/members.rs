@@ -1,7 +1,6 @@
 //! The members as operators see them: those that gossip knows, corrected by the roster.
 
 use tidings_api::{Copies, CopyState, MemberCopy, MemberState, MemberStatus};
-use tidings_cluster::link::VERSIONS;
 use tidings_config::Replicate;
 use tidings_tracker::metadata::Progress;
 use tidings_tracker::tables::roster::Expectation;
@@ -46,7 +45,6 @@ pub(crate) fn copies(context: &Context, table: &str) -> Copies {
             (None, _) => continue,
             (_, Progress::Equal) => CopyState::Confirmed,
             (_, Progress::Copying) => CopyState::Copying,
-            (Some(link), Progress::Behind) if (1..VERSIONS[1]).contains(&link.version()) => CopyState::Older,
             (_, Progress::Behind) => CopyState::Behind,
         };
         copies.push(MemberCopy { node: member.id, state });

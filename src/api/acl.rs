@@ -129,8 +129,6 @@ pub enum CopyState {
     Copying,
     /// It differs or is unknown, although the member is up.
     Behind,
-    /// Like `behind`, but the member runs the previous release, which does not report its progress.
-    Older,
     /// The member is down, and fetches the changes when it returns.
     Down,
 }

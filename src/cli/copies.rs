@@ -29,9 +29,6 @@ pub(crate) fn confirm(node: &AdminArgs, resource: &str) -> Result<Vec<String>, F
         match state {
             CopyState::Confirmed => confirmed.push(node),
             CopyState::Copying => tell(format!("note: {node} is still copying the change")),
-            CopyState::Older => {
-                tell(format!("note: {node} runs the previous release, and has not confirmed the change yet"))
-            }
             CopyState::Down => tell(format!("note: {node} is down, and gets the change when it returns")),
             CopyState::Behind => behind.push(node),
         }
@@ -50,11 +47,7 @@ async fn wait(client: &ApiClient, path: &str) -> Result<Vec<MemberCopy>, ClientE
     let start = Instant::now();
     let mut copying_at = BTreeMap::new();
     loop {
-        let copies = match client.get::<Copies>(path).await {
-            // A node of the previous release cannot tell.
-            Err(ClientError::Rejected { status, .. }) if status.as_u16() == 404 => return Ok(Vec::new()),
-            result => result?.copies,
-        };
+        let copies = client.get::<Copies>(path).await?.copies;
         for copy in copies.iter().filter(|copy| copy.state == CopyState::Copying) {
             copying_at.insert(copy.node.clone(), Instant::now());
         }

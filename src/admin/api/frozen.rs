@@ -7,6 +7,8 @@ use tidings_common::frozen::Format;
 /// As in `/api/v1`.
 const VERSION: u16 = 1;
 const CURRENT: &str = include_str!("openapi.json");
+/// Enum values that described members of 0.5.0. No response can have them any more, and no request ever had them.
+const RETIRED_VALUES: [&str; 1] = ["older"];
 
 #[derive(Clone, Copy, PartialEq)]
 enum Direction {
@@ -77,7 +79,9 @@ impl Comparison<'_> {
             return self.require(false, at, "removed");
         }
         self.require(old["type"] == new["type"] && old["format"] == new["format"], at, "retyped");
-        self.require(is_subset(&old["enum"], &new["enum"]), at, "lost an enum value");
+        let is_kept =
+            |value: &Value| items(&new["enum"]).contains(value) || RETIRED_VALUES.iter().any(|it| value == it);
+        self.require(items(&old["enum"]).iter().all(is_kept), at, "lost an enum value");
         match direction {
             Direction::Request => self.request_rules(at, old, new),
             Direction::Response => self.response_rules(at, old, new),

@@ -49,8 +49,6 @@ const GOING: &str = "/going";
 const PROGRESS: &str = "/progress";
 /// In bytes. A transfer at 9 kB/s moves several within [`SILENCE`], and pings alone need minutes for one.
 const PROGRESS_UNIT: u64 = 16 << 10;
-/// The first protocol version with [`MetadataRequest::Exchange`] and [`MetadataRequest::Merge`].
-const ONE_WAY_VERSION: u16 = 4;
 /// A node without digests for this long is silent.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time for which a table may differ from another node's without being pulled successfully.
@@ -238,11 +236,6 @@ impl MetadataService {
         })
     }
 
-    /// Whether `node` has sent its digests, and has no such table.
-    pub fn lacks_table(&self, node: &NodeId, table: &str) -> bool {
-        self.remotes.lock().get(node).is_some_and(|remote| !remote.digests.contains_key(table))
-    }
-
     /// Compares the copy of `table` on `node` with this one's.
     pub fn progress(&self, node: &NodeId, table: &str) -> Progress {
         let now = self.metadata.shared.clock.uptime();
@@ -343,7 +336,7 @@ impl MetadataService {
             let sent_before = std::mem::take(&mut sent);
             for link in all.iter().filter(|link| link.is_connected(Class::Bulk)) {
                 let recipient = (link.target().id.clone(), link.target().incarnation);
-                if is_one_way(link, &links) || (is_going && link.version() >= ONE_WAY_VERSION) {
+                if is_one_way(link, &links) || is_going {
                     tokio::spawn(self.clone().exchange(link.clone(), digests.clone()));
                 } else if sent_before.get(&recipient) != Some(&request) {
                     link.notify(Class::Bulk, &request, link.timeout(REQUEST_TIMEOUT));
@@ -460,9 +453,7 @@ impl MetadataService {
 
 /// Whether this node has to do the work of the other end of `link` too, because that has no connection to this one.
 fn is_one_way(link: &Link, links: &Links) -> bool {
-    link.version() >= ONE_WAY_VERSION
-        && !links.inbound_nodes().contains(&link.target().id)
-        && !faults::NEED_BOTH_DIRECTIONS.is_on()
+    !links.inbound_nodes().contains(&link.target().id) && !faults::NEED_BOTH_DIRECTIONS.is_on()
 }
 
 impl Service for MetadataService {
