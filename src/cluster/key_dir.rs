@@ -195,7 +195,10 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, KeyDirError
 }
 
 /// Reads the CRLs in a file. A missing file counts as empty.
-fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, KeyDirError> {
+///
+/// # Errors
+/// If the file is unreadable or not PEM.
+pub fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, KeyDirError> {
     let text = match read_pem(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text.map_err(|error| pem_error(path, error))?,

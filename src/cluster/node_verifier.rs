@@ -78,6 +78,18 @@ impl NodeRevocation {
     }
 }
 
+/// Returns the time up to which these DER-encoded CRLs revoke all certificates of `id`, in seconds since the Unix epoch,
+/// or 0. It does not check their signatures.
+pub fn revoked_until(lists: &[impl AsRef<[u8]>], id: &NodeId) -> u64 {
+    let mut until = 0;
+    for (_, list) in lists.iter().filter_map(|der| CertificateRevocationList::from_der(der.as_ref()).ok()) {
+        let revocations =
+            list.iter_revoked_certificates().filter_map(|it| NodeRevocation::from_serial(it.raw_serial()));
+        until = revocations.filter_map(|revocation| revocation.end_for(id)).fold(until, u64::max);
+    }
+    until
+}
+
 /// Verifies node certificates. CRLs accumulate, so replaying an old CRL cannot undo a revocation.
 pub struct NodeVerifier {
     roots: Arc<RootCertStore>,

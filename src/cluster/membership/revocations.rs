@@ -2,10 +2,12 @@
 //! signatures.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chitchat::Chitchat;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension};
+
+use crate::NodeId;
 
 pub(super) const KEY: &str = "revoked";
 /// Maximum total size of the CRLs that a node advertises; 100 certificates take about 5 KiB. Hex encoding doubles the
@@ -61,11 +63,16 @@ fn signed(list: &[u8]) -> (i64, Vec<u8>) {
     (list.last_update().timestamp(), authority.unwrap_or_default())
 }
 
-/// Collects the CRLs that other nodes advertise.
-pub(super) fn collect(chitchat: &Chitchat) -> BTreeSet<Vec<u8>> {
-    let others = chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id());
-    let texts = others.filter_map(|(_, state)| state.get(KEY)).filter(|text| text.len() <= 2 * MAX_BYTES + 64);
-    texts.flat_map(|text| text.split(',')).filter_map(|list| hex::decode(list).ok()).collect()
+/// Collects the CRLs that each other node advertises.
+pub(super) fn collect(chitchat: &Chitchat) -> BTreeMap<NodeId, Vec<Vec<u8>>> {
+    let mut lists = BTreeMap::<NodeId, Vec<Vec<u8>>>::new();
+    for (id, state) in chitchat.node_states().iter().filter(|(id, _)| *id != chitchat.self_chitchat_id()) {
+        if let Some(text) = state.get(KEY).filter(|text| text.len() <= 2 * MAX_BYTES + 64) {
+            let decoded = text.split(',').filter_map(|list| hex::decode(list).ok());
+            lists.entry(NodeId::from(&*id.node_id)).or_default().extend(decoded);
+        }
+    }
+    lists
 }
 
 #[cfg(test)]

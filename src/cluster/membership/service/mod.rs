@@ -71,6 +71,7 @@ impl Membership {
                 is_long_alone: AtomicBool::new(false),
                 member_addrs: Mutex::default(),
                 revoked: watch::Sender::default(),
+                revocation_lists: Mutex::default(),
                 facts_digests: Mutex::default(),
                 without_lists: Mutex::default(),
                 status: Mutex::new(MembershipStatus { live: 1, ..Default::default() }),
@@ -135,6 +136,11 @@ impl Membership {
     /// Subscribes to the CRLs that other nodes advertise. Their signatures have not been verified.
     pub fn revoked(&self) -> watch::Receiver<BTreeSet<Vec<u8>>> {
         self.shared.revoked.subscribe()
+    }
+
+    /// Returns the CRLs that one other node advertises. Their signatures have not been verified.
+    pub fn revocation_lists_of(&self, node: &NodeId) -> Vec<Vec<u8>> {
+        self.shared.revocation_lists.lock().get(node).cloned().unwrap_or_default()
     }
 
     /// Says which gossip addresses to contact besides the seeds, and which to leave alone.
@@ -269,6 +275,8 @@ struct SharedMembership {
     member_addrs: Mutex<Vec<SocketAddr>>,
     /// Unverified CRLs advertised by other nodes.
     revoked: watch::Sender<BTreeSet<Vec<u8>>>,
+    /// The same lists, by the node that advertises them.
+    revocation_lists: Mutex<BTreeMap<NodeId, Vec<Vec<u8>>>>,
     facts_digests: Mutex<BTreeMap<NodeId, u64>>,
     /// Never behind the published member list.
     without_lists: Mutex<BTreeSet<NodeId>>,

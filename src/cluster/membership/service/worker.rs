@@ -206,7 +206,9 @@ impl Worker {
         if gossip.read_changes(&chitchat) {
             *self.shared.facts_digests.lock() = facts_digests(&chitchat);
             *self.shared.without_lists.lock() = without_lists(&chitchat);
-            let revoked = revocations::collect(&chitchat);
+            let lists = revocations::collect(&chitchat);
+            let revoked = lists.values().flatten().cloned().collect();
+            *self.shared.revocation_lists.lock() = lists;
             self.shared.revoked.send_if_modified(|before| {
                 let changed = *before != revoked;
                 *before = revoked;
