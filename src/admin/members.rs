@@ -1,11 +1,13 @@
 //! The members as operators see them: those that gossip knows, corrected by the roster.
 
-use tidings_api::{Copies, CopyState, MemberCopy, MemberState, MemberStatus};
+use tidings_api::{ChangeId, ChangePart, Copies, CopyState, MemberCopy, MemberState, MemberStatus};
+use tidings_cluster::NodeId;
+use tidings_cluster::node_verifier::revoked_until;
 use tidings_config::Replicate;
 use tidings_tracker::metadata::Progress;
 use tidings_tracker::tables::roster::Expectation;
 
-use super::context::Context;
+use super::context::{ClusterView, Context};
 
 /// Returns all members, including this node and the expected nodes that gossip has forgotten. Empty on a standalone node.
 pub fn list(context: &Context) -> Vec<MemberStatus> {
@@ -32,24 +34,56 @@ pub fn list(context: &Context) -> Vec<MemberStatus> {
     members
 }
 
-/// Compares the other members' copies of a table with this node's.
+/// Says which of the other members have all that this node has of a table.
 pub(crate) fn copies(context: &Context, table: &str) -> Copies {
+    confirmations(context, &ChangeId::of(ChangePart::Table { name: table, stamp: u64::MAX }))
+}
+
+/// Says which of the other members have a change. This node is listed only while it lacks a part of that itself.
+pub(crate) fn confirmations(context: &Context, change: &ChangeId) -> Copies {
     let mut copies = Vec::new();
     let Some(view) = &context.cluster else { return Copies { copies } };
     for member in list(context) {
-        let id = member.id.as_str().into();
-        let state = match (view.links.link(&id), view.tables.progress(&id, table)) {
-            _ if member.state == MemberState::Left => continue,
+        let id = NodeId::from(member.id.as_str());
+        let is_its_revocation =
+            |part| matches!(part, ChangePart::Revocation { node, .. } if node.eq_ignore_ascii_case(&member.id));
+        let state = match view.links.link(&id) {
+            _ if member.state == MemberState::Left || change.parts().any(is_its_revocation) => continue,
             _ if member.state == MemberState::Down => CopyState::Down,
+            None if member.id == context.settings.node.id && !has_loaded_revocations(view, change) => CopyState::Behind,
             // This node itself, or a gateway as seen from another.
-            (None, _) => continue,
-            (_, Progress::Equal) => CopyState::Confirmed,
-            (_, Progress::Copying) => CopyState::Copying,
-            (_, Progress::Behind) => CopyState::Behind,
+            None => continue,
+            // A revoked node gets no more changes.
+            Some(link) if link.is_revoked() => continue,
+            Some(_) => change.parts().map(|part| copy_state(view, &id, part)).max().unwrap_or(CopyState::Confirmed),
         };
         copies.push(MemberCopy { node: member.id, state });
     }
     Copies { copies }
+}
+
+fn copy_state(view: &ClusterView, member: &NodeId, part: ChangePart<'_>) -> CopyState {
+    match part {
+        ChangePart::Table { name, stamp } => match view.tables.progress(member, name, stamp) {
+            Progress::Confirmed => CopyState::Confirmed,
+            Progress::Copying => CopyState::Copying,
+            Progress::Behind => CopyState::Behind,
+        },
+        ChangePart::Revocation { node, until } => {
+            // A node advertises a revocation list only once it enforces it.
+            let lists = view.membership.upgrade().map(|it| it.revocation_lists_of(member)).unwrap_or_default();
+            if revoked_until(&lists, &node.into()) >= until { CopyState::Confirmed } else { CopyState::Behind }
+        }
+    }
+}
+
+/// A command writes a revocation to the issuer's files, which its node reads up to two seconds later.
+fn has_loaded_revocations(view: &ClusterView, change: &ChangeId) -> bool {
+    let lists = || view.verifier.as_ref().map(|verifier| verifier.load().lists()).unwrap_or_default();
+    change.parts().all(|part| match part {
+        ChangePart::Table { .. } => true,
+        ChangePart::Revocation { node, until } => revoked_until(&lists(), &node.into()) >= until,
+    })
 }
 
 /// Whether a member counts as down only because its clock or its settings keep it out, while its gossip still arrives.

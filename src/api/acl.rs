@@ -103,36 +103,6 @@ pub struct AclReport {
     pub ignores_allow_list: bool,
 }
 
-/// The other members' copies of an access control list.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct Copies {
-    /// Empty on a standalone node.
-    pub copies: Vec<MemberCopy>,
-}
-
-/// One member's copy of a list or of the settings.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct MemberCopy {
-    /// ID of the member.
-    pub node: String,
-    /// How its copy compares with that of the node that answers.
-    pub state: CopyState,
-}
-
-/// How a member's copy compares with that of the node that answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum CopyState {
-    /// It is the same.
-    Confirmed,
-    /// It differs, and has made progress within five seconds.
-    Copying,
-    /// It differs or is unknown, although the member is up.
-    Behind,
-    /// The member is down, and fetches the changes when it returns.
-    Down,
-}
-
 /// Size of an access control list.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct AclSummary {

@@ -14,10 +14,10 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::{
-    AclName, AclPage, AclReport, AclRequest, AclResponse, CertificateReport, CertificateRequest, ClusterStatus,
-    Condition, EmergencyReport, EmergencyRequest, LookupReport, MESSAGE_PACK, NodeReport, NodesReport, PlanRequest,
-    PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token, TorrentsPage, TorrentsQuery, TraceReport,
-    TracesReport, WatchReport, WatchRequest, recipient,
+    AclName, AclPage, AclReport, AclRequest, AclResponse, CHANGE_HEADER, CertificateReport, CertificateRequest,
+    ChangeId, ClusterStatus, Condition, Copies, EmergencyReport, EmergencyRequest, LookupReport, MESSAGE_PACK,
+    NodeReport, NodesReport, PlanRequest, PlansReport, PopReport, Problem, ReplayReport, ReplayRequest, Token,
+    TorrentsPage, TorrentsQuery, TraceReport, TracesReport, WatchReport, WatchRequest, recipient,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,11 @@ pub struct ApiClient {
     token: Option<Token>,
     timeout: Duration,
     http: Arc<OnceCell<Client>>,
+    change_hook: ChangeHook,
 }
+
+/// Is told of each change of replicated data that a client has made, which the other members may not have yet.
+pub type ChangeHook = fn(&ApiClient, &ChangeId);
 
 /// Error from an admin API request.
 #[derive(Debug, thiserror::Error)]
@@ -86,13 +90,25 @@ impl ApiClient {
     /// Nodes require the token for changes, for reading ACLs and change plans, and for all requests from untrusted
     /// hosts. HTTPS uses the system's CA certificates, or `SSL_CERT_FILE` and `SSL_CERT_DIR` if set.
     pub fn new(address: &str, token: Option<Token>) -> Self {
-        Self { address: address.to_owned(), token, timeout: DEFAULT_TIMEOUT, http: Arc::default() }
+        Self {
+            address: address.to_owned(),
+            token,
+            timeout: DEFAULT_TIMEOUT,
+            http: Arc::default(),
+            change_hook: |_, _| {},
+        }
     }
 
     /// Sets the timeout of each request, from name resolution to the end of the response. The default is 5 s.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Makes the client call `change_hook` after each successful request that has written replicated data.
+    #[must_use]
+    pub fn with_change_hook(self, change_hook: ChangeHook) -> Self {
+        Self { change_hook, ..self }
     }
 
     /// Returns the host part of the address, with brackets around an IPv6 address; `None` if the address is invalid.
@@ -177,6 +193,12 @@ impl ApiClient {
     /// Changes an access control list on all nodes. Idempotent.
     pub async fn update_acl(&self, name: AclName, request: &AclRequest) -> Result<AclResponse, ClientError> {
         self.post(&format!("/api/v1/acl/{name}"), request).await
+    }
+
+    /// Asks which of the other members have a change that this node has stored.
+    pub async fn copies(&self, change: &ChangeId) -> Result<Copies, ClientError> {
+        let request = self.request(Method::GET, "/api/v1/copies").await?;
+        self.fetch(request.query(&[("change", change.to_string())])).await
     }
 
     /// Fetches the state of emergency mode.
@@ -265,13 +287,28 @@ impl ApiClient {
 
     async fn send(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
         let (status, body) =
-            timeout(self.timeout, exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))??;
+            timeout(self.timeout, self.exchange(request)).await.map_err(|_| ClientError::Timeout(self.timeout))??;
         if status == StatusCode::OK {
             return Ok(body);
         }
         let problem = serde_json::from_slice::<Problem>(&body);
         let detail = problem.map_or_else(|_| "no problem details in the response".into(), |problem| problem.detail);
         Err(ClientError::Rejected { status, detail })
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
+        let mut response = request.send().await.map_err(ClientError::Transport)?;
+        if let Some(change) = response.headers().get(CHANGE_HEADER).and_then(|text| text.to_str().ok()?.parse().ok()) {
+            (self.change_hook)(self, &change);
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(ClientError::Transport)? {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(ClientError::ResponseTooLarge);
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok((response.status(), body))
     }
 }
 
@@ -288,18 +325,6 @@ async fn recipient(mut url: Url, token: Token) -> Result<Url, ClientError> {
         Ok(url)
     })
     .await
-}
-
-async fn exchange(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
-    let mut response = request.send().await.map_err(ClientError::Transport)?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(ClientError::Transport)? {
-        if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            return Err(ClientError::ResponseTooLarge);
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok((response.status(), body))
 }
 
 fn base_url(address: &str) -> Option<Url> {

@@ -50,12 +50,7 @@ impl AdminArgs {
             }
             let hint = "check that the node is running and that this is its admin.listen".to_owned();
             let token_hint = if explicit.is_some() { MISMATCH } else { "pass that file with --token-file" }.to_owned();
-            return Ok(AdminTarget {
-                client: ApiClient::new(admin, explicit),
-                address: admin.clone(),
-                hint,
-                token_hint,
-            });
+            return Ok(AdminTarget { client: client(admin, explicit), address: admin.clone(), hint, token_hint });
         }
         let settings = tidings_config::load_node(self.config.as_deref(), &[])?;
         let (address, hint) = self.address(&settings)?;
@@ -77,7 +72,7 @@ impl AdminArgs {
             (None, None) => (None, "pass that file with --token-file, or the node's settings with --config".to_owned()),
         };
         let token = token.map(|token| data_dir.path().into_iter().fold(token, Token::for_owner_of));
-        Ok(AdminTarget { client: ApiClient::new(&address, token), address, hint, token_hint })
+        Ok(AdminTarget { client: client(&address, token), address, hint, token_hint })
     }
 
     fn address(&self, settings: &Settings) -> Result<(String, String), Failure> {
@@ -103,6 +98,11 @@ impl AdminArgs {
         let node = self.node()?;
         block_on(request(&node.client))?.map_err(|error| node.failure(error))
     }
+}
+
+/// Returns a client whose changes the process confirms before it exits.
+fn client(address: &str, token: Option<Token>) -> ApiClient {
+    ApiClient::new(address, token).with_change_hook(crate::copies::record)
 }
 
 /// Replaces a wildcard listen address with loopback.

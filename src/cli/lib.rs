@@ -70,7 +70,7 @@ enum Command {
     ///   blocked-networks   client addresses and networks to reject
     ///   blocked-clients    client software to reject, by peer ID prefix
     ///
-    /// Changes reach all nodes within a second. Nodes that are down catch up when they return.
+    /// A change waits for the members that are up. Those that are down catch up when they return.
     #[command(verbatim_doc_comment)]
     Acl(acl::Args),
     /// List your torrents with their seeders and downloads
@@ -125,7 +125,7 @@ Exit codes:
   0  success
   1  runtime failure or failed check
   2  invalid arguments or settings
-  3  partial success; the error message explains how to finish";
+  3  partial success, such as a change that a member has not confirmed; the error message explains how to finish";
 
 /// Returns the command-line definition, from which the documentation is generated and checked.
 pub fn command() -> clap::Command {
@@ -176,15 +176,16 @@ fn parse_arguments(command: clap::Command, arguments: Vec<OsString>) -> clap::Ar
     })
 }
 
-/// Prints the error of a failed command.
+/// Ends a command: waits for the members to confirm what it has changed, and prints its errors.
 fn exit_code(done: Result<(), Failure>) -> ExitCode {
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            tell(format_args!("error: {failure}"));
-            failure.exit_code()
-        }
-    }
+    let report = |failure: Failure| {
+        tell(format_args!("error: {failure}"));
+        failure.exit_code()
+    };
+    let failed = done.err().map(report);
+    // A command that has failed may have stored a part of its input.
+    let unconfirmed = copies::confirm_all().err().map(report);
+    failed.or(unconfirmed).unwrap_or(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use tidings_api::{InvalidNote, MAX_ACL_PAGE, UnknownAcl};
+use tidings_api::{InvalidChangeId, InvalidNote, MAX_ACL_PAGE, UnknownAcl};
 use tidings_protocol::{InfoHash, InfoHashError};
 use tidings_tracker::frontend::http::ShareError;
 use tidings_tracker::metadata::MetadataError;
@@ -29,6 +29,8 @@ pub enum ApiError {
     Digest,
     #[error("invalid query: expected after=ENTRY or limit=N with N from 1 to {MAX_ACL_PAGE}")]
     Query,
+    #[error(transparent)]
+    Change(#[from] InvalidChangeId),
     #[error("invalid query: {0}")]
     TorrentsQuery(String),
     #[error("{0} is not listed and has no count, so the request has changed nothing; list it first")]

@@ -5,6 +5,7 @@ pub(super) mod backup;
 mod certificate;
 mod clients;
 mod cluster;
+mod copies;
 mod emergency;
 mod error;
 pub(super) mod events;
@@ -34,12 +35,13 @@ use std::sync::Arc;
 
 use axum::body::{Bytes, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
-use tidings_api::MAX_BODY_BYTES;
+use tidings_api::{CHANGE_HEADER, MAX_BODY_BYTES};
+use tidings_tracker::metadata::record_writes;
 use utoipa::{IntoParams, IntoResponses};
 
 pub use self::error::ApiError;
@@ -59,6 +61,7 @@ crate::routes!(
     cluster::get_cluster,
     cluster::leave,
     cluster::remove_member,
+    copies::get_change_copies,
     emergency::get_emergency,
     emergency::set_emergency,
     events::list_events,
@@ -161,10 +164,20 @@ impl<S: Send + Sync> FromRequestParts<S> for Segment {
 }
 
 /// Runs a handler that parses a large body or accesses the disk on the blocking pool.
+///
+/// If the handler writes to a table, the response names the change, and a command then waits for the other members.
 pub async fn blocking<T: Serialize>(handler: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Response {
-    let response = tokio::task::spawn_blocking(|| match handler() {
-        Ok(report) => ok(&report),
-        Err(error) => error.into_response(),
+    let response = tokio::task::spawn_blocking(|| match record_writes(handler) {
+        (Ok(report), change) => {
+            let mut response = ok(&report);
+            if !change.is_empty()
+                && let Ok(value) = HeaderValue::try_from(change.to_string())
+            {
+                response.headers_mut().insert(CHANGE_HEADER, value);
+            }
+            response
+        }
+        (Err(error), _) => error.into_response(),
     });
     response.await.unwrap_or_else(|_| ApiError::Stopping.into_response())
 }

@@ -8,7 +8,8 @@ use super::{Common, FactorArgs};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+Requires private.enabled and the API token (admin.token_file). If a member that is up does not confirm a change, the
+exit code is 3.
 
 Examples:
   tidings private factors --download-factor 0     start freeleech

@@ -14,7 +14,8 @@ use crate::admin::Note;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
-Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+Requires private.enabled and the API token (admin.token_file). If a member that is up does not confirm a change, the
+exit code is 3.
 
 Examples:
   tidings private torrent add release.torrent

@@ -18,7 +18,8 @@ const USERS_PER_PAGE: usize = 200;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
-Requires private.enabled and the API token (admin.token_file). Changes reach all nodes within a second.
+Requires private.enabled and the API token (admin.token_file). If a member that is up does not confirm a change, the
+exit code is 3.
 
 Examples:
   tidings private user add ann                       prints the passkey

@@ -101,6 +101,7 @@ impl PlanTable {
         let now = self.clock.now().wall_millis;
         let plans = snapshot.index();
         if plans.iter().any(|(_, row)| row.text == text) {
+            self.table.note_write();
             return Ok(());
         }
         if plans.seek(|key| key.unix_millis < now.saturating_sub(YEAR_MILLIS)).count() >= MAX_PLANS_PER_YEAR {

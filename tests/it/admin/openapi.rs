@@ -42,8 +42,7 @@ fn responses_match_openapi_document() {
         let target = target.replace("/lookup", &format!("/lookup?subject={HASH}"));
         let has_get = document["paths"][path].get("get").is_some();
         if path.starts_with("/api/v1/acl")
-            || path == "/api/v1/settings/copies"
-            || path == "/api/v1/torrents/copies"
+            || path.ends_with("/copies")
             || path == "/api/v1/backup"
             || path == "/api/v1/plans"
             || path == "/api/v1/clients/addresses"

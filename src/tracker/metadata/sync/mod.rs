@@ -109,6 +109,8 @@ struct RemoteState {
     is_complete: bool,
     /// Its latest digest of each table.
     digests: BTreeMap<String, u64>,
+    /// Its version vector of each table, as of the last pull in either direction.
+    seen: BTreeMap<&'static str, VersionVector>,
     /// When its digests last matched all local ones.
     equal_at: Option<Uptime>,
     /// The tables that have been equal to, or pulled from, this node's since the last silence.
@@ -120,11 +122,11 @@ struct RemoteState {
     advanced: BTreeMap<&'static str, (Uptime, u64)>,
 }
 
-/// How another node's copy of a table follows this one's.
+/// Whether another node's copy of a table has a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    Equal,
-    /// It differs, and has advanced within the last seconds.
+    Confirmed,
+    /// It lacks the change, and has advanced within the last seconds.
     Copying,
     Behind,
 }
@@ -236,12 +238,19 @@ impl MetadataService {
         })
     }
 
-    /// Compares the copy of `table` on `node` with this one's.
-    pub fn progress(&self, node: &NodeId, table: &str) -> Progress {
+    /// Says whether `node` has all changes of `table` that this node has up to `stamp`.
+    ///
+    /// Equal digests prove that, but those of a table that is written more often than once a round trip never are. The
+    /// two nodes then pull from each other all the time, which reveals their version vectors.
+    pub fn progress(&self, node: &NodeId, table: &str, stamp: u64) -> Progress {
+        let Some(local) = self.metadata.tables.get(table) else { return Progress::Behind };
         let now = self.metadata.shared.clock.uptime();
         let is_moving = self.queues[table].moved().is_some_and(|(to, bytes)| to == *node && bytes >= PROGRESS_UNIT);
+        let (own, _) = local.state();
+        let covers = |seen: &VersionVector| own.iter().all(|(writer, latest)| seen.get(writer) >= latest.min(stamp));
         match self.remotes.lock().get(node) {
-            Some(remote) if remote.digests.get(table) == Some(&self.metadata.tables[table].digest()) => Progress::Equal,
+            Some(remote) if remote.digests.get(table) == Some(&local.digest()) => Progress::Confirmed,
+            Some(remote) if remote.seen.get(table).is_some_and(covers) => Progress::Confirmed,
             Some(remote) if remote.advanced.get(table).is_some_and(|(at, _)| now < *at + SILENCE) => Progress::Copying,
             _ if is_moving => Progress::Copying,
             _ => Progress::Behind,
@@ -301,6 +310,14 @@ impl MetadataService {
         queue.has_synced.store(true, Relaxed);
         if !queue.has_loaded.load(Relaxed) {
             queue.has_loaded.store(self.metadata.tables[table].state().0 != VersionVector::default(), Relaxed);
+        }
+    }
+
+    fn note_seen(&self, node: &NodeId, table: &str, seen: VersionVector) {
+        if let Some((table, _)) = self.queues.get_key_value(table)
+            && let Some(remote) = self.remotes.lock().get_mut(node)
+        {
+            remote.seen.insert(*table, seen);
         }
     }
 
@@ -400,9 +417,12 @@ impl MetadataService {
 
     async fn sync(&self, table: &'static str, link: &Link, links: &Links) -> Result<(), SyncError> {
         let local = &self.metadata.tables[table];
-        let is_source_complete = sync_table(table, local, link).await?;
-        self.mark_synced(table, &link.target().id, is_source_complete);
-        if is_one_way(link, links) && self.progress(&link.target().id, table) != Progress::Equal {
+        let node = &link.target().id;
+        let source = sync_table(table, local, link).await?;
+        self.mark_synced(table, node, source.is_complete);
+        self.note_seen(node, table, source.seen);
+        let digest = self.remotes.lock().get(node).and_then(|remote| remote.digests.get(table).copied());
+        if is_one_way(link, links) && digest != Some(local.digest()) {
             push(table, local, link).await?;
             // The next digests show whether that has worked.
             self.metadata.shared.changed.notify_one();
@@ -434,6 +454,10 @@ impl MetadataService {
             }
             remote.digests.clone_from(digests);
             remote.is_complete = digests.contains_key(COMPLETE);
+            if !remote.is_complete {
+                // It may have restarted without its disk.
+                remote.seen.clear();
+            }
             if differing.is_empty() {
                 remote.equal_at = Some(now);
             }
@@ -465,6 +489,9 @@ impl Service for MetadataService {
             let is_asked = matches!(request, MetadataRequest::Exchange(_));
             return reply
                 .send(&if is_asked { MetadataReply::Digests(self.digests()) } else { MetadataReply::Done }, true);
+        }
+        if let MetadataRequest::Changes { table, seen, .. } = &request {
+            self.note_seen(from, table, seen.clone());
         }
         let metadata = self.metadata.clone();
         tokio::spawn(async move {

@@ -74,12 +74,12 @@ impl Remote for Link {
     }
 }
 
-/// Brings the local replica up to date with a remote one. Returns whether that one is complete.
+/// Brings the local replica up to date with a remote one. Returns the state of that one.
 pub(in crate::metadata) async fn sync_table(
     name: &str,
     local: &Arc<dyn Replica>,
     remote: &impl Remote,
-) -> Result<bool, SyncError> {
+) -> Result<Source, SyncError> {
     if local.damage().is_some() {
         let Source { covered, scope, .. } = pull(name, local, remote, Scope::All).await?;
         if scope == Scope::All {
@@ -96,15 +96,15 @@ pub(in crate::metadata) async fn sync_table(
         pull(name, local, remote, Scope::All).await?;
         tracing::debug!(event = "metadata_compared", table = name, "merged all changes of another node");
     }
-    Ok(source.is_complete)
+    Ok(source)
 }
 
 /// The state of a remote table at the end of a pull.
-struct Source {
-    seen: VersionVector,
+pub(in crate::metadata) struct Source {
+    pub(super) seen: VersionVector,
     checksum: u64,
     /// Whether it was complete from the first page on.
-    is_complete: bool,
+    pub(super) is_complete: bool,
     /// Its vector at the first page.
     covered: VersionVector,
     /// Which of its changes were merged.

@@ -21,7 +21,7 @@ use super::change::{
 };
 use super::schema::{Index, Row, Schema};
 use super::store::{TableState, WriteBatch};
-use super::{MetadataError, RowMap, Shared};
+use super::{MetadataError, RowMap, Shared, recording};
 
 /// Number of recent changes whose headers survive compaction as an audit trail.
 pub(super) const HISTORY_LEN: usize = 100;
@@ -401,6 +401,12 @@ impl<S: Schema> Table<S> {
         Ok((WriteSummary { changed: inserted + modified + peak_rows - rows, rows }, since.stamp))
     }
 
+    /// Makes the current rows part of the change that this thread [records](super::record_writes). Every write does that,
+    /// so it is only for a caller that skips a write because the table has its rows already.
+    pub(crate) fn note_write(&self) {
+        recording::note_write(S::NAME, self.snapshot().log.seen.max_stamp());
+    }
+
     /// Discards all changes, as if this node had never had any. No other node learns of that.
     pub(crate) fn forget(&self) -> Result<()> {
         let _writer = self.writer.lock();
@@ -451,6 +457,7 @@ impl<S: Schema> Table<S> {
     /// Begins a local write. It would build on rows that may be outdated if the table is damaged.
     fn lock(&self) -> Result<MutexGuard<'_, WriterState>> {
         let writer = self.writer.lock();
+        self.note_write();
         match self.damage() {
             Some(path) => Err(MetadataError::Damaged { path }),
             None => Ok(writer),
@@ -479,7 +486,9 @@ impl<S: Schema> Table<S> {
         change.validate()?;
         change.header.named = self.snapshot().name_keys(&change);
         let seen = vec![change.header.version];
-        self.commit(writer, vec![change], seen)
+        self.commit(writer, vec![change], seen)?;
+        self.note_write();
+        Ok(())
     }
 
     /// Stores changes, advances the version vector to `seen`, and publishes the result.
