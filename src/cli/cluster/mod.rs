@@ -22,8 +22,9 @@ use console::Term;
 use rcgen::KeyPair;
 use serde_json::json;
 use tidings_admin::setup::Inheritance;
-use tidings_api::{Token, TokenError};
-use tidings_cluster::key_dir::CA;
+use tidings_api::{ChangeId, ChangePart, Token, TokenError};
+use tidings_cluster::key_dir::{CA, CRL, revocation_lists};
+use tidings_cluster::node_verifier::revoked_until;
 use tidings_common::format::{self, FormatError};
 use tidings_common::identity::{DataLabel, IdentityError, Origin};
 use tidings_common::text::{self, Line, Lines};
@@ -179,7 +180,8 @@ enum Command {
     },
     /// Exclude a node from the cluster and release its ID. Run this on the issuer's host
     ///
-    /// Revokes all of the node's certificates, and the token that it has joined with.
+    /// Revokes all of the node's certificates, and the token that it has joined with. If a member that is up does not
+    /// confirm that, or the node on this host is not running, the exit code is 3.
     Revoke {
         #[command(flatten)]
         config: ConfigArg,
@@ -271,7 +273,11 @@ impl Args {
             Command::Bootstrap { node, config, secret_file, seeds } => {
                 bootstrap(&node, &config.path(), &read_bootstrap_secret(&secret_file)?, seeds)?
             }
-            Command::Revoke { config, node, force } => revoke(&config.load()?, &node, force)?,
+            Command::Revoke { config, node, force } => {
+                let settings = config.load()?;
+                print(&revoke(&settings, &node, force)?)?;
+                return record_revocation(&settings, config, &node);
+            }
             Command::Remove { node, target } => {
                 pki::check_id(&node)?;
                 target.call(async |client| client.remove_member(&node).await)?;
@@ -579,6 +585,18 @@ fn revoke(settings: &Settings, node: &str, force: bool) -> Result<String, Failur
          rotate --help\n",
         revoke_keys(settings, node, force)?
     ))
+}
+
+/// Makes the command wait for the members. It has written files and sent no request, so no response has named its change.
+fn record_revocation(settings: &Settings, config: ConfigArg, node: &str) -> Result<(), Failure> {
+    let unconfirmed = |error| Failure::Unfinished(anyhow!("the change is stored, but not confirmed: {error}"));
+    let (dir, _) = token::issuer(settings)?;
+    let lists = revocation_lists(&dir.join(CRL)).map_err(|error| unconfirmed(error.to_string()))?;
+    let until = revoked_until(&lists, &node.into());
+    let issuer = AdminArgs { config: config.config, ..AdminArgs::default() }.node();
+    let client = issuer.map_err(|failure| unconfirmed(failure.to_string()))?.client;
+    crate::copies::record(&client, &ChangeId::of(ChangePart::Revocation { node, until }));
+    Ok(())
 }
 
 fn revoke_keys(settings: &Settings, node: &str, force: bool) -> Result<String, Failure> {
