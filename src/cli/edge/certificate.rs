@@ -13,6 +13,7 @@ use tidings_tools::failure::Failure;
 use tidings_tools::output::print;
 
 use super::{failed, invalid, run_agent};
+use crate::copies::record;
 
 /// Obtain, renew and revoke the HTTPS certificate shared by all nodes
 ///
@@ -26,7 +27,8 @@ Examples:
 
 Settings come from the [certificate] section of the DNS settings file (`tidings-edge dns config`).
 
-Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings, 3 rotated but not revoked.")]
+Exit codes: 0 success, 1 runtime failure, 2 invalid arguments or settings, 3 rotated but not revoked, or a member
+that is up lacks the new certificate.")]
 pub(crate) struct CertificateArgs {
     #[command(subcommand)]
     command: Command,
@@ -75,8 +77,11 @@ impl CertificateArgs {
             let clock = Arc::new(SystemClock::start());
             let agent = CertificateAgent::new(settings.clone(), zone, name, servers, webhook, clock, shutdown.clone());
             match self.command {
-                Command::Run { interval, once } => agent.run(interval, once).await.map_err(failure),
-                Command::Rotate { revoke } => rotate(agent, &settings.names, revoke).await,
+                Command::Run { interval, once: false } => agent.run(interval, false).await.map_err(failure),
+                Command::Run { interval, once: true } => {
+                    agent.with_change_hook(record).run(interval, true).await.map_err(failure)
+                }
+                Command::Rotate { revoke } => rotate(agent.with_change_hook(record), &settings.names, revoke).await,
                 Command::Revoke { file } => {
                     let revoked = shutdown.run_until_cancelled(revoke_file(&settings, &file)).await;
                     revoked.context("interrupted")?.map_err(failure)?;

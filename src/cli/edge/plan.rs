@@ -117,7 +117,8 @@ impl PlanArgs {
 #[command(after_help = "\
 Example: tidings-edge execute plan.json ann.sig bob.sig
 
-Exit codes: 0 applied at all affected PoPs, 1 failed or still pending, 2 plan rejected or invalid settings.")]
+Exit codes: 0 applied at all affected PoPs, 1 failed or still pending, 2 plan rejected or invalid settings,
+3 a member that is up lacks the plan.")]
 pub(crate) struct ExecuteArgs {
     #[command(flatten)]
     config: ConfigArg,
@@ -152,7 +153,7 @@ impl ExecuteArgs {
         if self.dry_run {
             return print("Plan is valid. Not published (dry run).\n");
         }
-        let plan = block_on(execution.run(self.wait))?.map_err(failure)?;
+        let plan = block_on(execution.with_change_hook(crate::copies::record).run(self.wait))?.map_err(failure)?;
         if plan.emergency > 0 {
             print("Emergency mode started.\n")?;
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use instant_acme::{Error, RevocationReason, RevocationRequest};
-use tidings_api::{ApiClient, CertificateReport, CertificateRequest, ClientError, StatusCode, Token};
+use tidings_api::{ApiClient, CertificateReport, CertificateRequest, ChangeHook, ClientError, StatusCode, Token};
 use tidings_common::clock::Clock;
 use tidings_common::files;
 use tidings_common::systemd::notify_ready;
@@ -52,6 +52,7 @@ pub struct CertificateAgent {
     not_after: Cell<i64>,
     /// PEM of a certificate to replace even though it is not due.
     pub(super) rotating: Option<String>,
+    change_hook: ChangeHook,
 }
 
 impl CertificateAgent {
@@ -78,7 +79,14 @@ impl CertificateAgent {
             shutdown,
             not_after: Cell::new(0),
             rotating: None,
+            change_hook: |_, _| {},
         }
+    }
+
+    /// Passes each upload of a certificate to `change_hook`, so that the caller can wait for the other members.
+    #[must_use]
+    pub fn with_change_hook(self, change_hook: ChangeHook) -> Self {
+        Self { change_hook, ..self }
     }
 
     /// Checks the certificate about every `interval` until shutdown or, with `once`, until it is up to date.
@@ -154,7 +162,8 @@ impl CertificateAgent {
 
     /// Rereads the token, which the node may have replaced.
     fn client(&self) -> Result<ApiClient, CertificateError> {
-        Ok(ApiClient::new(&self.settings.admin.to_string(), Some(Token::read(&self.settings.token_file)?)))
+        let token = Token::read(&self.settings.token_file)?;
+        Ok(ApiClient::new(&self.settings.admin.to_string(), Some(token)).with_change_hook(self.change_hook))
     }
 
     pub(super) async fn current(&self) -> Result<CertificateReport, CertificateError> {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings_api::{ApiClient, PlanRequest, ReportStatus, Token};
+use tidings_api::{ApiClient, ChangeHook, PlanRequest, ReportStatus, Token};
 use tidings_common::clock::Clock;
 use tidings_common::format;
 use tokio::time::{sleep, timeout};
@@ -146,6 +146,12 @@ impl<'a> Execution<'a> {
         }
         let client = ApiClient::new(&edge.admin, Some(Token::read(&settings.token_file)?));
         Ok(Self { settings, clock, client, plan, text })
+    }
+
+    /// Passes the publication to `hook`, so that the caller can wait for the members that the plan does not affect.
+    #[must_use]
+    pub fn with_change_hook(self, hook: ChangeHook) -> Self {
+        Self { client: self.client.with_change_hook(hook), ..self }
     }
 
     /// Publishes the plan and returns it once all affected PoPs have applied it.
