@@ -31,9 +31,9 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) struct Inbound {
     shared: Arc<Shared>,
     handshakes: Arc<HandshakeLimiter>,
-    /// The tasks of the established connections. For each node, class and index, there is at most one connection of the
+    /// The established connections. For each node, class and index, there is at most one connection of the
     /// current incarnation and one of another.
-    established: Mutex<HashMap<ConnectionKey, AbortHandle>>,
+    established: Mutex<HashMap<ConnectionKey, Accepted>>,
     /// Nodes that this node maintains links to, with their current incarnations.
     members: ArcSwap<HashMap<NodeId, u64>>,
     connections: AtomicUsize,
@@ -50,6 +50,14 @@ struct ConnectionKey {
     class: Class,
     index: u8,
     incarnation: u64,
+}
+
+/// An established connection.
+#[derive(Clone)]
+struct Accepted {
+    task: AbortHandle,
+    /// When it last answered a ping, or else when it was opened.
+    ponged_at: Arc<Mutex<Instant>>,
 }
 
 impl Inbound {
@@ -80,6 +88,12 @@ impl Inbound {
 
     pub(super) fn nodes(&self) -> HashSet<NodeId> {
         self.established.lock().keys().map(|key| key.node.clone()).collect()
+    }
+
+    pub(super) fn silence(&self, node: &NodeId) -> Option<Duration> {
+        let established = self.established.lock();
+        let connections = established.iter().filter(|(key, _)| key.node == *node);
+        connections.map(|(_, accepted)| accepted.ponged_at.lock().elapsed()).min()
     }
 
     pub(super) fn status(&self) -> InboundStatus {
@@ -145,7 +159,7 @@ impl Inbound {
         drop(handshake);
         let ConnectionKey { node: from, class, .. } = &established.key;
         tracing::debug!(event = "inbound_link_accepted", node = %from, ?class, "inbound connection accepted");
-        let end = self.run_connection(opened, from, *class, service).await;
+        let end = self.run_connection(opened, &established, service).await;
         if matches!(end, CloseReason::Frame(_)) {
             self.broken.fetch_add(1, Relaxed);
         }
@@ -189,7 +203,7 @@ impl Inbound {
             return Err(Mismatch::Superseded(node.clone()));
         }
         for (_, replaced) in established.extract_if(|other, _| *other == key || is_rival(other) && !is_current(other)) {
-            replaced.abort();
+            replaced.task.abort();
         }
 
         if *index >= Pool::size(*class) || *index > 0 && established.len() >= self.shared.limits.max_inbound / 2 {
@@ -203,21 +217,23 @@ impl Inbound {
                 return Err(Mismatch::TooMany);
             };
             if let Some(non_member) = established.remove(&non_member) {
-                non_member.abort();
+                non_member.task.abort();
             }
         }
-        established.insert(key.clone(), task.clone());
-        Ok(Registration { inbound: self, key, task })
+        let accepted = Accepted { task, ponged_at: Arc::new(Mutex::new(Instant::now())) };
+        established.insert(key.clone(), accepted.clone());
+        Ok(Registration { inbound: self, key, accepted })
     }
 
     async fn run_connection(
         self: &Arc<Self>,
         opened: Established,
-        from: &NodeId,
-        class: Class,
+        registration: &Registration<'_>,
         service: Arc<dyn Dispatch>,
     ) -> CloseReason {
         let Established { stream, input, certificate, .. } = opened;
+        let from = &registration.key.node;
+        let class = registration.key.class;
         let limits = &self.shared.limits;
         let frame = limits.frame(class);
         let replies = Arc::new(ReplySender::new(limits.queue(class), frame, self.cut_off.clone()));
@@ -233,7 +249,7 @@ impl Inbound {
             idle_timeout: limits.inbound_idle_timeout,
             idle_check_at: Instant::now() + limits.inbound_idle_timeout,
             received_since_check: false,
-            ponged_at: Instant::now(),
+            ponged_at: registration.accepted.ponged_at.clone(),
         };
         let inbound = self.clone();
         let connection = Box::pin(async move {
@@ -276,14 +292,14 @@ impl Drop for CountedConnection {
 struct Registration<'a> {
     inbound: &'a Inbound,
     key: ConnectionKey,
-    task: AbortHandle,
+    accepted: Accepted,
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut established = self.inbound.established.lock();
         // Another connection may have replaced this one.
-        if established.get(&self.key).is_some_and(|task| task.id() == self.task.id()) {
+        if established.get(&self.key).is_some_and(|current| current.task.id() == self.accepted.task.id()) {
             established.remove(&self.key);
         }
     }

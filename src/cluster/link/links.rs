@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -238,6 +239,12 @@ impl Links {
     /// Returns the nodes that have a connection to this one.
     pub fn inbound_nodes(&self) -> HashSet<NodeId> {
         self.inbound.nodes()
+    }
+
+    /// Returns the time since `node` last pinged this one, or `None` if it has no connection to it. A node that gets
+    /// through does that every [`IDLE_PING_INTERVAL`](super::IDLE_PING_INTERVAL) at least.
+    pub fn inbound_silence(&self, node: &NodeId) -> Option<Duration> {
+        self.inbound.silence(node)
     }
 
     /// Sets what this node answers to [`has_data_at`](Self::has_data_at).

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tidings_common::faults;
 use tidings_telemetry::trace::TraceContext;
@@ -33,12 +34,13 @@ pub(super) struct ServerSide {
     pub(super) idle_timeout: Duration,
     pub(super) idle_check_at: Instant,
     pub(super) received_since_check: bool,
-    pub(super) ponged_at: Instant,
+    /// Shared with the registry of connections, to which it shows that the other node still gets through.
+    pub(super) ponged_at: Arc<Mutex<Instant>>,
 }
 
 impl ServerSide {
     fn pong(&mut self, id: u64) {
-        self.ponged_at = Instant::now();
+        *self.ponged_at.lock() = Instant::now();
         self.connection.push_control(|out| rpc::write_pong(out, id));
     }
 
@@ -99,7 +101,7 @@ impl Role for ServerSide {
 
     fn received(&mut self, is_partial: bool) {
         self.received_since_check = true;
-        if is_partial && self.ponged_at.elapsed() >= PROGRESS_INTERVAL {
+        if is_partial && self.ponged_at.lock().elapsed() >= PROGRESS_INTERVAL {
             // No ping has this id.
             self.pong(0);
         }

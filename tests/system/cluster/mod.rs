@@ -9,6 +9,7 @@ mod admission;
 mod backlog;
 mod certificate_renewal;
 mod chaos;
+mod confirmation;
 mod data_residency;
 mod distant_regions;
 mod downloads;

@@ -49,6 +49,8 @@ const GOING: &str = "/going";
 const PROGRESS: &str = "/progress";
 /// In bytes. A transfer at 9 kB/s moves several within [`SILENCE`], and pings alone need minutes for one.
 const PROGRESS_UNIT: u64 = 16 << 10;
+/// A nearby node that has not pinged this one for so long has missed two pings, and probably cannot reach it.
+const CUT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// A node without digests for this long is silent.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Time for which a table may differ from another node's without being pulled successfully.
@@ -475,9 +477,13 @@ impl MetadataService {
     }
 }
 
-/// Whether this node has to do the work of the other end of `link` too, because that has no connection to this one.
+/// Whether this node has to do the work of the other end of `link` too, because that does not get through to this one.
+///
+/// A firewall that begins to drop packets closes no connection, and an inbound one stays open for up to a minute. Its
+/// missing pings show the cut much sooner. A false alarm costs only a push of changes that the other node pulls anyway.
 fn is_one_way(link: &Link, links: &Links) -> bool {
-    !links.inbound_nodes().contains(&link.target().id) && !faults::NEED_BOTH_DIRECTIONS.is_on()
+    let is_cut = links.inbound_silence(&link.target().id).is_none_or(|silence| silence > link.timeout(CUT_TIMEOUT));
+    is_cut && !faults::NEED_BOTH_DIRECTIONS.is_on()
 }
 
 impl Service for MetadataService {

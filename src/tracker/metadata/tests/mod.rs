@@ -1,6 +1,7 @@
 //! Tests of storage, compaction and convergence, on a table of integers.
 
 mod damage;
+mod links;
 mod withdrawals;
 
 use std::cell::Cell;
