@@ -67,6 +67,15 @@ pub enum ClientError {
         /// The user's ID.
         user: u32,
     },
+    /// The address is on this host, and the user namespace of this process hides who listens there. Nothing was sent.
+    #[error(
+        "cannot tell who listens at the node's address, because this user namespace shows all users outside it as user \
+         {user}, so the token was not sent; run the command outside the namespace, or in that of the node"
+    )]
+    UnmappedListener {
+        /// The ID that stands for all unmapped users.
+        user: u32,
+    },
     /// The response body exceeds 64 MiB.
     #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
     ResponseTooLarge,

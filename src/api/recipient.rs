@@ -1,9 +1,10 @@
 //! Who would receive a request to an address of this host.
 //!
 //! While a node is stopped, any user can listen on its port. Plain HTTP does not authenticate the server, but the kernel
-//! knows who owns each socket.
+//! knows who owns each socket. In a user namespace, however, it shows all users outside the namespace under one ID, usually
+//! 65534. If the token's file seems to belong to that ID, so does any stranger's socket, and the ID proves nothing.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -14,16 +15,20 @@ use crate::ClientError;
 
 /// The state of a listening socket in the kernel's tables.
 const LISTEN: &str = "0A";
+/// The kernel's default for `kernel.overflowuid`, which a sandbox may hide.
+const DEFAULT_OVERFLOW_USER: u32 = 65_534;
 
 /// Returns the first of `addrs` at which one of `users` listens, or `None` if they are not this host's.
 ///
 /// # Errors
 /// If they are this host's, and none of `users` is the only one to listen at any of them.
 pub(crate) fn choose(addrs: &[SocketAddr], users: &[u32]) -> Result<Option<SocketAddr>, ClientError> {
+    let unmapped = unmapped_user().map_err(ClientError::Recipient)?;
     let mut error = None;
     for addr in addrs.iter().filter_map(|addr| local(*addr)) {
         let owners = owners(addr).map_err(ClientError::Recipient)?;
-        match owners.iter().find(|owner| !users.contains(owner)) {
+        match owners.iter().find(|owner| Some(**owner) == unmapped || !users.contains(owner)) {
+            Some(&user) if Some(user) == unmapped => error = Some(ClientError::UnmappedListener { user }),
             Some(&user) => error = Some(ClientError::Stranger { user }),
             // Somebody else could begin to listen before the request is sent.
             None if owners.is_empty() => {
@@ -33,6 +38,22 @@ pub(crate) fn choose(addrs: &[SocketAddr], users: &[u32]) -> Result<Option<Socke
         }
     }
     error.map_or(Ok(None), Err)
+}
+
+/// Returns the ID under which this process sees every user whom its user namespace does not map, if there are such users.
+fn unmapped_user() -> io::Result<Option<u32>> {
+    let map = match fs::read_to_string("/proc/thread-self/uid_map") {
+        // A kernel without user namespaces.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        map => map?,
+    };
+    // The third column is the length of a range (user_namespaces(7)).
+    let mapped: u64 = map.lines().filter_map(|range| range.split_whitespace().nth(2)?.parse::<u64>().ok()).sum();
+    if mapped >= u32::MAX.into() {
+        return Ok(None);
+    }
+    let configured = fs::read_to_string("/proc/sys/kernel/overflowuid").ok().and_then(|id| id.trim().parse().ok());
+    Ok(Some(configured.unwrap_or(DEFAULT_OVERFLOW_USER)))
 }
 
 /// Returns the address that a connection to `addr` reaches, if that is on this host. Nothing is sent.

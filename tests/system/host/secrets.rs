@@ -3,22 +3,23 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::{fs, thread};
 
 use rustix::process::Uid;
 use rustix::thread::set_thread_res_uid;
-use tidings_testkit::binary::command;
+use tidings_testkit::binary::{binary, command};
 use tidings_testkit::network::Network;
-use tidings_testkit::process::Process;
 use tidings_testkit::tracker::{TrackerProcess, use_state_home};
+use tidings_testkit::process::{Process, Run};
 
 use crate::hosts::{Host, token_in, wait_for_cluster};
 
 /// Runs a command while `listener` has the node's port, and returns all that the listener has received.
-fn received(host: &Host<'_>, listener: &TcpListener, arguments: &str) -> String {
+fn received(command: Command, listener: &TcpListener) -> String {
     listener.set_nonblocking(true).unwrap();
-    let command = Process::spawn(host.command(arguments));
+    let description = format!("{command:?}");
+    let command = Process::spawn(command);
     let mut text = String::new();
     while command.is_alive() {
         match listener.accept() {
@@ -31,7 +32,7 @@ fn received(host: &Host<'_>, listener: &TcpListener, arguments: &str) -> String 
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(!command.wait().success(), "{arguments}");
+    assert!(!command.wait().success(), "{description}");
     text
 }
 
@@ -60,11 +61,42 @@ fn token_goes_only_to_its_node() {
 
     let listener = listen_as(65_533, admin);
     for arguments in ["status", &backup, &named] {
-        assert!(!received(&host, &listener, arguments).contains(token.trim()), "{arguments}");
+        assert!(!received(host.command(arguments), &listener).contains(token.trim()), "{arguments}");
     }
     drop(listener);
     // Such as another node, or a container's published port.
-    assert!(!received(&host, &listen_as(0, admin), "status").contains(token.trim()));
+    assert!(!received(host.command("status"), &listen_as(0, admin)).contains(token.trim()));
+}
+
+#[test]
+#[ignore = "needs root, unshare"]
+fn token_goes_to_no_user_whom_the_user_namespace_hides() {
+    let network = Network::loopback();
+    let mut host = Host::new(&network, "eu-1");
+    host.init("");
+    let admin = host.addr(7070);
+    let token = host.read("data/admin-token");
+    let file = host.path("token");
+    fs::write(&file, &token).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+    chown(&file, Some(65_532), None).unwrap();
+    let unshared = |mapping: &[&str]| {
+        let mut command = network.command("eu", "unshare".as_ref());
+        command.arg("--user").args(mapping).arg(binary()).args(["acl", "history", "denied-torrents"]);
+        command.args(["--admin", &admin.to_string(), "--token-file"]).arg(&file);
+        command
+    };
+    // The node runs as root, whom this namespace can tell from the others.
+    unshared(&["--map-root-user"]).succeed();
+
+    host.kill();
+    let listener = listen_as(65_533, admin);
+    // The stranger looks like the owner of the file, and in the last two cases also like the command's own user.
+    for mapping in [&["--map-root-user"][..], &["--map-user=65534"], &[]] {
+        assert!(!received(unshared(mapping), &listener).contains(token.trim()), "{mapping:?}");
+        let (_, text) = unshared(mapping).outcome();
+        assert!(text.contains("cannot tell who listens"), "{text}");
+    }
 }
 
 #[test]
