@@ -66,8 +66,12 @@ fn wait_for_error(cluster: &Cluster, name: &str, part: &str) -> String {
     let cause = wait_for_ok(name, || {
         // Only the node that has tried to write knows why it cannot.
         let mut conditions = Vec::new();
-        for status in NODES.iter().filter_map(|node| cluster.get(node, "/api/v1/cluster")) {
-            let status: Value = serde_json::from_str(&status).unwrap();
+        for node in NODES {
+            // The errors of the database can name a user.
+            let Some(anonymous) = cluster.get(node, "/api/v1/cluster") else { continue };
+            assert!(!anonymous.contains("UNIT3D database"), "{anonymous}");
+            let token = http::authorization(&cluster.data_dir(node));
+            let status = http::get_with(cluster.admin(node), "/api/v1/cluster", &token).json();
             conditions.extend(status["conditions"].as_array().unwrap().clone());
         }
         let errors = conditions.iter().filter(|it| it["severity"] == "error" && it["name"] == name);
