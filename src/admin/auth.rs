@@ -19,7 +19,8 @@ use super::{response, runbook};
 /// Suffixes that cannot be publicly registered: RFC 2606, 6761, 6762, 8375, ICANN's `.internal`, Kubernetes' `.svc`.
 const PRIVATE_SUFFIXES: [&str; 6] = [".localhost", ".local", ".internal", ".home.arpa", ".test", ".svc"];
 
-/// The paths that describe only the nodes, and name no member or torrent. Monitoring and the edge agents read them.
+/// The paths that describe only the nodes. Monitoring and the edge agents read them. Their handlers pass any free text
+/// through an [`Audience`](crate::audience::Audience).
 const NODE_PATHS: [&str; 9] = [
     "/metrics",
     "/api/v1/cluster",
@@ -118,23 +119,18 @@ impl Auth {
         }
         match host {
             Some(host) if !self.is_allowed_host(host.host()) => Err(AuthError::Host),
-            _ if self.is_trusted(addrs, request.uri().path(), settings) || self.has_read_token(headers) => Ok(()),
+            _ if is_open_here(addrs, request.uri().path(), settings) || self.is_reader(headers, addrs) => Ok(()),
             _ => self.check_token(headers),
         }
     }
 
-    /// Whether the client may read `path` without a token.
-    fn is_trusted(&self, addrs: ConnectionAddrs, path: &str, settings: &InForce) -> bool {
+    /// Whether the client has either token, or is in a network that needs none.
+    pub(crate) fn is_reader(&self, headers: &HeaderMap, addrs: ConnectionAddrs) -> bool {
         let remote = addrs.remote.ip().to_canonical();
-        let is_this_host = remote.is_loopback() || remote == addrs.local.ip().to_canonical();
-        let is_open_here = is_this_host && (!settings.is_restricted() || NODE_PATHS.contains(&path));
         // A load balancer in a trusted network may be relaying for anyone.
-        !addrs.is_proxied && (is_open_here || self.readers.iter().any(|net| net.contains(&remote)))
-    }
-
-    fn has_read_token(&self, headers: &HeaderMap) -> bool {
-        let header = headers.get(AUTHORIZATION);
-        header.is_some_and(|header| self.read_tokens.iter().any(|token| token.verify(header.as_bytes())))
+        let is_listed = !addrs.is_proxied && self.readers.iter().any(|net| net.contains(&remote));
+        let Some(header) = headers.get(AUTHORIZATION) else { return is_listed };
+        is_listed || self.read_tokens.iter().chain(&self.admin_token).any(|token| token.verify(header.as_bytes()))
     }
 
     /// Checks for the admin token, which writes require.
@@ -153,6 +149,13 @@ impl Auth {
             || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix))
             || self.hosts.contains(&host)
     }
+}
+
+/// Whether the client is a user of this host, all of whom may read `path`.
+fn is_open_here(addrs: ConnectionAddrs, path: &str, settings: &Settings) -> bool {
+    let remote = addrs.remote.ip().to_canonical();
+    let is_this_host = !addrs.is_proxied && (remote.is_loopback() || remote == addrs.local.ip().to_canonical());
+    is_this_host && (!settings.is_restricted() || NODE_PATHS.contains(&path))
 }
 
 /// Parses the `Host` header. HTTP/1.0 clients may omit it; browsers never do.

@@ -6,6 +6,7 @@
 #![warn(unreachable_pub)]
 
 pub mod api;
+mod audience;
 mod auth;
 pub mod console;
 mod context;

@@ -12,6 +12,7 @@ use tidings_tracker::net::families;
 use tidings_tracker::partition::{OwnerIndex, query};
 use tokio::time::timeout;
 
+use super::audience::Confidential;
 use super::context::Context;
 use super::fanout::TtlCache;
 use super::health;
@@ -92,7 +93,9 @@ impl Readiness {
         }
         let mut checks = join_all(checks).await;
         let mut conditions = BTreeSet::new();
-        for condition in health::conditions(&self.context) {
+        for mut condition in health::conditions(&self.context) {
+            // Anybody may read this report.
+            condition.withhold();
             conditions.insert(condition.name.clone());
             if condition.unready {
                 checks.push(Check {

@@ -14,7 +14,8 @@ pub struct Condition {
     pub severity: Severity,
     /// What has the problem: a node, a region, `cluster`, or the link between two nodes, such as `eu-1/eu-2`.
     pub subject: String,
-    /// What was observed, as a sentence without a final full stop.
+    /// What was observed, as a sentence without a final full stop. If it can name a torrent or a user, a closed or
+    /// private tracker replaces it for readers without a token.
     pub cause: String,
     /// URL of the runbook's section. Nodes send it relative to their admin address, as in `/runbook#node_down`, and
     /// the command line prints it in full.

@@ -10,9 +10,9 @@ pub struct EmergencyReport {
     pub active: bool,
     /// Time until emergency mode expires; 0 if inactive.
     pub remaining_seconds: u64,
-    /// Author of the last start or stop, if any.
+    /// Author of the last start or stop, if any. A closed or private tracker tells it only to readers with a token.
     pub author: Option<String>,
-    /// Reason for the last start or stop, if any.
+    /// Reason for the last start or stop, if any. A closed or private tracker tells it only to readers with a token.
     pub reason: Option<String>,
 }
 

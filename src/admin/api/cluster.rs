@@ -17,8 +17,9 @@ use utoipa::IntoParams;
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, Segment, blocking, clients};
+use crate::audience::Audience;
 use crate::context::{ClusterView, Context};
-use crate::response::{ok, text};
+use crate::response::text;
 use crate::state::SharedState;
 use crate::{health, members};
 
@@ -36,8 +37,8 @@ pub(super) struct LeaveQuery {
 
 /// Get this node's view of the cluster.
 #[utoipa::path(get, path = "/api/v1/cluster", responses((status = OK, body = ClusterStatus)))]
-pub(super) async fn get_cluster(state: SharedState) -> Response {
-    ok(&status(&state.context))
+pub(super) async fn get_cluster(state: SharedState, audience: Audience) -> Response {
+    audience.ok(&status(&state.context))
 }
 
 /// Hand all data over to other nodes and stop.

@@ -9,13 +9,13 @@ use tidings_tracker::tables::{EmergencyStatus, MAX_EMERGENCY};
 
 use super::error::ApiError;
 use super::{AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
-use crate::response::ok;
+use crate::audience::Audience;
 use crate::state::SharedState;
 
 /// Get the state of emergency mode.
 #[utoipa::path(get, path = "/api/v1/emergency", responses((status = OK, body = EmergencyReport)))]
-pub(super) async fn get_emergency(state: SharedState) -> Response {
-    ok(&report(state.context.tables.emergency.status()))
+pub(super) async fn get_emergency(state: SharedState, audience: Audience) -> Response {
+    audience.ok(&report(state.context.tables.emergency.status()))
 }
 
 /// Start or stop emergency mode on all nodes.

@@ -5,16 +5,16 @@ use tidings_api::{MemberState, NodeRow, NodeSummary, NodesReport, ReportStatus, 
 
 use super::summary::{self, millis};
 use super::webtorrent;
+use crate::audience::Audience;
 use crate::context::Context;
 use crate::fanout::{self, MemberReport, ReportRequest};
 use crate::health;
-use crate::response::ok;
 use crate::state::SharedState;
 
 /// List all nodes with their summaries. Nodes that time out are listed as not responding.
 #[utoipa::path(get, path = "/api/v1/nodes", responses((status = OK, body = NodesReport)))]
-pub(super) async fn list_nodes(state: SharedState) -> Response {
-    ok(&*state.nodes().await)
+pub(super) async fn list_nodes(state: SharedState, audience: Audience) -> Response {
+    audience.ok(&*state.nodes().await)
 }
 
 /// Collects the summaries of all nodes, without caching.

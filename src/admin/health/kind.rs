@@ -135,8 +135,25 @@ impl Kind {
     ];
 
     /// Returns `None` for a kind that only a newer version knows.
-    pub(super) fn of(condition: &Condition) -> Option<Self> {
+    pub(crate) fn of(condition: &Condition) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| kind.is(condition))
+    }
+
+    /// Whether the cause can quote a hash, a name, a user or a reason. There is no default, so that each new kind is judged.
+    pub(crate) const fn is_confidential(self) -> bool {
+        use Kind::*;
+        match self {
+            // These name a torrent or users.
+            HiddenSeeder | DuplicateName => true,
+            // These quote the lines of a list, the names of torrent files, or the errors of a site's database.
+            ReloadPending | StartupWarning | CreditHeld | CreditDelayed => true,
+            NodeDown | NodeUnreachable | NetworkFault | Isolated | Conflict | Demoted | SlowLink | ClockSkew => false,
+            UnderReplicated | SingleCopy | Loading | Damaged | Diverged | RereadHeld | Revoked => false,
+            CertificateExpiring | CpuStarved | ThreadStalled | DiskStalled | DiskFailing | DiskNearlyFull => false,
+            AccountingBacklog | WorkerFailed | StoreFull | ConntrackFull | RequestsFailing | StaleReplies => false,
+            ClientsAffected | AllowList | SharedAddress | TraceExport | EventExport | EmergencyMode => false,
+            PopDepreferenced | ConfigDrift | CrashLoop => false,
+        }
     }
 
     pub(super) fn is(self, condition: &Condition) -> bool {

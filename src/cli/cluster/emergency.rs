@@ -71,9 +71,12 @@ fn report(report: &EmergencyReport, json: bool) -> Result<(), Failure> {
     }
     let text = if report.active {
         let remaining = humantime::format_duration(Duration::from_secs(report.remaining_seconds));
-        let author = report.author.as_deref().unwrap_or("?");
-        let reason = report.reason.as_deref().unwrap_or("?");
-        format!("Emergency mode is active for another {remaining}, started by {author}: {reason}")
+        match report.author.as_ref().zip(report.reason.as_ref()) {
+            Some((author, reason)) => {
+                format!("Emergency mode is active for another {remaining}, started by {author}: {reason}")
+            }
+            None => format!("Emergency mode is active for another {remaining}. Its author and reason need a token."),
+        }
     } else {
         "Emergency mode is off.".into()
     };

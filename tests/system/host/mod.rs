@@ -8,6 +8,7 @@ mod doctor;
 mod families;
 mod mtu;
 mod network_loss;
+mod open_paths;
 mod output;
 mod per_host_limits;
 mod preparation;
