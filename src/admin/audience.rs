@@ -34,7 +34,7 @@ impl FromRequestParts<Arc<AdminState>> for Audience {
     async fn from_request_parts(parts: &mut Parts, state: &Arc<AdminState>) -> Result<Self, Self::Rejection> {
         let addrs = parts.extensions.get::<ConnectionAddrs>();
         let is_reader = addrs.is_some_and(|addrs| state.auth.is_reader(&parts.headers, *addrs));
-        Ok(if is_reader || !state.context.current().settings.is_closed() { Self::Trusted } else { Self::Stranger })
+        Ok(if is_reader || !state.context.current().settings.is_restricted() { Self::Trusted } else { Self::Stranger })
     }
 }
 

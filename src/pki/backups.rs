@@ -79,7 +79,7 @@ mod tests {
         for _ in 0..3 {
             AuthorityVersion::read(dir).unwrap().note_backup(dir).unwrap();
             assert!(!lacks_backup(dir));
-            crate::rotate_authority(dir, None, DAY).unwrap();
+            crate::rotate(dir, crate::RotatedKey::Authority, None, DAY).unwrap();
             first.note_backup(dir).unwrap();
             assert!(lacks_backup(dir));
         }

@@ -28,8 +28,8 @@
 
 mod backup;
 mod change;
-mod removals;
 mod recording;
+mod removals;
 mod row_map;
 mod schema;
 mod store;
@@ -54,8 +54,8 @@ use tokio::sync::Notify;
 
 pub use self::backup::{TableCursor, TablePart, TableRestore};
 pub use self::change::{Audit, Change, ChangeHeader, ChangeKind, MAX_CHANGE_ROWS};
-pub use self::removals::{Reinstate, Removals, Removed};
 pub use self::recording::record_writes;
+pub use self::removals::{Reinstate, Removals, Removed};
 pub use self::row_map::RowMap;
 pub use self::schema::{Index, Schema};
 use self::store::Store;

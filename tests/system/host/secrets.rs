@@ -10,8 +10,8 @@ use rustix::process::Uid;
 use rustix::thread::set_thread_res_uid;
 use tidings_testkit::binary::{binary, command};
 use tidings_testkit::network::Network;
-use tidings_testkit::tracker::{TrackerProcess, use_state_home};
 use tidings_testkit::process::{Process, Run};
+use tidings_testkit::tracker::{TrackerProcess, use_state_home};
 
 use crate::hosts::{Host, token_in, wait_for_cluster};
 

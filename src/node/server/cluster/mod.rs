@@ -5,8 +5,8 @@ mod error;
 mod identity;
 mod keys;
 mod membership;
-pub(crate) mod seeds;
 pub(super) mod rotation;
+pub(crate) mod seeds;
 
 use std::net::IpAddr;
 use std::sync::Arc;
