@@ -152,7 +152,7 @@ impl Auth {
 }
 
 /// Whether the client is a user of this host, all of whom may read `path`.
-fn is_open_here(addrs: ConnectionAddrs, path: &str, settings: &Settings) -> bool {
+fn is_open_here(addrs: ConnectionAddrs, path: &str, settings: &InForce) -> bool {
     let remote = addrs.remote.ip().to_canonical();
     let is_this_host = !addrs.is_proxied && (remote.is_loopback() || remote == addrs.local.ip().to_canonical());
     is_this_host && (!settings.is_restricted() || NODE_PATHS.contains(&path))

@@ -24,7 +24,7 @@ const SEEDER: u16 = 6881;
 
 /// Announces from another address than the node's own, which is always exempt from limits.
 fn announce(node: &TrackerProcess, port: u16) -> http::Reply {
-    let announce = Announce { info_hash: HASH, left: u64::from(port != SEEDER), ..leecher(port) };
+    let announce = Announce { info_hash: HASH, left: i64::from(port != SEEDER), ..leecher(port) };
     http::get_from(Ipv4Addr::new(127, 0, 0, 9).into(), node.http[0], &announce.target())
 }
 
