@@ -4,6 +4,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
+use tidings_pki as pki;
 use tidings_testkit::network::Network;
 use tidings_testkit::wait::wait_until;
 
@@ -147,8 +148,10 @@ fn restored_issuer_recovers_later_keys_and_keeps_them_from_a_revoked_node() {
     ap.kill();
     eu.succeed("cluster revoke ap-1");
     wait_until("us-1 has the list", || us.path("data/keys/crl.pem").exists());
+    // The command would wait for us-1 after each step, and the certificate of ap-1 would expire meanwhile.
+    let authority = eu.path("data/authority");
     for _ in 0..3 {
-        eu.succeed(&format!("cluster keys rotate {} gossip", eu.path("data/authority").display()));
+        pki::with_dir(&authority, || pki::rotate(&authority, pki::RotatedKey::Gossip, None, pki::DAY)).unwrap();
     }
     fs::write(eu.path("data/authority/eu-1/read-token"), "5a".repeat(32) + "\n").unwrap();
     let current = keys(&eu, "authority/eu-1");

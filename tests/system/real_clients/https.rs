@@ -48,10 +48,12 @@ fn start_and_pause(torrents: usize) -> Duration {
     let tracker = Process::start("tracker", command);
     tracker.wait_until("the tracker listens", || host.enter(|| TcpStream::connect(address)).is_ok());
 
-    let watched = directory.join("watched");
-    fs::create_dir(&watched).unwrap();
-    let hashes: Vec<_> = (0..torrents).map(|number| write_torrent(&watched, number)).collect();
-    let mut settings = transmission_settings(directory, &watched, PEER_PORT);
+    // Transmission verifies only ten new torrents a second, so they go where it keeps those that it already has.
+    let known = directory.join("torrents");
+    fs::create_dir(&known).unwrap();
+    let hashes: Vec<_> = (0..torrents).map(|number| write_torrent(&known, number)).collect();
+    let mut settings = transmission_settings(directory, directory, PEER_PORT);
+    settings["watch-dir-enabled"] = false.into();
     settings["download-queue-enabled"] = false.into();
     fs::write(directory.join("settings.json"), settings.to_string()).unwrap();
     let mut command = host.command(Path::new("transmission-daemon"));
@@ -60,7 +62,7 @@ fn start_and_pause(torrents: usize) -> Duration {
     let client = Process::start("transmission", command);
 
     let peers = || {
-        // The scrapes come from the client's address, and must not use up its budget.
+        // Scraping without pause would compete with the announces.
         std::thread::sleep(Duration::from_millis(500));
         let swarms = hashes.chunks(100).flat_map(|hashes| host.enter(|| http::try_scrape(address, hashes)).unwrap());
         swarms.map(|[seeders, _, leechers]| (seeders + leechers) as usize).sum::<usize>()
@@ -76,7 +78,8 @@ fn start_and_pause(torrents: usize) -> Duration {
 fn write_torrent(directory: &Path, number: usize) -> [u8; 20] {
     let info = format!("d6:lengthi1e4:name5:{number:05}12:piece lengthi16384e6:pieces20:{number:020}7:privatei1ee");
     let url = Scheme::Https4.url();
-    fs::write(directory.join(format!("{number}.torrent")), format!("d8:announce{}:{url}4:info{info}e", url.len()))
-        .unwrap();
-    digest(&SHA1_FOR_LEGACY_USE_ONLY, info.as_bytes()).as_ref().try_into().unwrap()
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, info.as_bytes());
+    let metainfo = format!("d8:announce{}:{url}4:info{info}e", url.len());
+    fs::write(directory.join(format!("{}.torrent", hex::encode(hash))), metainfo).unwrap();
+    hash.as_ref().try_into().unwrap()
 }
