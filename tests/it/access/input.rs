@@ -3,7 +3,6 @@
 use std::fs;
 use std::process::Command;
 
-use tidings_protocol::health_check;
 use tidings_testkit::binary::binary;
 use tidings_testkit::http;
 use tidings_testkit::process::Run;
@@ -58,7 +57,7 @@ fn block_applies_if_it_is_narrower_than_the_exempt_network() {
     wait_until("its peer is hidden", || http::peer_addresses(&announce("10.9.0.6")).is_empty());
     assert!(announce("10.9.0.6").is_served());
     assert!(operator.succeed("lookup 10.9.0.5").contains("blocked_network"));
-    assert!(http::announce(node.http[0], &health_check::info_hash(0).0, 6881, "").is_served());
+    assert!(announce("127.0.0.1").is_served(), "health checks come from there");
 }
 
 #[test]
