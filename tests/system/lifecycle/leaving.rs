@@ -22,7 +22,7 @@ fn issuer_leaves_only_once_a_backup_has_its_current_ca() {
     let assert_stays = |case: &str| {
         let (code, text) = eu.run("cluster leave");
         assert!(code == 1 && text.contains("no backup has its current CA"), "{case}: {text}");
-        assert!(eu.is_ready());
+        assert!(http::announce(eu.addr(6969), &HASH, 6881, "").is_served());
     };
     assert_stays("no backup");
     let without_keys = format!("--admin {} --token-file {}", eu.addr(7070), eu.path("data/admin-token").display());
