@@ -86,8 +86,8 @@ pub enum ApiError {
     )]
     LeaveUnfinished(String),
     #[error(
-        "this node stays, because it is the issuer, and no backup has its current CA. Run `tidings cluster backup FILE` \
-         on its host without --admin, and copy that file to another machine"
+        "this node stays, because it is the issuer, and no backup has its current CA. Run `tidings cluster backup \
+         FILE` on its host without --admin, and copy that file to another machine"
     )]
     LastAuthority,
     #[error("this node is stopping without having left; keep its disk")]

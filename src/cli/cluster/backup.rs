@@ -48,8 +48,8 @@ The node keeps serving. The backup has its settings and keys, the access lists a
 and totals. On the issuer, it has the cluster's CA. With --admin, it has no settings and keys.
 
 The file is not encrypted, and only its owner can read it. An existing backup is replaced once the new one is complete.
-The command fails and leaves the old backups alone if one of them is of another cluster, or has a CA, changes or totals that
-this node has lost. A wrong removal is no loss, so keep several backups with --keep.
+The command fails and leaves the old backups alone if one of them is of another cluster, or has a CA, changes or totals
+that this node has lost. A wrong removal is no loss, so keep several backups with --keep.
 If the command fails while it writes to standard output, no restore accepts what it has written.
 
 Examples:

@@ -184,7 +184,7 @@ impl Backup {
         Ok(features)
     }
 
-    /// Finds the entries that are missing although the backup has been merged, and reinstates those of the named tables.
+    /// Finds the entries that a merge of the backup has not brought back, and reinstates those of the named tables.
     fn removals(
         &self,
         tables: &Tables,

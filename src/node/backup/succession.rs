@@ -1,6 +1,6 @@
 //! Whether a new backup may take the place of an old one.
 //!
-//! A node that has lost its disk starts empty, and one that was restored from an old backup lacks the later changes. Its
+//! A node that has lost its disk starts empty, and one that was restored from an old backup lacks later changes. Its
 //! next backup must not displace the one that has them. Sizes cannot tell that from a list that was emptied on purpose,
 //! but history can, because it only grows: a table remembers the last change of each writer, and an account its last
 //! announce.

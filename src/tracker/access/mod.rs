@@ -268,7 +268,8 @@ impl AccessLists {
 
 fn describe_exemption(network: IpNet) -> String {
     format!(
-        "{network} is exempt, as part of rate_limit.exempt_networks or the node's own address, and only a narrower block applies there"
+        "{network} is exempt, as part of rate_limit.exempt_networks or the node's own address, and only a narrower \
+         block applies there"
     )
 }
 

@@ -43,8 +43,8 @@ impl Restrictions {
         self.iter().filter(|entry| entry.imposed > entry.lifted).map(|entry| entry.level).max()
     }
 
-    /// Returns the strictest ban that `earlier` has in force, or that has been imposed since. A removal replaces the ban
-    /// before it, so nothing shows whether that had been lifted.
+    /// Returns the strictest ban that `earlier` has in force, or that has been imposed since. A removal replaces the
+    /// ban before it, so nothing shows whether that had been lifted.
     pub(super) fn ban_since(&self, earlier: &Self) -> Option<Level> {
         let was_lifted = |entry: &Restriction| {
             earlier

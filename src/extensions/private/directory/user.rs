@@ -190,8 +190,8 @@ impl User {
         Some(merged)
     }
 
-    /// A node may have reinstated a passkey without knowing that another had replaced it. Its successor then has no lower
-    /// generation, so `revoked_below` cannot tell them apart. A grace period that is over can, and outlives any merge.
+    /// A node may have reinstated a passkey without knowing that another had replaced it. Its successor then has no
+    /// lower generation, so `revoked_below` cannot tell them apart. An ended grace period can, and outlives any merge.
     fn end_reinstated_passkeys(&mut self) {
         let all = self.passkeys.clone();
         for passkey in &mut self.passkeys {

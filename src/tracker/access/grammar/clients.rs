@@ -78,7 +78,7 @@ fn strip_label<'a>(text: &'a str, label: &str) -> Option<&'a str> {
     start.eq_ignore_ascii_case(label).then_some(rest)
 }
 
-/// Splits off the peer ID prefix at the start of `text`. One that no known client has would block nobody, so it needs a label.
+/// Splits off the peer ID prefix at the start of `text`. An unknown one is mostly a mistake, so it needs a label.
 fn split_peer_id(text: &str) -> Result<(String, &str), Remark> {
     let (word, after) = split_word(text);
     let word = word.trim_end_matches('*');
