@@ -563,6 +563,13 @@ section! {
     pub leave_timeout: Duration = Duration::from_secs(30), range(Seconds, 0, 3600);
 }
 
+impl Cluster {
+    /// Returns the directory of the CA if this node is the issuer. A bootstrapped node has one too, but can derive it again.
+    pub fn issuer_dir(&self) -> Option<&PathBuf> {
+        self.authority_dir.as_ref().filter(|_| self.join_listen.is_some())
+    }
+}
+
 /// The mode to which a data directory may be converted (`node.convert_to`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -63,7 +63,7 @@ pub(super) async fn leave(
 ) -> Result<Response, ApiError> {
     let Query(LeaveQuery { wait }) = query.map_err(|_| ApiError::Query)?;
     // The handover covers what is replicated, and the CA is not.
-    if let Some(dir) = state.context.settings.cluster.authority_dir.clone()
+    if let Some(dir) = state.context.settings.cluster.issuer_dir().cloned()
         && run_blocking(move || tidings_pki::lacks_backup(&dir)).await
     {
         return Err(ApiError::LastAuthority);

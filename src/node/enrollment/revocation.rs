@@ -26,8 +26,7 @@ pub(crate) struct SavedLists {
 impl SavedLists {
     /// Returns `None` if the node has no certificate.
     pub(crate) fn new(settings: &Settings) -> Option<Self> {
-        let cluster = &settings.cluster;
-        let authority_dir = cluster.authority_dir.clone().filter(|_| cluster.join_listen.is_some());
+        let authority_dir = settings.cluster.issuer_dir().cloned();
         Some(Self { file: settings.own_file(LISTS_FILE)?, authority_dir })
     }
 

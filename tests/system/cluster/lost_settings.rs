@@ -117,6 +117,9 @@ fn closure_of_bootstrapped_nodes_is_unfinished_until_their_settings_have_it() {
     bootstrap(&mut hosts[1], "--set acl.mode=allow");
     wait_until("both are up", || hosts[0].members_up() == 2);
     wait_until("the command succeeds", || hosts[0].run("config set acl.mode=allow").0 == 0);
+    // Its CA needs no backup, because the secret gives it again.
+    wait_for_cluster(&hosts.each_ref());
+    hosts[1].succeed("cluster leave");
 }
 
 #[test]
