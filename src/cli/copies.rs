@@ -48,8 +48,9 @@ pub(crate) fn confirm_all() -> Result<Vec<String>, Failure> {
     judge(block_on(wait(async || client.copies(&change).await))?)
 }
 
-/// Like [`confirm_all`], but if no response has named a change, it compares the whole of the API's `resource`. A node of
-/// 0.6.0 names none, and can only compare the lists, the settings and the counts.
+/// Like [`confirm_all`], but if no response has named a change, it compares the whole of the API's `resource`. A repeated
+/// `config set` names none, because it writes nothing. Nor does a node of 0.6.0, which can only compare the lists, the
+/// settings and the counts.
 pub(crate) fn confirm(node: &AdminArgs, resource: &str) -> Result<Vec<String>, Failure> {
     if unconfirmed().is_some() {
         return confirm_all();

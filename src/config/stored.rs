@@ -11,7 +11,7 @@ use super::{layers, load};
 /// Stored values by `section.key`, each written as TOML.
 pub type Stored = BTreeMap<String, String>;
 
-/// The one setting that [stays stored](Settings::with_stored) until an explicit value replaces it.
+/// The setting that closes a tracker. A stored closure ends only when `off` is stored.
 pub const ACL_MODE: &str = "acl.mode";
 
 /// Maximum length of a stored value. It is enough for about a thousand exempt networks.

@@ -170,7 +170,8 @@ fn add_previews(effect: &mut SettingsEffect, changes: &Changes, previews: &Repor
             effect.open_if_replaced.push(preview.node.clone());
         }
     }
-    let is_contradicted = |it: &&NodeChange| it.overrides.as_ref().is_some_and(|own| own.starts_with("allow "));
+    let is_contradicted =
+        |it: &&NodeChange| it.name == ACL_MODE && it.overrides.as_ref().is_some_and(|own| own.starts_with("allow "));
     let contradicted = effect.nodes.iter().filter(is_contradicted).map(|it| &it.node).join(", ");
     if !contradicted.is_empty() {
         effect

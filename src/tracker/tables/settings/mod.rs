@@ -98,7 +98,7 @@ impl Current {
 
     fn new(own: &Settings, rows: BTreeMap<String, Row>) -> Self {
         let mut stored = stored(&rows);
-        if !stored.contains_key(ACL_MODE) && own.node.data_dir.path().is_some_and(is_marked_closed) {
+        if !rows.contains_key(ACL_MODE) && own.node.data_dir.path().is_some_and(is_marked_closed) {
             stored.insert(ACL_MODE.into(), ALLOW.into());
         }
         Self { settings: own.with_stored(&stored), rows }
@@ -237,7 +237,12 @@ impl SettingsTable {
     /// If they are invalid on this node, or would open the cluster without saying so.
     pub fn check(&self, changes: &Changes) -> Result<Changes, SettingsError> {
         let changes = self.access.settings.check_changes(&self.current().stored(), changes)?;
-        if changes.get(ACL_MODE) == Some(&None) && matches!(self.closure(), Closure::Stored | Closure::Both) {
+        let is_closed_by_data = match self.closure() {
+            Closure::Open => false,
+            Closure::Own => self.access.settings.acl.own_mode() != AccessMode::Allow,
+            Closure::Stored | Closure::Both => true,
+        };
+        if changes.get(ACL_MODE) == Some(&None) && is_closed_by_data {
             return Err(SettingsError::Closed);
         }
         Ok(changes)
@@ -323,13 +328,11 @@ pub fn is_marked_closed(dir: &Path) -> bool {
     dir.join(marker()).exists()
 }
 
-/// Makes the marker agree with the stored mode. Without one, it stays as it is.
+/// Makes the marker agree with the row of the mode. A table without that row may have been lost, so the marker stays.
 fn mark(volume: &dyn Volume, current: &Current) {
-    if current.row(ACL_MODE).is_none() {
-        return;
-    }
-    if !current.settings.is_closed() {
-        // It is normally missing. One that stays closes the node only if the table is lost.
+    let Some(row) = current.rows.get(ACL_MODE) else { return };
+    if row.value.as_deref() != Some(ALLOW) {
+        // A marker that cannot be removed is ignored while the table has the row.
         let _ = volume.remove(&marker());
     } else if let Err(error) = volume.file(&marker()) {
         tracing::warn!(event = "marker_failed", %error, "cannot mark the data as closed");

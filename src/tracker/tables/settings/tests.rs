@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_common::clock::{Now, Uptime};
 use tidings_common::frozen::{Format, Schema as Traced, Tree};
+use tidings_config::DataDir;
 use tidings_protocol::InfoHash;
 
 use super::*;
@@ -34,7 +35,8 @@ impl Node {
     fn new(id: u64, second: u64, dir: Option<&Path>) -> Self {
         let flags = "gossip_listen=127.0.0.1:1 rpc_listen=127.0.0.1:2 secret_file=secret".split(' ');
         let flags: Vec<_> = flags.map(|flag| format!("cluster.{flag}")).chain([format!("node.id=n{id}")]).collect();
-        let own = tidings_config::load(None, [], &flags).unwrap();
+        let mut own = tidings_config::load(None, [], &flags).unwrap();
+        own.node.data_dir = dir.map_or(DataDir::Off, |dir| DataDir::Named(dir.into()));
         let access = Arc::new(Access::new(FileLists::default(), &own, 7, Arc::new(Emergency::new(&own))));
         let clock = Arc::new(Seconds(second.into()));
         Self { tables: Tables::open(dir, &access, &(clock.clone() as _), id).unwrap(), access, clock }
@@ -98,6 +100,17 @@ fn closure_outlives_any_opening_that_has_not_seen_it() {
     opener.set("acl.mode=off");
     assert!(!converge(&closer, &opener).is_closed());
     assert!(closer.access.lists().permits(&InfoHash([1; 20])));
+}
+
+#[test]
+fn node_that_has_missed_an_opening_and_its_removal_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    let [absent, other] = [Node::new(1, 0, Some(dir.path())), Node::new(2, 10, None)];
+    other.set("acl.mode=allow");
+    assert!(converge(&absent, &other).is_closed() && is_marked_closed(dir.path()));
+    other.set("acl.mode=off");
+    other.set("acl.mode");
+    assert!(!converge(&absent, &other).is_closed() && !is_marked_closed(dir.path()));
 }
 
 #[test]
