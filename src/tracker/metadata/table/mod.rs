@@ -1,5 +1,6 @@
 //! A table: lock-free snapshots for readers, and the write path shared by local and remote changes.
 
+mod delegate;
 mod repair;
 mod replica;
 mod withdrawals;
