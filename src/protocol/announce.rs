@@ -51,6 +51,8 @@ pub struct Announce {
     pub seeder: bool,
     /// `downloaded` is not zero, so the client has found a peer that works.
     pub has_downloaded: bool,
+    /// The client's program [says `completed` whenever it seeds](feigns_completed), so that event proves no download.
+    pub feigns_completed: bool,
     /// The [`client_hash`] of a seeder, by which its download counts once. Zero if it is unknown.
     pub client: u32,
     /// Number of peers to return of each family, after applying the default and the maximum.
@@ -65,6 +67,13 @@ pub fn client_hash(peer_id: &[u8; 20]) -> u32 {
     SipHasher13::new().hash(peer_id) as u32
 }
 
+/// Whether a peer ID is that of rqbit, WebTorrent or WebTorrent Desktop. They say `completed` even if they have only ever
+/// seeded, and report what they have on disk as `downloaded`.
+#[inline]
+pub fn feigns_completed(peer_id: &[u8; 20]) -> bool {
+    matches!(&peer_id[..3], b"-rQ" | b"-WW" | b"-WD")
+}
+
 /// Peer and download counts of a swarm, or of the clients of a torrent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -74,7 +83,7 @@ pub struct Counts {
     pub leechers: u32,
     /// Leechers that are partial seeds (BEP 21). A scrape's `downloaders` is `leechers - partial_seeds`.
     pub partial_seeds: u32,
-    /// Number of times that a known leecher became a seeder (BEP 48 `downloaded`).
+    /// Number of finished downloads (BEP 48 `downloaded`).
     pub completed: u32,
 }
 

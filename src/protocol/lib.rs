@@ -53,7 +53,7 @@ mod peer_addr;
 mod private_addr;
 mod torrent;
 
-pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source, client_hash};
+pub use announce::{Announce, AnnounceReply, Counts, Event, PeerList, Source, client_hash, feigns_completed};
 pub use external::ExternalAddrs;
 pub use host::{Audience, HOSTS_PER_PREFIX, Host, LocalNetworks};
 pub use info_hash::{InfoHash, InfoHashError};

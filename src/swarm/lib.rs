@@ -29,8 +29,8 @@ pub use record::{AddressFamily, Layout, Record, Second, UserV4, UserV6, V4, V6};
 pub use reply::{Intervals, Requester, Stage};
 pub use stamp::{ClockAhead, Hlc, HlcTime, MAX_SKEW, Role, Stamp};
 pub use store::{
-    AppliedAnnounce, Concentration, ConfirmedClaim, Explanation, FoundPeer, Limit, Listing, Merged, PREFIX_FACTOR,
-    PeerCount, PeerFilter, PeersOf, Reply, SearchCursor, Store, Withheld,
+    AppliedAnnounce, Concentration, Explanation, FoundPeer, Limit, Listing, Merged, PREFIX_FACTOR, PeerCount,
+    PeerFilter, PeersOf, Reply, SearchCursor, Store, Withheld,
 };
 
 /// Keeps failing seeds in this crate. By default, all crates would share one directory beside them.

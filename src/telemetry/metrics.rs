@@ -113,7 +113,7 @@ pub const DOWNLOADS: Metric = gauge(
     "This node's share of the downloads of listed and active torrents. The sum over one region is the total.",
 );
 pub const DOWNLOADS_MISSED: Metric =
-    counter("tidings_downloads_missed_total", &[], "Downloads that were not counted, because the disk did not take them in time.");
+    counter("tidings_downloads_missed_total", &[], "Reported downloads that were not counted, because of a host's share or a limit, or because no disk took them in time.");
 pub const TORRENTS_WITHOUT_SEEDER: Metric = gauge(
     "tidings_torrents_without_seeder",
     &[],

@@ -41,6 +41,7 @@
 //! with its lifecycle, tables, partitions and ledger, on turmoil's TCP and a disk in memory.
 //!
 //! **Operators.** `lifecycle.rs` adds an operator, who changes lists or users, replaces disks and closes single ports.
+//! Its `counts_seed_sweep` counts downloads while clients share addresses, clocks are weeks off, and disks fill or stall.
 //!
 //! **Limitations.** Threads, real files, TLS and the BitTorrent frontends are tested elsewhere. Nothing is retransmitted
 //! after a cut, so the connection stays broken until the link detects it. Otherwise packet loss adds at most the time

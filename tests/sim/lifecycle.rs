@@ -8,7 +8,7 @@ use tidings_common::faults::{self, Fault};
 use tidings_testkit::figures::choose;
 use tidings_testkit::sim::invariants::{availability, survival};
 use tidings_testkit::sim::node::REFUSED_LEAVES;
-use tidings_testkit::sim::operator::counts::{COUNTS_ARE_TRUE, COUNTS_SURVIVE};
+use tidings_testkit::sim::operator::counts::{self, COUNTS_ARE_TRUE, COUNTS_SURVIVE, DAYS_ADD_UP};
 use tidings_testkit::sim::operator::private::{
     CLUSTERS_APART, COUNTED_ONCE, CRASH_IS_NO_DAMAGE, Operation, RESTORED_WHOLE, SCRUBBED, STAYS_REVOKED, TORN_WRITES,
 };
@@ -29,6 +29,13 @@ fn operations_seed_sweep() {
     expected.extend([LISTS_SURVIVE, LISTS_ARRIVE, JOINER_DENIES, COUNTS_SURVIVE, survival::NAME]);
     expected.extend([SAME_SETTINGS, STAYS_CLOSED, COUNTS_ARE_TRUE]);
     sweep(Plan::with_operator, choose(20, 1000), &expected);
+}
+
+#[test]
+#[ignore = "slow"]
+fn counts_seed_sweep() {
+    let expected = [[COUNTS_SURVIVE, COUNTS_ARE_TRUE, DAYS_ADD_UP], counts::FAULTS].concat();
+    sweep(|seed| Plan::of(seed, Profile::Counts), choose(4, 1000), &expected);
 }
 
 /// Searches from the seed `first` on, which detects the bug unless the simulation has changed.

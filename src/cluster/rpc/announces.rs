@@ -4,7 +4,7 @@
 //! request  = announce…                                                                     all numbers big-endian
 //! announce = flags (u8) · [needs (u8)] · time (u64) · num_want (u16) · info hash (20) · peer (6 or 18) · [user] · [client]
 //! flags    = 1 IPv6 · 2 seeder · 4 user follows · 8 unused · event in the next three bits · 128 needs follow
-//! needs    = 1 has downloaded · 2 takes both families · 4 client follows
+//! needs    = 1 has downloaded · 2 takes both families · 4 client follows · 8 feigns `completed`
 //! client   = hash of a seeder's peer ID (u32)
 //! user     = ID (u32) · client (u32)                                                       only in private mode
 //! reply    = index (u16) · write · seeders, leechers, partial seeds, completed (u32 each) · list · [list]
@@ -26,6 +26,7 @@ const NEEDS: u8 = 128;
 const HAS_DOWNLOADED: u8 = 1;
 const BOTH_FAMILIES: u8 = 2;
 const CLIENT: u8 = 4;
+const FEIGNS_COMPLETED: u8 = 8;
 const AWAITS_SEEDER: u8 = 64;
 const OTHER_FAMILY: u8 = 128;
 
@@ -78,7 +79,7 @@ pub fn push_announce(out: &mut Vec<u8>, forwarded: &Forwarded) {
     let peer_flags = flag(key_v4.is_none(), V6_FLAG) | flag(announce.seeder, SEEDER) | flag(user.is_some(), USER);
     out.push(peer_flags | (announce.event as u8) << 4 | NEEDS);
     let needs = flag(announce.has_downloaded, HAS_DOWNLOADED) | flag(announce.takes_both_families, BOTH_FAMILIES);
-    out.push(needs | flag(announce.client != 0, CLIENT));
+    out.push(needs | flag(announce.client != 0, CLIENT) | flag(announce.feigns_completed, FEIGNS_COMPLETED));
     out.extend_from_slice(&time.to_bits().to_be_bytes());
     out.extend_from_slice(&announce.num_want.to_be_bytes());
     out.extend_from_slice(&announce.info_hash.0);
@@ -125,6 +126,7 @@ pub fn announces(mut bytes: &[u8]) -> Result<Vec<Forwarded>, Malformed> {
             event,
             seeder: flags & SEEDER != 0,
             has_downloaded: needs & HAS_DOWNLOADED != 0,
+            feigns_completed: needs & FEIGNS_COMPLETED != 0,
             client: if needs & CLIENT == 0 { 0 } else { u32::from_be_bytes(*take(&mut bytes)?) },
             num_want,
             takes_both_families: needs & BOTH_FAMILIES != 0,
@@ -238,6 +240,7 @@ mod tests {
                 event,
                 seeder,
                 has_downloaded,
+                feigns_completed: port % 2 == 0,
                 client: num_want.into(),
                 num_want,
                 takes_both_families,
@@ -290,6 +293,7 @@ mod tests {
             event: Event::None,
             seeder: false,
             has_downloaded: false,
+            feigns_completed: false,
             client: 0,
             num_want: 50,
             takes_both_families: false,

@@ -19,7 +19,7 @@ use std::hint::select_unpredictable;
 use memchr::{memchr, memchr2};
 use percent_encoding::percent_decode;
 
-use crate::{Event, InfoHash, TrackerMessage, client_hash};
+use crate::{Event, InfoHash, TrackerMessage, client_hash, feigns_completed};
 
 /// An announce over HTTP. Addresses that a client claims to have (`ip`, `ipv4`, `ipv6`) are ignored: trusting them
 /// would let clients direct peers at a victim.
@@ -35,6 +35,8 @@ pub struct AnnounceQuery {
     pub seeder: bool,
     /// `downloaded` is a number other than zero.
     pub has_downloaded: bool,
+    /// The client is a seeder whose program [`feigns_completed`].
+    pub feigns_completed: bool,
     /// The [`client_hash`] of a seeder; zero for a leecher. Without a valid `peer_id`, the port stands in.
     pub client: u32,
     /// Number of peers requested; `None` for the tracker's default.
@@ -100,13 +102,14 @@ impl AnnounceQuery {
         }
         let seeder = left.and_then(number) == Some(0);
         let port = port.and_then(number).and_then(|port| u16::try_from(port).ok()).unwrap_or(0);
-        let client = || peer_id.and_then(parse_20_bytes).map_or(port.into(), |id| client_hash(&id));
+        let peer_id = peer_id.filter(|_| seeder).and_then(parse_20_bytes);
         Ok(Self {
             info_hash: parse_info_hash(info_hash.ok_or(QueryError::NoInfoHash)?)?,
             port,
             event: event.map_or(Event::None, parse_event),
             seeder,
-            client: if seeder { client() } else { 0 },
+            client: if seeder { peer_id.as_ref().map_or(port.into(), client_hash) } else { 0 },
+            feigns_completed: peer_id.as_ref().is_some_and(feigns_completed),
             has_downloaded: downloaded.and_then(number).is_some_and(|bytes| bytes != 0),
             num_want: num_want.and_then(number).map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
             compact: compact.and_then(number) != Some(0),

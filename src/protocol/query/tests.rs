@@ -26,6 +26,7 @@ fn parses_transmission_query() {
         num_want: Some(80),
         compact: true,
         has_downloaded: false,
+        feigns_completed: false,
         client: 0,
     };
     assert_eq!(AnnounceQuery::parse(query), Ok(expected));

@@ -1,8 +1,8 @@
 //! The swarm store: announces, peer selection, expiry and quota enforcement.
 
 mod allowances;
-mod claims;
 mod clients;
+mod downloads;
 mod expiry;
 mod explain;
 mod filter;
@@ -27,10 +27,9 @@ use tidings_protocol::{Announce, Counts, Event, InfoHash};
 #[cfg(test)]
 pub(crate) use self::allowances::MAX_USER_RECORDS;
 use self::allowances::NewPeer;
-use self::claims::Claims;
-pub use self::claims::ConfirmedClaim;
 #[cfg(test)]
 pub(crate) use self::clients::MAX_MATCHED;
+use self::downloads::reports_download;
 use self::expiry::SweepCursor;
 use self::filter::Filtering;
 pub use self::filter::PeerFilter;
@@ -118,7 +117,6 @@ pub struct Store<F: AddressFamily> {
     listing: Option<Arc<dyn Listing>>,
     /// The swarms below this position have yet to be checked against the listing.
     unchecked: usize,
-    claims: Claims<F>,
     /// The completed counts that have changed since [`Store::take_download_changes`], with their values at that time.
     earlier_counts: HashMap<InfoHash, u32>,
     keeps_all_stops: bool,
@@ -146,7 +144,6 @@ impl<F: AddressFamily> Store<F> {
             filtering: Filtering::default(),
             listing: None,
             unchecked: 0,
-            claims: Claims::default(),
             earlier_counts: HashMap::default(),
             keeps_all_stops: false,
             keeps_in_region: false,
@@ -238,6 +235,13 @@ impl<F: AddressFamily> Store<F> {
         let newer = latest.filter(|stamp| stamp.time() >= time);
         let is_new_peer = known.is_none() && !is_noop;
         let refused_by = if is_new_peer { self.check_new_peer(NewPeer { hash, at, key, role }, now) } else { None };
+        let is_download = reports_download(announce, unexpired.map(|old| old.stamp));
+        let is_listed = is_download && self.is_listed(&announce.info_hash);
+        if is_listed {
+            self.hand_over_count(announce.info_hash, at, 0);
+        }
+        // The listing tells public clients apart by their peer IDs, so their downloads need no record.
+        let is_public_download = is_listed && !F::LAYOUT.has_user();
         if is_noop || newer.is_some() || refused_by.is_some() {
             // An announce that is applied again finds its own record.
             let is_own_stamp = |stamp: Stamp| stamp.time() == time && stamp.announced_role() == role;
@@ -249,7 +253,7 @@ impl<F: AddressFamily> Store<F> {
                 superseded_by: if is_duplicate { None } else { newer.map(Stamp::time) },
                 refused_by,
                 stage,
-                is_listed_download: false,
+                is_listed_download: is_public_download,
                 role,
                 was_known: known.is_some(),
                 at,
@@ -257,9 +261,7 @@ impl<F: AddressFamily> Store<F> {
             };
         }
         let counted = unexpired.is_some_and(|old| old.stamp.counted());
-        // aria2 1.36 with `--seed-time=0` reports a finished download only with `stopped`.
-        let has_finished = announce.seeder && alive.is_some_and(|old| old.stamp.announced_role() != Role::Seeder);
-        let completes = has_finished && !counted && !self.has_user_completed(at, key);
+        let completes = is_download && !counted && !self.has_user_completed(at, key);
         // Partial seeds send `paused` with every announce (BEP 21), so that is a renewal too.
         let renews = matches!(announce.event, Event::None | Event::Paused);
         let unchanged = alive.filter(|old| renews && old.role() == role && !old.renewal_due(now, time, self.ttl));
@@ -269,17 +271,11 @@ impl<F: AddressFamily> Store<F> {
         };
         let record = Record { stamp, seen: now, key };
         let at = self.put(hash, announce.info_hash, at, known, record);
-        let is_listed = has_finished && self.is_listed(&announce.info_hash);
-        if is_listed {
-            self.hand_over_count(announce.info_hash, Some(at), 0);
-        } else if completes {
+        if completes && !is_listed {
             self.update_completed(hash, at, |completed| completed.saturating_add(1));
         }
-        // A client that starts as a seeder may have reported its download to another node, under its earlier peer ID.
-        let is_new_session = announce.event == Event::Started && !announce.has_downloaded;
         AppliedAnnounce {
-            // Several clients may use one address in turn, which only the listing can tell apart.
-            is_listed_download: is_listed && if F::LAYOUT.has_user() { completes } else { !is_new_session },
+            is_listed_download: is_public_download || (is_listed && completes),
             counts: self.counts_at(at),
             change: if unchanged.is_some() { None } else { Some(record) },
             stamp: Some(stamp),

@@ -84,7 +84,6 @@ impl<F: AddressFamily> Store<F> {
             Some(live) => live.merge(record, now),
             None => record,
         };
-        self.claims.confirm(info_hash, &record);
         let changed = live.is_none_or(|live| winner.stamp != live.stamp);
         let was_counted = live.is_some_and(|live| live.stamp.counted());
         // Copies of a record differ in age by up to a quarter TTL, so an old one may have been counted and expired here.

@@ -64,7 +64,8 @@ fn apply<F: AddressFamily>(store: &mut Store<F>, client: u32, port: u16, role: R
         event,
         seeder: role == Role::Seeder,
         num_want: 0,
-        has_downloaded: false,
+        has_downloaded: role == Role::Seeder,
+        feigns_completed: false,
         client: 0,
         takes_both_families: false,
     };

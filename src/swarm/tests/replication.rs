@@ -80,7 +80,7 @@ proptest! {
             }
             let node = &mut nodes[at];
             let announce = Announce {
-                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0, has_downloaded: false, client: 0, takes_both_families: false };
+                info_hash: info_hash(0), peer: peer::<V4>(7), event: Event::None, seeder: false, num_want: 0, has_downloaded: false, feigns_completed: false, client: 0, takes_both_families: false };
             let hash = keyed_hash().info_hash(&announce.info_hash);
             let time = node.clock.tick(wall * 1_000);
             let outcome = node.store.announce(hash, &announce, key::<V4>(7), node.now(), time);
@@ -163,6 +163,7 @@ fn renewals_replicate_after_clock_rollback() {
         seeder: false,
         num_want: 0,
         has_downloaded: false,
+        feigns_completed: false,
         client: 0,
         takes_both_families: false,
     };
@@ -253,7 +254,7 @@ fn stop_wins_over_delayed_start() {
 }
 
 /// Applies an announce of one peer with the time that a forwarding node has given it. Returns its delta.
-fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool) -> Option<Record<V4>> {
+fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64) -> Option<Record<V4>> {
     let info_hash = info_hash(0);
     let announce = Announce {
         info_hash,
@@ -261,16 +262,13 @@ fn forwarded(node: &mut Tracker<V4>, event: Event, millis: u64, is_replica: bool
         event,
         seeder: event != Event::Started,
         num_want: 0,
-        has_downloaded: false,
+        has_downloaded: event != Event::Started,
+        feigns_completed: false,
         client: 0,
         takes_both_families: false,
     };
     let hash = keyed_hash().info_hash(&info_hash);
-    let outcome = node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis));
-    if is_replica && event == Event::Completed {
-        node.store.claim_completion(&announce, &outcome, node.now());
-    }
-    outcome.change
+    node.store.announce(hash, &announce, key::<V4>(1), node.now(), HlcTime::from_millis(millis)).change
 }
 
 #[test]
@@ -281,17 +279,15 @@ fn announces_that_reach_two_holders_count_once() {
         let [mut owner, mut replica] = [(); 2].map(|()| Tracker::<V4>::new());
         owner.store.keep_all_stops();
         replica.store.keep_all_stops();
-        let mut from_owner = Vec::from_iter(forwarded(&mut owner, Event::Started, 1, false));
+        let mut from_owner = Vec::from_iter(forwarded(&mut owner, Event::Started, 1));
         let hedged = [(Event::Completed, 2), (Event::Stopped, 3)];
-        let from_replica = hedged.map(|(event, millis)| forwarded(&mut replica, event, millis, true).unwrap());
+        let from_replica = hedged.map(|(event, millis)| forwarded(&mut replica, event, millis).unwrap());
         for record in &from_replica[..delivered] {
             owner.store.merge_delta(info_hash(0), *record, owner.now());
         }
-        from_owner.extend(hedged.iter().filter_map(|(event, millis)| forwarded(&mut owner, *event, *millis, false)));
-        let mut from_replica = Vec::from(from_replica);
+        from_owner.extend(hedged.iter().filter_map(|(event, millis)| forwarded(&mut owner, *event, *millis)));
         for record in from_owner {
             replica.store.merge_delta(info_hash(0), record, replica.now());
-            from_replica.extend(replica.store.settle_claims(true, replica.now()).iter().map(|claim| claim.record));
         }
         for record in from_replica {
             owner.store.merge_delta(info_hash(0), record, owner.now());

@@ -58,9 +58,16 @@ fn trap_22_completed_is_counted_once() {
         for number in 0..others {
             tracker.leecher(0, 1_000 + number);
         }
-        // Never counted for a peer that was not seen downloading.
-        for _ in 0..3 {
-            assert_eq!(tracker.announce(0, 1, Event::Completed, true, 0).0.completed, 0);
+        // Never counted for a peer that only seeds, even if it says `completed`.
+        let says_completed = announce(0, peer::<V4>(1), Event::Completed, true);
+        for seeder in [
+            Announce { feigns_completed: true, ..says_completed },
+            Announce { has_downloaded: false, ..says_completed },
+        ] {
+            for _ in 0..3 {
+                tracker.serve(&seeder, key::<V4>(1));
+                assert_eq!(tracker.counts(0).completed, 0);
+            }
         }
         // Counted once otherwise, even if the event is lost and a regular announce reports the completion.
         for (number, event) in [(2, Event::Completed), (3, Event::None)] {

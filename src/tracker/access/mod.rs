@@ -69,7 +69,7 @@ pub struct Access {
     /// The node's own settings, without the stored ones.
     pub settings: Settings,
     local: LocalNetworks,
-    rates: RateLimits,
+    pub(crate) rates: RateLimits,
     emergency: Arc<Emergency>,
     stats: ClientStats,
     pub shared_addresses: SharedAddresses,

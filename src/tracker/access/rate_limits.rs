@@ -43,6 +43,9 @@ const MAX_PREFIX_HALVINGS: u32 = HOSTS_PER_PREFIX.ilog2() - 1;
 /// Under pressure, stops keep a sixteenth of their burst: 45,000 by default.
 const MAX_STOP_HALVINGS: u32 = 4;
 
+/// The downloads that count within a day: of one torrent from one host, of all torrents from one host, and from one prefix.
+const DOWNLOADS_PER_DAY: [u64; 3] = [1_000, 4_000, 16_000];
+
 /// Whose budget decides about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payer {
@@ -100,6 +103,7 @@ pub(crate) struct RateLimits {
     /// A separate table, so that spoofed addresses cannot displace verified clients.
     unverified: Table,
     torrents: Table,
+    downloads: Table,
     pub(super) pressure: Pressure,
 }
 
@@ -194,6 +198,7 @@ impl RateLimits {
             verified: Table::new(),
             unverified: Table::new(),
             torrents: Table::new(),
+            downloads: Table::new(),
             pressure: Pressure::default(),
         };
         limits.apply(settings);
@@ -283,6 +288,22 @@ impl RateLimits {
         let fits = balance.fits(0);
         if fits {
             balance.pay(now);
+        }
+        fits
+    }
+
+    /// Charges a download to its host and prefix. Returns `false` if it exceeds their share.
+    pub(crate) fn allow_download(&self, host: Host, info_hash: InfoHash, uptime: Uptime) -> bool {
+        const DAY: u64 = 86_400 * TICKS_PER_SECOND;
+        let now = ticks(uptime);
+        let keys = [(host.id, Some(info_hash.0)), (host.id, None), (host.prefix, None)];
+        let balance = |at: usize| {
+            let quota = Quota { cost: DAY / DOWNLOADS_PER_DAY[at], tolerance: DAY };
+            self.downloads.balance(self.hasher.hash_one((at, keys[at])), quota, now)
+        };
+        let fits = (0..keys.len()).all(|at| balance(at).fits(0));
+        for at in (0..keys.len()).filter(|_| fits) {
+            balance(at).pay(now);
         }
         fits
     }

@@ -58,6 +58,7 @@ fn start_pair(dir: &Path, replicas: u8) -> (Node, Node) {
             seeder: false,
             num_want: 0,
             has_downloaded: false,
+            feigns_completed: false,
             client: 0,
             takes_both_families: false,
         });

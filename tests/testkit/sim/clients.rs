@@ -60,7 +60,7 @@ pub async fn run(world: Arc<World>, region: usize) -> turmoil::Result {
     let socket = tickets::bind(node::PORT).await?;
     let clients = Arc::new(Clients { world, region, socket, waiting: Mutex::new((0, BTreeMap::new())) });
     let plan = &clients.world.plan;
-    if plan.profile == Profile::Years {
+    if matches!(plan.profile, Profile::Years | Profile::Counts) {
         return std::future::pending().await;
     }
     for number in 0..plan.clients {
@@ -235,7 +235,8 @@ impl Clients {
                 event,
                 seeder,
                 num_want: world.nonce(),
-                has_downloaded: false,
+                has_downloaded: seeder && event != Event::Started,
+                feigns_completed: false,
                 client: 0,
                 takes_both_families: false,
             };

@@ -141,6 +141,7 @@ pub fn run(plan: Plan, each_second: impl FnMut(Uptime)) -> RunReport {
     let world = simulation.world.clone();
     match world.plan.profile {
         Profile::Years => operator::private::run(&mut simulation),
+        Profile::Counts => _ = operator::counts::run(&mut simulation),
         Profile::Operations if operator::public::run(&mut simulation).is_err() => {}
         _ => simulation.finish(each_second),
     }

@@ -76,6 +76,7 @@ impl Request {
             seeder: self.left == Some(0),
             num_want: 50,
             has_downloaded: false,
+            feigns_completed: false,
             client: 0,
             takes_both_families: false,
         };

@@ -62,6 +62,7 @@ impl HttpAnnounce {
             event: parsed.event,
             seeder: parsed.seeder,
             has_downloaded: parsed.has_downloaded,
+            feigns_completed: parsed.feigns_completed,
             client: parsed.client,
             num_want,
             takes_both_families: true,

@@ -10,7 +10,8 @@ use tidings_protocol::answered_by::{WHICH_ADDRESS, WHICH_NODE};
 use tidings_protocol::private::split_url;
 use tidings_protocol::udp::{self, ConnectionId, ParseError, Request, TransactionId};
 use tidings_protocol::{
-    Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, client_hash, health_check, proxy_protocol, spp,
+    Announce, AnnounceReply, Counts, InfoHash, TrackerMessage, client_hash, feigns_completed, health_check,
+    proxy_protocol, spp,
 };
 use tidings_telemetry::outcome::{Action, Reason};
 use tidings_telemetry::trace::{BatchTimes, Caller, Countdown, Parent};
@@ -238,13 +239,15 @@ impl<'a> Handler<'a> {
             ..=0 => self.gate.rules().default_peers,
             requested => requested.try_into().unwrap_or(u16::MAX),
         };
+        let peer_id = udp::announced_peer_id(datagram).filter(|_| request.is_seeder());
         health_check::anonymize(Announce {
             info_hash: request.info_hash,
             peer,
             event: request.event,
             seeder: request.is_seeder(),
             has_downloaded: request.downloaded != 0,
-            client: udp::announced_peer_id(datagram).filter(|_| request.is_seeder()).map_or(0, |id| client_hash(&id)),
+            feigns_completed: peer_id.as_ref().is_some_and(feigns_completed),
+            client: peer_id.as_ref().map_or(0, client_hash),
             num_want: num_want.min(max_peers),
             takes_both_families: false,
         })

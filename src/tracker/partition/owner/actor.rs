@@ -15,8 +15,8 @@ use tidings_config::Replicate;
 use tidings_protocol::private::UserAnnounce;
 use tidings_protocol::{Announce, Counts, Event, health_check};
 use tidings_swarm::{
-    AppliedAnnounce, ConfirmedClaim, HlcTime, KeyedHash, Layout, Limit, PartitionCount, Quota, Record, Reply,
-    Requester, Role, Second, SwarmKey, Totals,
+    AppliedAnnounce, HlcTime, KeyedHash, Limit, PartitionCount, Quota, Record, Reply, Requester, Role, Second,
+    SwarmKey, Totals,
 };
 use tidings_telemetry::event_loop::EventLoop;
 use tidings_telemetry::outcome::Reason;
@@ -241,9 +241,6 @@ impl OwnerState {
         self.announces_since_tick = 0;
         let records = |partitions: &Partitions| partitions.totals().map(Totals::records).iter().sum::<usize>();
         let records_before = records(&self.partitions);
-        for layout in Layout::ALL {
-            with_layout!(layout, F => self.settle_claims::<F>(now));
-        }
         if let Some(replication) = &self.common.replication {
             replication.flush(&mut self.partitions.changes, &mut self.cross_region, now);
             replication.flush_cross_region(&mut self.cross_region, now);
@@ -263,22 +260,6 @@ impl OwnerState {
         // Expiry and hiding advance by the tick.
         if records(&self.partitions) + MASS_EXPIRY <= records_before || !is_filtered {
             event_loop.tick_soon();
-        }
-    }
-
-    /// Counts the downloads of unknown peers that have turned out to be credible.
-    fn settle_claims<F: StoredFamily>(&mut self, now: Now) {
-        let store = F::store_mut(&mut self.partitions);
-        let Some(replication) = self.common.replication.as_ref().filter(|_| store.has_claims()) else { return };
-        for ConfirmedClaim { info_hash, record, listed_client } in
-            store.settle_claims(replication.has_lost_contact(), Second::new(now.uptime.as_secs()))
-        {
-            if let Some(client) = listed_client {
-                self.partitions.count_download(info_hash, client);
-            }
-            let hash = self.common.hash.info_hash(&info_hash);
-            let completed = F::store(&self.partitions).counts(hash, &info_hash).completed;
-            self.publish(SwarmKey { hash, info_hash }, record, completed, now);
         }
     }
 
@@ -423,12 +404,8 @@ impl OwnerState {
         let time = self.time_of(request, now);
         let second = Second::new(now.uptime.as_secs());
         let mut outcome = F::store_mut(&mut self.partitions).announce(*hash, announce, key, second, time);
-        // In a cluster, the start of the download may have reached only another node.
-        if announce.event == Event::Completed && self.common.replication.is_some() {
-            F::store_mut(&mut self.partitions).claim_completion(announce, &outcome, second);
-        }
-        if outcome.is_listed_download {
-            self.partitions.count_download(announce.info_hash, announce.client);
+        if outcome.is_listed_download || (outcome.refused_by.is_some() && announce.event == Event::Completed) {
+            self.partitions.count_download(request, outcome.is_listed_download);
         }
         if announce.seeder && announce.event != Event::None && F::store(&self.partitions).is_listed(&announce.info_hash)
         {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use tidings_common::clock::{Now, Uptime};
 use tidings_protocol::{Counts, InfoHash};
 use tidings_swarm::{
-    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, Layout, PartitionCount, Quota, Reply, Requester, Sampler, Second,
-    Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
+    Busiest, ClockAhead, Hlc, HlcTime, KeyedHash, Layout, Listing, PartitionCount, Quota, Reply, Requester, Sampler,
+    Second, Store, SwarmKey, Totals, UserV4, UserV6, V4, V6,
 };
 use tokio::sync::watch;
 
+use super::message::AnnounceRequest;
 use crate::access::Emergency;
 use crate::partition::replication::{Changes, RecordChange};
 use crate::partition::snapshot::ChangeLog;
@@ -81,10 +82,15 @@ impl Partitions {
         }
     }
 
-    /// Counts the download of a listed torrent by the client with this hash.
-    pub(super) fn count_download(&self, info_hash: InfoHash, client: u32) {
-        if let Some((counter, _)) = &self.downloads {
-            counter.add(info_hash, client);
+    /// Counts the download that a client reports. Unless that `is_proven`, it is missed, because a limit has kept the client's
+    /// start from being stored.
+    pub(super) fn count_download(&self, request: &AnnounceRequest, is_proven: bool) {
+        match &self.downloads {
+            Some((counter, _)) if is_proven => {
+                counter.add(&request.announce, request.user.as_ref().map(|it| it.client.user))
+            }
+            Some((counter, _)) if counter.is_listed(&request.announce.info_hash) => counter.miss(),
+            _ => {}
         }
     }
 

@@ -133,11 +133,6 @@ impl Replication {
         Some(if self.has_neighbours() { Uptime::ZERO } else { cross_region.due })
     }
 
-    /// Whether a node that has not stopped in good order has become unreachable. It may have records that no other has.
-    pub(crate) fn has_lost_contact(&self) -> bool {
-        lost_nodes(&self.routes.load()).next().is_some()
-    }
-
     /// Whether this node has lost contact with a whole region, whose peers it therefore no longer learns of.
     pub(crate) fn has_lost_region(&self) -> bool {
         let routes = self.routes.load();

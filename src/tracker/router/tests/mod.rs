@@ -136,6 +136,7 @@ fn announce() -> Announce {
         seeder: false,
         num_want: 50,
         has_downloaded: false,
+        feigns_completed: false,
         client: 0,
         takes_both_families: false,
     }

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use itertools::Itertools;
 use parking_lot::RwLock;
-use tidings_common::clock::Clock;
-use tidings_protocol::InfoHash;
+use tidings_common::clock::{Clock, Now};
+use tidings_protocol::{Announce, Host, InfoHash};
 use tidings_swarm::Listing;
 use tokio::sync::{Notify, watch};
 
@@ -59,7 +59,7 @@ impl Counter {
         self.totals.read().sum
     }
 
-    /// Returns the number of downloads since the start that were not counted, because they could not be written in time.
+    /// Returns the number of reports since the start that were left out, for a limit or because nobody could store them.
     pub fn missed(&self) -> u64 {
         self.totals.read().missed
     }
@@ -75,12 +75,36 @@ impl Counter {
         !self.totals.read().unwritten.is_empty()
     }
 
-    /// Counts the download of the client with this [hash](tidings_protocol::client_hash), unless it has been counted.
-    pub(crate) fn add(&self, info_hash: InfoHash, client: u32) {
-        // Without the hash, a download could not be told from a repetition.
-        if client != 0 && self.totals.write().add(info_hash, client, self.now()) {
-            self.wake();
+    /// Counts the download that an announce reports, unless its client has been counted, or its host or `user` has had its
+    /// share.
+    pub(crate) fn add(&self, announce: &Announce, user: Option<u32>) {
+        let Announce { info_hash, client, peer, .. } = *announce;
+        let Now { uptime, wall_millis: time } = self.clock.now();
+        let ttl = self.ttl_millis();
+        let mut totals = self.totals.write();
+        let last = totals.last_report(info_hash, client, u64::MAX);
+        // A client that goes on saying `completed` would count again once its hash is forgotten. Some of its repetitions
+        // are therefore stored too. They add nothing, but keep the hash known.
+        if last.is_some_and(|last| !(ttl / 4..=ttl).contains(&time.saturating_sub(last))) {
+            return;
         }
+        // Users share addresses, so each has the share of a host. The bearers of invite tokens are user 0.
+        let host = match user {
+            Some(user @ 1..) => Host { prefix: !u64::from(user), id: !u64::from(user) },
+            _ => self.access.host(peer.ip()),
+        };
+        // Without the hash, a download could not be told from a repetition.
+        if client != 0 && totals.has_room() && self.access.rates.allow_download(host, info_hash, uptime) {
+            totals.add(info_hash, client, time);
+            self.wake();
+        } else if last.is_none() {
+            totals.missed += 1;
+        }
+    }
+
+    /// Notes a report that may have been a download, but is left out.
+    pub(crate) fn miss(&self) {
+        self.totals.write().missed += 1;
     }
 
     /// Notifies the receiver whenever a torrent may have become [listed](Listing::is_listed).
@@ -90,6 +114,10 @@ impl Counter {
 
     pub(super) fn now(&self) -> u64 {
         self.clock.now().wall_millis
+    }
+
+    pub(super) fn ttl_millis(&self) -> u64 {
+        1000 * u64::from(self.access.emergency().peer_ttl(self.clock.uptime()))
     }
 
     fn wake(&self) {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 use tidings_api::{KEPT_DAYS, MAX_TORRENTS};
@@ -64,11 +65,13 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Each may be the sum of the same downloads, so the greater count holds.
+    /// Each may be the sum of the same downloads, so the greater count holds, unless only one has an operator's correction.
     fn merge(&self, other: &Self) -> Self {
-        let mut days = BTreeMap::from_iter(self.days.iter().copied());
-        for &(day, count) in &other.days {
-            days.insert(day, days.get(&day).map_or(count, |ours| count.max(*ours)));
+        let mut days = BTreeMap::new();
+        for tally in [self, other].into_iter().filter(|tally| tally.set_at == self.set_at.max(other.set_at)) {
+            for &(day, count) in &tally.days {
+                days.insert(day, days.get(&day).map_or(count, |ours| count.max(*ours)));
+            }
         }
         let (set_at, total) = (self.set_at, self.total).max((other.set_at, other.total));
         let settled_at = self.settled_at.max(other.settled_at);
@@ -168,9 +171,37 @@ impl History {
         self.tally.settled_at.max(self.events.last().map_or(0, |event| event.time)).saturating_add(1)
     }
 
-    /// Returns the tally after all events, with the days that are kept at the time `now`.
+    /// Pairs each new event with the one to store for it, which may have a later time.
+    pub(super) fn place(&self, events: Vec<Event>) -> impl Iterator<Item = (Event, Event)> + use<> {
+        let open_from = self.open_from();
+        let mut end = self.end();
+        events.into_iter().map(move |event| {
+            // An event before `open_from` would have no effect. And a count to reach may include any download that this node
+            // knows of, which would count twice if it came later in the replay.
+            let must_be_last = event.time < open_from || matches!(event.kind, Kind::AtLeast { .. });
+            let time = if must_be_last { event.time.max(end) } else { event.time };
+            end = end.max(time.saturating_add(1));
+            (event, Event { time, ..event })
+        })
+    }
+
+    /// Returns the tally after all events, with the days that are kept at the time `now`. Downloads that a wrong clock has put
+    /// on a later day are shown on the current one.
     pub(super) fn current(&self, now: u64) -> Tally {
-        self.replay(u64::MAX, now)
+        let tally = self.replay(u64::MAX, now);
+        let days = tally.days.iter().map(|&(day, count)| (day.min(day_of(now)), count));
+        let days = days.coalesce(|a, b| if a.0 == b.0 { Ok((a.0, a.1.saturating_add(b.1))) } else { Err((a, b)) });
+        Tally { days: days.collect(), ..tally }
+    }
+
+    /// Returns the tally that sums all events, but has `count` downloads on `day`. Its total differs by as much as that day.
+    pub(super) fn correct(&self, day: Day, count: u32, now: u64) -> Tally {
+        let tally = self.current(now);
+        let mut days = BTreeMap::from_iter(tally.days);
+        let before = if count == 0 { days.remove(&day) } else { days.insert(day, count) };
+        let total = tally.total.saturating_sub(before.unwrap_or(0)).saturating_add(count);
+        let time = now.max(self.end());
+        Tally { total, days: recent(days, now), set_at: time, settled_at: time, ..tally }
     }
 
     /// Returns the tally that sums the events up to `settled_at`, and makes those up to `forgotten_at` obsolete.

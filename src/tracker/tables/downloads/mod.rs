@@ -10,26 +10,27 @@ mod tests;
 mod totals;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use foldhash::HashSet;
 use itertools::Itertools;
 use parking_lot::Mutex;
-use tidings_common::clock::Clock;
+use tidings_cluster::link::Links;
+use tidings_common::clock::{Clock, Now};
 use tidings_common::faults;
 use tidings_common::volume::Volume;
 use tidings_protocol::InfoHash;
 use tidings_swarm::MAX_SKEW;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 pub use self::counter::Counter;
 use self::history::{DAY_MILLIS, Event, History, Kind, Row, Rows, key};
 pub use self::history::{Day, DownloadSchema, day_of};
 use crate::access::Access;
-use crate::metadata::{Audit, Metadata, MetadataError, Table};
+use crate::metadata::{Audit, Metadata, MetadataError, Mutation, Table};
 
 /// The name of the table.
 pub const TABLE: &str = "downloads";
@@ -42,7 +43,8 @@ const MARGIN_MILLIS: u64 = 2 * MAX_SKEW.as_millis() as u64;
 /// So many writes are made at once. Further ones wait for the next [`WRITE_PERIOD_MILLIS`], each of which earns another.
 const WRITE_BURST: u64 = 32;
 const WRITE_PERIOD_MILLIS: u64 = 2_000;
-/// Torrents for which one change is prepared.
+const WRITE_PERIOD: Duration = Duration::from_millis(WRITE_PERIOD_MILLIS);
+/// Torrents for which one change is prepared, and events that are handed to another node at once.
 const TORRENTS_PER_WRITE: usize = 8192;
 /// Events are settled this often within a peer TTL.
 const SETTLEMENTS_PER_TTL: u32 = 6;
@@ -57,11 +59,17 @@ pub enum Contact {
 /// The download counts on one node.
 pub struct Downloads {
     pub counter: Arc<Counter>,
+    /// The links to the nodes that can store the downloads if this one cannot.
+    pub links: OnceLock<Weak<Links>>,
     table: Arc<Table<DownloadSchema>>,
     volume: Arc<dyn Volume>,
     /// Held while the counter is brought up to date with the table.
     refreshing: Mutex<()>,
     is_in_contact: AtomicBool,
+    /// The first reading of the clocks since the wall clock last jumped, and the latest one.
+    readings: Mutex<[Now; 2]>,
+    /// The stamp of the last change that was offered to another node. Held during an offer.
+    offered: tokio::sync::Mutex<u64>,
     writes: AtomicU64,
 }
 
@@ -72,6 +80,9 @@ impl Downloads {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MetadataError> {
         let downloads = Self {
+            readings: Mutex::new([clock.now(); 2]),
+            offered: tokio::sync::Mutex::default(),
+            links: OnceLock::new(),
             counter: Arc::new(Counter::new(access, clock)),
             table: metadata.open_table(|_| {})?,
             volume: metadata.volume().clone(),
@@ -85,10 +96,7 @@ impl Downloads {
 
     /// Returns the days on which a torrent was downloaded, in order and with their counts.
     pub fn days(&self, info_hash: InfoHash) -> Box<[(Day, u32)]> {
-        let snapshot = self.table.snapshot();
-        History::read(snapshot.index(), self.counter.access.lists().hybrids().both(info_hash))
-            .current(self.counter.now())
-            .days
+        self.history(self.table.snapshot().index(), info_hash).current(self.counter.now()).days
     }
 
     /// Returns how often this process has written downloads to the table.
@@ -110,13 +118,29 @@ impl Downloads {
         // A former tracker has a count for each hash of a hybrid torrent, and many clients are in both.
         let counts = counts.iter().map(|(hash, count)| (hybrids.main(*hash), *count)).into_grouping_map().max();
         let set = |rows: &Rows, (&hash, &count): (&InfoHash, &u32)| {
-            let time = self.counter.now().max(History::read(rows, hybrids.both(hash)).end());
+            let time = self.counter.now().max(self.history(rows, hash).end());
             (key(hash, Some(Event { time, kind: Kind::Set(count) })), None)
         };
         self.table.update(audit, |rows| counts.iter().map(|count| set(rows, count)).collect())?;
         self.refresh();
         let Audit { author, reason } = audit;
         tracing::info!(event = "downloads_set", torrents = counts.len(), author, reason, "download counts set");
+        Ok(())
+    }
+
+    /// Sets the count of a torrent on one day, and changes its total by as much. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If it cannot be stored.
+    pub fn set_day(&self, torrent: InfoHash, day: Day, count: u32, audit: &Audit) -> Result<(), MetadataError> {
+        self.write()?;
+        self.table.update(audit, |rows| {
+            let tally = self.history(rows, torrent).correct(day, count, self.counter.now());
+            vec![(key(torrent, None), Some(Arc::new(tally)))]
+        })?;
+        self.refresh();
+        let Audit { author, reason } = audit;
+        tracing::info!(event = "downloads_set", torrents = 1, author, reason, "daily download count set");
         Ok(())
     }
 
@@ -130,13 +154,44 @@ impl Downloads {
         self.table.update(&Audit::automatic("invented"), |_| rows).expect("the disk works");
     }
 
-    /// Writes what has been reported so far.
+    /// Writes what has been reported so far, or else hands it to another node.
     ///
     /// # Errors
-    /// If it cannot be stored. It then stays in memory.
+    /// If neither works. It then stays in memory.
     pub async fn flush(self: &Arc<Self>) -> Result<(), MetadataError> {
+        match self.on_disk(Self::write).await {
+            Err(error) if !self.hand_over().await => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs work on the disk. For as long as that stalls, another node gets the new reports.
+    async fn on_disk(self: &Arc<Self>, work: fn(&Self) -> Result<(), MetadataError>) -> Result<(), MetadataError> {
         let downloads = self.clone();
-        self.volume.run(move || downloads.write()).await
+        let mut work = pin!(self.volume.run(move || work(&downloads)));
+        loop {
+            match timeout(WRITE_PERIOD, &mut work).await {
+                Ok(result) => return result,
+                Err(_) => self.hand_over().await,
+            };
+        }
+    }
+
+    /// Has another node store the unwritten events. Returns whether none is left that only this node has.
+    async fn hand_over(&self) -> bool {
+        let mut offered = self.offered.lock().await;
+        let stored = self.table.snapshot();
+        let all = self.unwritten_torrents().into_iter().flat_map(|torrent| self.new_rows(stored.index(), torrent));
+        let new = all.filter(|(event, _)| !self.counter.totals.read().handed_over.contains(event));
+        let (events, rows): (Vec<_>, Vec<_>) = new.take(TORRENTS_PER_WRITE).unzip();
+        let links = self.links.get().and_then(Weak::upgrade).filter(|_| !rows.is_empty());
+        for link in links.iter().flat_map(|links| links.all()).sorted_by_key(|link| link.target().id.clone()) {
+            if link.is_routable() && self.table.put_at(&link, rows.clone(), &mut offered).await {
+                self.counter.totals.write().handed_over.extend(events);
+                return rows.len() < TORRENTS_PER_WRITE;
+            }
+        }
+        rows.is_empty()
     }
 
     /// Writes the reports of this node, reads those of the others, and settles old ones. Never returns.
@@ -155,15 +210,13 @@ impl Downloads {
                 }
                 busy_until = busy_until.max(uptime) + WRITE_PERIOD_MILLIS;
             }
-            let period =
-                Duration::from_secs(self.counter.access.emergency().peer_ttl(now).into()) / SETTLEMENTS_PER_TTL;
-            let is_due = now >= settled_at + period || self.counter.totals.read().clients.len() > MAX_HASHES;
-            let downloads = self.clone();
-            let work = move || downloads.write().and_then(|()| if is_due { downloads.settle() } else { Ok(()) });
-            if let Err(error) = self.volume.run(work).await {
+            let period = Duration::from_millis(self.counter.ttl_millis()) / SETTLEMENTS_PER_TTL;
+            let is_due = now >= settled_at + period || self.counter.totals.read().reports.len() > MAX_HASHES;
+            if let Err(error) = self.on_disk(if is_due { Self::settle } else { Self::write }).await {
                 // A failing disk and a damaged table are health conditions of their own.
                 tracing::debug!(event = "downloads_unwritten", %error, "cannot store the download counts");
-                sleep(Duration::from_millis(WRITE_PERIOD_MILLIS)).await;
+                self.hand_over().await;
+                sleep(WRITE_PERIOD).await;
             }
             if is_due {
                 settled_at = now;
@@ -183,23 +236,29 @@ impl Downloads {
 
     fn write(&self) -> Result<(), MetadataError> {
         self.refresh();
-        let torrents: Vec<InfoHash> = self.counter.totals.read().unwritten.keys().copied().collect();
-        for torrents in torrents.chunks(TORRENTS_PER_WRITE) {
-            let hybrids = self.counter.totals.read().hybrids.clone();
+        for torrents in self.unwritten_torrents().chunks(TORRENTS_PER_WRITE) {
             self.table.update(&Audit::automatic("downloads"), |rows| {
-                let mut puts = Vec::new();
-                for &torrent in torrents {
-                    let open_from = History::read(rows, hybrids.both(torrent)).open_from();
-                    for event in self.counter.totals.read().unwritten.get(&torrent).into_iter().flatten() {
-                        puts.push((key(torrent, Some(Event { time: event.time.max(open_from), ..*event })), None));
-                    }
-                }
-                puts
+                torrents.iter().flat_map(|torrent| self.new_rows(rows, *torrent)).map(|(_, row)| row).collect()
             })?;
             self.writes.fetch_add(1, Relaxed);
             self.refresh();
         }
         Ok(())
+    }
+
+    fn unwritten_torrents(&self) -> Vec<InfoHash> {
+        self.counter.totals.read().unwritten.keys().copied().collect()
+    }
+
+    /// Returns each unwritten event of a torrent, and the row that adds it to `rows`.
+    fn new_rows(&self, rows: &Rows, torrent: InfoHash) -> impl Iterator<Item = ((InfoHash, Event), Row)> + use<> {
+        let events = self.counter.totals.read().unwritten.get(&torrent).cloned().unwrap_or_default();
+        let placed = self.history(rows, torrent).place(events);
+        placed.map(move |(event, stored)| ((torrent, event), (key(torrent, Some(stored)), None)))
+    }
+
+    fn history(&self, rows: &Rows, torrent: InfoHash) -> History {
+        History::read(rows, self.counter.access.lists().hybrids().both(torrent))
     }
 
     /// Brings the totals up to date with the table and the known hybrids, at a cost in proportion to what has changed.
@@ -212,43 +271,40 @@ impl Downloads {
         let is_counted = |hash: &InfoHash| self.counter.totals.read().get(hash).is_some();
         let paired = hybrids.changes_since(&earlier).filter(|hash| hybrids.both(*hash).any(|hash| is_counted(&hash)));
         let mut changed: BTreeSet<InfoHash> = paired.map(|hash| hybrids.main(hash)).collect();
-        let mut added = HashSet::default();
         for (&(hash, event), is_present) in rows.changes_since(&applied) {
             let hash = InfoHash(*hash);
             changed.insert(hybrids.main(hash));
-            let Some(Event { kind: Kind::Download(client), .. }) = event else { continue };
+            let Some(Event { kind: Kind::Download(client), time }) = event else { continue };
+            let reports = &mut self.counter.totals.write().reports;
             if is_present {
-                self.counter.totals.write().clients.insert((hash, client));
-                added.insert((hybrids.main(hash), client));
-            } else if !self.is_unwritten(hash, client) {
-                self.counter.totals.write().clients.remove(&(hash, client));
+                reports.insert((hash, client, time));
+            } else {
+                reports.remove(&(hash, client, time));
             }
         }
         for torrent in changed {
             let now = self.counter.now();
             let stored = History::read(&rows, hybrids.both(torrent)).current(now);
-            self.counter.totals.write().update(torrent, &stored, |client| added.contains(&(torrent, client)), now);
+            self.counter.totals.write().update(torrent, &stored, now);
             self.counter.has_counts.store(true, Relaxed);
         }
         self.counter.totals.write().rows = rows;
     }
 
-    fn is_unwritten(&self, torrent: InfoHash, client: u32) -> bool {
-        self.counter
-            .totals
-            .read()
-            .unwritten
-            .get(&torrent)
-            .into_iter()
-            .flatten()
-            .any(|it| it.kind == Kind::Download(client))
-    }
-
-    /// Sums up the events that are no longer needed, and drops old days.
+    /// Writes the reports, sums up the events that are no longer needed, and drops old days.
     fn settle(&self) -> Result<(), MetadataError> {
+        self.write()?;
+        // A second report of a download needs a record that shows the client downloading, and those expire.
+        let window = self.counter.ttl_millis() + MARGIN_MILLIS;
+        let is_in_contact = self.is_in_contact.load(Relaxed) || faults::SETTLE_ALONE.is_on();
+        let wait = if is_in_contact { window } else { MAX_HASH_AGE_MILLIS };
+        // By a clock that has jumped ahead, all events would seem old. The wait must therefore have really passed.
+        let wait = Some(wait).filter(|wait| *wait <= self.steady_millis());
+        if is_in_contact && wait.is_some() {
+            self.redate()?;
+        }
         let snapshot = self.table.snapshot();
-        let (settled_at, forgotten_at) = self.horizon(snapshot.index());
-        let hybrids = self.counter.access.lists().hybrids().clone();
+        let (settled_at, forgotten_at) = self.horizon(snapshot.index(), window, wait);
         let is_due = |((_, event), tally): &&Row| {
             event.is_some_and(|event| event.time <= forgotten_at)
                 || tally.as_ref().is_some_and(|tally| tally.has_outdated_day(settled_at))
@@ -259,7 +315,7 @@ impl Downloads {
         for hashes in due.chunks(TORRENTS_PER_WRITE) {
             // Either hash of a hybrid gets the tally of both, because only its own makes its events obsolete.
             let settle = |rows: &Rows, hash| {
-                let tally = History::read(rows, hybrids.both(hash)).settle(settled_at, forgotten_at);
+                let tally = self.history(rows, hash).settle(settled_at, forgotten_at);
                 (key(hash, None), Some(Arc::new(tally)))
             };
             self.table
@@ -269,14 +325,45 @@ impl Downloads {
         Ok(())
     }
 
-    /// Returns the times up to which events can be settled and forgotten.
-    fn horizon(&self, rows: &Rows) -> (u64, u64) {
-        // A second report of a download needs a record that shows the client downloading, and those expire.
-        let window =
-            1000 * u64::from(self.counter.access.emergency().peer_ttl(self.counter.clock.uptime())) + MARGIN_MILLIS;
+    /// Returns for how long this process has seen its wall clock run without a jump.
+    fn steady_millis(&self) -> u64 {
+        let now = self.counter.clock.now();
+        let [first, last] = &mut *self.readings.lock();
+        let expected = last.wall_millis + (now.uptime.as_millis() - last.uptime.as_millis());
+        if now.wall_millis.abs_diff(expected) > MARGIN_MILLIS {
+            *first = now;
+        }
+        *last = now;
+        now.uptime.as_millis() - first.uptime.as_millis()
+    }
+
+    /// Moves the events that a wrong clock has dated in the future to the present, in their order.
+    fn redate(&self) -> Result<(), MetadataError> {
+        let now = self.counter.now();
+        let snapshot = self.table.snapshot();
+        let is_repeated = |hash, client| self.counter.totals.read().last_report(hash, client, now).is_some();
+        let events = snapshot.index().iter().filter_map(|((hash, event), _)| Some((InfoHash(**hash), (*event)?)));
+        let mut puts = Vec::new();
+        let mut deletes = Vec::new();
+        for (hash, future) in &events.filter(|(_, event)| event.time > now + MARGIN_MILLIS).chunk_by(|(hash, _)| *hash)
+        {
+            // After a tally of the future, only events of the future have an effect.
+            let is_open = self.history(snapshot.index(), hash).open_from() <= now;
+            for (time, (_, event)) in (now..).zip(future).filter(|_| is_open).take(TORRENTS_PER_WRITE - deletes.len()) {
+                deletes.push(key(hash, Some(event)));
+                if !matches!(event.kind, Kind::Download(client) if is_repeated(hash, client)) {
+                    puts.push((key(hash, Some(Event { time, ..event })), None));
+                }
+            }
+        }
+        self.table.write(Mutation::Put(puts), Audit::automatic("wrong clock"))?;
+        self.table.write(Mutation::Delete(deletes), Audit::automatic("wrong clock")).map(drop)
+    }
+
+    /// Returns the times up to which events can be settled and forgotten, if their hashes have to `wait` for so long.
+    fn horizon(&self, rows: &Rows, window: u64, wait: Option<u64>) -> (u64, u64) {
         let latest = self.counter.now().saturating_sub(MARGIN_MILLIS);
-        let is_in_contact = self.is_in_contact.load(Relaxed) || faults::SETTLE_ALONE.is_on();
-        let mut forgotten_at = latest.saturating_sub(if is_in_contact { window } else { MAX_HASH_AGE_MILLIS });
+        let mut forgotten_at = wait.map_or(0, |wait| latest.saturating_sub(wait));
         let events = rows.iter().filter_map(|((_, event), _)| *event);
         let mut times: Vec<u64> = events.filter(|it| matches!(it.kind, Kind::Download(_))).map(|it| it.time).collect();
         if let Some(middle) = Some(times.len() / 2).filter(|_| times.len() > MAX_HASHES) {

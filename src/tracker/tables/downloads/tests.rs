@@ -1,18 +1,21 @@
 //! Tests of the counts on nodes that exchange their tables by hand, and of their stored form.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::atomic::AtomicI64;
 
 use proptest::prelude::*;
+use tidings_common::clock::Uptime;
 use tidings_common::format;
 use tidings_common::frozen::{Format, Tree};
 use tidings_config::Settings;
-use tidings_protocol::Torrent;
+use tidings_protocol::{Announce, PeerAddr, Torrent};
 
 use tidings_swarm::Listing;
 
 use super::*;
 use crate::access::{Emergency, FileLists};
-use crate::metadata::testing::{START, WallClock, audit};
+use crate::metadata::testing::{START, audit};
 use crate::metadata::{TableCursor, TablePart, TableRestore};
 use crate::tables::Tables;
 
@@ -20,18 +23,54 @@ const V1: InfoHash = InfoHash([1; 20]);
 const V2: InfoHash = InfoHash([2; 20]);
 const HOUR: u64 = 3_600_000;
 
+#[derive(Default)]
+struct TestClock {
+    elapsed: AtomicU64,
+    /// By how many milliseconds the wall clock is wrong.
+    error: AtomicI64,
+}
+
+impl TestClock {
+    fn advance(&self, millis: u64) {
+        self.elapsed.fetch_add(millis, Relaxed);
+    }
+}
+
+impl Clock for TestClock {
+    fn now(&self) -> Now {
+        let elapsed = self.elapsed.load(Relaxed);
+        let wall_millis = (START + elapsed).saturating_add_signed(self.error.load(Relaxed));
+        Now { uptime: Uptime::from_millis(elapsed), wall_millis }
+    }
+}
+
 struct Node(Tables);
 
 impl Node {
-    fn open(id: u64, clock: &Arc<WallClock>, dir: Option<&Path>) -> Self {
+    fn open(id: u64, clock: &Arc<TestClock>, dir: Option<&Path>) -> Self {
         let settings = Settings::default();
         let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
         Self(Tables::open(dir, &access, &(clock.clone() as _), id).unwrap())
     }
 
+    fn report(&self, info_hash: InfoHash, client: u32, ip: Ipv4Addr) {
+        let announce = Announce {
+            info_hash,
+            peer: PeerAddr::new(ip.into(), 6881),
+            event: tidings_protocol::Event::Completed,
+            seeder: true,
+            has_downloaded: true,
+            feigns_completed: false,
+            client,
+            num_want: 0,
+            takes_both_families: false,
+        };
+        self.0.downloads.counter.add(&announce, None);
+    }
+
     fn add(&self, hash: InfoHash, clients: impl IntoIterator<Item = u32>) {
         for client in clients {
-            self.0.downloads.counter.add(hash, client);
+            self.report(hash, client, Ipv4Addr::from_bits(0x0100_0000 + (client << 8)));
         }
         self.0.downloads.write().unwrap();
     }
@@ -64,12 +103,12 @@ impl Node {
     }
 
     fn hashes(&self) -> usize {
-        self.0.downloads.counter.totals.read().clients.len()
+        self.0.downloads.counter.totals.read().reports.len()
     }
 }
 
-fn nodes<const N: usize>() -> (Arc<WallClock>, [Node; N]) {
-    let clock = WallClock::at(START);
+fn nodes<const N: usize>() -> (Arc<TestClock>, [Node; N]) {
+    let clock = Arc::<TestClock>::default();
     let nodes = std::array::from_fn(|id| Node::open(id as u64, &clock, None));
     (clock, nodes)
 }
@@ -183,11 +222,126 @@ fn hybrid_keeps_the_greater_of_two_counts_that_were_set() {
 fn download_that_has_waited_for_the_disk_is_not_counted_again() {
     let (clock, [eu, us]) = nodes();
     eu.add(V1, [1]);
-    us.0.downloads.counter.add(V1, 1);
+    us.report(V1, 1, Ipv4Addr::LOCALHOST);
     clock.advance(2 * HOUR);
     eu.settle(Contact::Complete);
     us.restore(&eu.backup());
     assert_eq!([eu.count(), us.count()], [1; 2]);
+}
+
+#[test]
+fn client_that_goes_on_saying_completed_counts_once() {
+    let (clock, nodes) = nodes::<2>();
+    for round in 0..100 {
+        clock.advance(HOUR / 6);
+        if round % 3 == 0 {
+            nodes[round / 3 % 2].add(V1, [1]);
+        }
+        heal(&nodes.each_ref());
+        nodes[0].settle(Contact::Complete);
+        assert!(nodes.iter().all(|node| node.count() == 1 && node.hashes() <= 4), "round {round}");
+    }
+}
+
+#[test]
+fn clock_that_runs_45_days_ahead_changes_no_count_and_no_day() {
+    for starts_ahead in [false, true] {
+        let clocks = [(); 2].map(|()| Arc::<TestClock>::default());
+        let advance = |millis| {
+            for clock in &clocks {
+                clock.advance(millis);
+            }
+        };
+        let error = 45 * DAY_MILLIS as i64;
+        clocks[1].error.store(if starts_ahead { error } else { 0 }, Relaxed);
+        let [eu, us] = [0, 1].map(|id| Node::open(id as u64, &clocks[id], None));
+        eu.add(V1, 1..=10);
+        heal(&[&eu, &us]);
+        clocks[1].error.store(error, Relaxed);
+        eu.add(V1, 11..=20);
+        us.add(V1, 16..=30);
+        for _ in 0..2 {
+            advance(HOUR / 4);
+            eu.settle(Contact::Partial);
+            us.settle(Contact::Partial);
+        }
+        clocks[1].error.store(0, Relaxed);
+        for round in 0..5 {
+            heal(&[&eu, &us]);
+            eu.add(V1, [100 + round]);
+            us.add(V1, [200 + round]);
+            advance(HOUR);
+            heal(&[&eu, &us]);
+            eu.settle(Contact::Complete);
+            us.settle(Contact::Complete);
+        }
+        advance(2 * DAY_MILLIS);
+        eu.settle(Contact::Complete);
+        heal(&[&eu, &us]);
+        assert_eq!([&eu, &us].map(|node| (node.count(), node.hashes())), [(40, 0); 2]);
+        assert_eq!(*us.0.downloads.days(V1), [(day_of(START), 34), (day_of(START) + 1, 6)]);
+    }
+}
+
+#[test]
+fn counts_stay_exact_after_a_lone_node_has_settled_them_in_the_future() {
+    let (clock, [node]) = nodes();
+    clock.error.store(8 * HOUR as i64, Relaxed);
+    for round in 0..100 {
+        if round == 20 {
+            clock.error.store(0, Relaxed);
+        }
+        node.add(V1, [2 * round + 1]);
+        // This one arrives while the worker reads back an earlier write.
+        node.report(V1, 2 * round + 2, Ipv4Addr::LOCALHOST);
+        let stored =
+            History::read(node.0.downloads.table.snapshot().index(), [V1].into_iter()).current(clock.now().wall_millis);
+        node.0.downloads.counter.totals.write().update(V1, &stored, clock.now().wall_millis);
+        node.settle(Contact::Complete);
+        let days = node.0.downloads.days(V1);
+        assert_eq!([node.count(), days.iter().map(|(_, count)| count).sum()], [2 * round + 2; 2]);
+        assert!(days.iter().all(|(day, _)| *day <= day_of(clock.now().wall_millis)));
+        clock.advance(HOUR / 6);
+    }
+    assert_eq!(node.0.downloads.counter.missed(), 0);
+}
+
+#[test]
+fn host_and_prefix_get_their_share_and_the_rest_is_missed() {
+    let (clock, [node]) = nodes();
+    let counter = &node.0.downloads.counter;
+    let flood = |host: u8, torrents: u8| {
+        let before = counter.sum();
+        for (torrent, client) in (0..torrents).cartesian_product(0..1_100) {
+            node.report(InfoHash([torrent; 20]), before as u32 * 2_000 + client + 1, [198, 51, 100, host].into());
+        }
+        counter.sum() - before
+    };
+    assert_eq!((flood(1, 1), counter.missed()), (1_000, 100));
+    assert_eq!([2, 3, 4, 5, 6].map(|host| flood(host, 5)), [4_000, 4_000, 4_000, 3_000, 0]);
+    node.report(V1, 7, [203, 0, 113, 1].into());
+    assert_eq!(counter.sum(), 16_001);
+    clock.advance(DAY_MILLIS / 10);
+    assert_eq!(flood(1, 1), 100);
+}
+
+#[test]
+fn corrected_day_outlasts_older_tallies_and_takes_later_downloads() {
+    let (clock, [eu, us]) = nodes();
+    let first = day_of(START);
+    eu.add(V1, 1..=10);
+    clock.advance(DAY_MILLIS);
+    eu.add(V1, [11]);
+    heal(&[&eu, &us]);
+    us.settle(Contact::Complete);
+    let backup = us.backup();
+    eu.0.downloads.set_day(V1, first, 3, &audit()).unwrap();
+    eu.add(V1, [11, 12]);
+    heal(&[&eu, &us]);
+    us.restore(&backup);
+    for node in [eu, us] {
+        assert_eq!((node.count(), &*node.0.downloads.days(V1)), (5, &[(first, 3), (first + 1, 2)][..]));
+    }
 }
 
 #[test]
@@ -245,7 +399,7 @@ proptest! {
 #[test]
 fn counts_and_details_are_read_as_released() {
     assert_eq!(tidings_protocol::client_hash(b"-TR4060-0123456789ab"), 1_085_936_357);
-    let clock = WallClock::at(START);
+    let clock = Arc::<TestClock>::default();
     let dir = tempfile::tempdir().unwrap();
     let written = Node::open(1, &clock, Some(dir.path()));
     written.pair();

@@ -1,15 +1,18 @@
 //! The download counts as this node's clients see them: those of the table, and the events that have yet to be written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use tidings_protocol::InfoHash;
 
+use super::MARGIN_MILLIS;
 use super::history::{Event, Kind, Rows, Tally};
 use crate::access::Hybrids;
 
 /// Further downloads are missed while so many wait for the disk.
 const MAX_UNWRITTEN: usize = 65_536;
+/// Stands for the time of a report that has no row yet.
+const UNWRITTEN: u64 = u64::MAX;
 
 /// A hybrid torrent is counted under its v1 hash.
 #[derive(Default)]
@@ -19,9 +22,11 @@ pub(super) struct Totals {
     pub(super) hybrids: Hybrids,
     counts: HashMap<InfoHash, Count>,
     pub(super) sum: u64,
-    /// The clients of the downloads that are still events.
-    pub(super) clients: HashSet<(InfoHash, u32)>,
+    /// The torrent, client and time of each download that is still an event.
+    pub(super) reports: BTreeSet<(InfoHash, u32, u64)>,
     pub(super) unwritten: BTreeMap<InfoHash, Vec<Event>>,
+    /// The unwritten events that another node has stored.
+    pub(super) handed_over: BTreeSet<(InfoHash, Event)>,
     unwritten_downloads: usize,
     pub(super) missed: u64,
 }
@@ -41,20 +46,18 @@ impl Totals {
         count.map(|count| count.total)
     }
 
-    /// Counts a download, unless its client has reported it before. Returns whether it is new.
-    pub(super) fn add(&mut self, info_hash: InfoHash, client: u32, time: u64) -> bool {
-        let torrent = self.hybrids.main(info_hash);
-        if self.hybrids.both(torrent).any(|hash| self.clients.contains(&(hash, client))) {
-            return false;
-        }
-        if self.unwritten_downloads >= MAX_UNWRITTEN {
-            self.missed += 1;
-            return false;
-        }
-        self.clients.insert((torrent, client));
-        self.unwritten_downloads += 1;
-        self.queue(torrent, Event { time, kind: Kind::Download(client) });
-        true
+    /// Returns the time of a client's last report up to `until`, under either hash of a hybrid torrent.
+    pub(super) fn last_report(&self, info_hash: InfoHash, client: u32, until: u64) -> Option<u64> {
+        let last = |hash| self.reports.range((hash, client, 0)..=(hash, client, until)).next_back();
+        self.hybrids.both(info_hash).filter_map(last).map(|(.., time)| *time).max()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.unwritten_downloads < MAX_UNWRITTEN
+    }
+
+    pub(super) fn add(&mut self, info_hash: InfoHash, client: u32, time: u64) {
+        self.queue(self.hybrids.main(info_hash), Event { time, kind: Kind::Download(client) });
     }
 
     /// Raises a count that no operator has set. Returns whether it was lower.
@@ -68,8 +71,8 @@ impl Totals {
         is_lower
     }
 
-    /// Takes a torrent's count from its rows. `is_stored` says whether these have the download of a client.
-    pub(super) fn update(&mut self, torrent: InfoHash, stored: &Tally, is_stored: impl Fn(u32) -> bool, time: u64) {
+    /// Takes a torrent's count from its rows, and adds the unwritten events that these lack.
+    pub(super) fn update(&mut self, torrent: InfoHash, stored: &Tally, now: u64) {
         let mut shown = Count::default();
         let mut unwritten = Vec::new();
         for hash in self.hybrids.both(torrent) {
@@ -78,18 +81,25 @@ impl Totals {
             if (count.set_at, count.total) > (shown.set_at, shown.total) {
                 shown = count;
             }
-            unwritten.extend(self.unwritten.remove(&hash).unwrap_or_default());
+            for event in self.unwritten.remove(&hash).unwrap_or_default() {
+                if let Kind::Download(client) = event.kind {
+                    self.reports.remove(&(hash, client, UNWRITTEN));
+                    self.unwritten_downloads -= 1;
+                }
+                unwritten.push(event);
+            }
         }
         self.counts.insert(torrent, Count { total: stored.total, set_at: stored.set_at });
         self.sum += u64::from(stored.total);
         for event in unwritten {
             match event.kind {
-                Kind::Download(client) if is_stored(client) => self.unwritten_downloads -= 1,
-                // Another node may have counted it, and has forgotten its client since.
-                Kind::Download(client) if event.time <= stored.forgotten_at => {
-                    self.clients.remove(&(torrent, client));
-                    self.unwritten_downloads -= 1;
-                    self.missed += 1;
+                Kind::Download(client) if self.last_report(torrent, client, UNWRITTEN - 1) >= Some(event.time) => {}
+                // Another node may have counted it, and has forgotten its client since. A time in the future only shows that
+                // a clock was wrong.
+                Kind::Download(_)
+                    if (event.time..=now).contains(&stored.forgotten_at) && event.time + MARGIN_MILLIS < now =>
+                {
+                    self.missed += u64::from(!self.handed_over.contains(&(torrent, event)));
                 }
                 Kind::AtLeast { count, set_at } if count <= stored.total || set_at != stored.set_at => {}
                 _ => self.queue(torrent, event),
@@ -97,19 +107,26 @@ impl Totals {
         }
         // A tally that was settled without this node lacks the downloads that only this node knew of.
         if shown.set_at == stored.set_at && Some(shown.total) > self.get(&torrent) {
-            self.queue(torrent, Event { time, kind: Kind::AtLeast { count: shown.total, set_at: shown.set_at } });
+            self.queue(torrent, Event { time: now, kind: Kind::AtLeast { count: shown.total, set_at: shown.set_at } });
+        }
+        if self.unwritten.is_empty() {
+            self.handed_over.clear();
         }
     }
 
     fn queue(&mut self, torrent: InfoHash, event: Event) {
+        let is_new =
+            matches!(event.kind, Kind::Download(client) if self.last_report(torrent, client, UNWRITTEN).is_none());
         let Count { total, .. } = self.counts.entry(torrent).or_default();
         let before = *total;
         let events = self.unwritten.entry(torrent).or_insert_with(|| Vec::with_capacity(1));
         if let Kind::AtLeast { count, .. } = event.kind {
             *total = count.max(before);
             events.retain(|event| !matches!(event.kind, Kind::AtLeast { count: earlier, .. } if earlier <= count));
-        } else {
-            *total = before.saturating_add(1);
+        } else if let Kind::Download(client) = event.kind {
+            *total = before.saturating_add(is_new.into());
+            self.reports.insert((torrent, client, UNWRITTEN));
+            self.unwritten_downloads += 1;
         }
         events.push(event);
         self.sum += u64::from(*total - before);

@@ -40,7 +40,7 @@ pub(super) const OUTAGE: Duration = Duration::from_secs(25);
 pub(super) const LONG_ABSENCE: Duration = Duration::from_secs(TTL as u64 + 10);
 
 /// Longer than a node that is in contact with all others keeps the hash of a client.
-const LONG_CUT: Duration = Duration::from_secs(TTL as u64 + 280);
+pub(super) const LONG_CUT: Duration = Duration::from_secs(TTL as u64 + 280);
 
 /// An invariant is violated, and the run cannot go on.
 pub(crate) struct Violated;
@@ -64,16 +64,7 @@ pub(super) struct Operator<'a> {
 pub(crate) fn run(simulation: &mut Simulation) -> Outcome {
     let world = simulation.world.clone();
     let plan = &world.plan;
-    let mut operator = Operator {
-        random: SmallRng::seed_from_u64(plan.seed ^ 0x0be7),
-        nodes: 0..plan.nodes.len(),
-        list: if plan.tracker == Tracker::Open { AclName::DeniedTorrents } else { AclName::AllowedTorrents },
-        imported: 0,
-        counts: Counts::default(),
-        closed_nodes: None,
-        world: world.clone(),
-        simulation,
-    };
+    let mut operator = Operator::new(simulation);
     operator.found_cluster()?;
     let is_large = operator.random.random_bool(0.05);
     operator.import(0, if is_large { LARGE_IMPORT } else { 10 });
@@ -101,7 +92,22 @@ pub(super) fn entry(number: u32) -> InfoHash {
     InfoHash(bytes)
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    pub(super) fn new(simulation: &'a mut Simulation) -> Self {
+        let world = simulation.world.clone();
+        let plan = &world.plan;
+        Self {
+            random: SmallRng::seed_from_u64(plan.seed ^ 0x0be7),
+            nodes: 0..plan.nodes.len(),
+            list: if plan.tracker == Tracker::Open { AclName::DeniedTorrents } else { AclName::AllowedTorrents },
+            imported: 0,
+            counts: Counts::default(),
+            closed_nodes: None,
+            world,
+            simulation,
+        }
+    }
+
     pub(super) fn process(&self, node: usize) -> Running {
         self.world.running(node).expect("it is running")
     }
@@ -207,7 +213,7 @@ impl Operator<'_> {
     }
 
     /// Adds so many entries, or a random number for zero.
-    fn import(&mut self, node: usize, entries: u32) {
+    pub(super) fn import(&mut self, node: usize, entries: u32) {
         let entries = if entries == 0 { self.random.random_range(1..MAX_IMPORT) } else { entries };
         let numbers = self.imported..self.imported + entries;
         self.world.trace(format!("n{node} imports {numbers:?}"));

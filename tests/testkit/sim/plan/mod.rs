@@ -70,6 +70,8 @@ pub enum Profile {
     Operations,
     /// An [operator](super::operator) runs a private tracker for years, with failing disks and wrong clocks.
     Years,
+    /// An [operator](super::operator) counts downloads, while clients share addresses, clocks are wrong and disks fail.
+    Counts,
 }
 
 /// Whom the cluster serves.
@@ -107,7 +109,7 @@ impl Profile {
 
     /// Whether all nodes that have a record, or all seeds, may be stopped at once.
     pub fn may_stop_all(self) -> bool {
-        matches!(self, Self::Restarts | Self::Operations)
+        matches!(self, Self::Restarts | Self::Operations | Self::Counts)
     }
 }
 
@@ -316,7 +318,7 @@ impl Plan {
             }
             Profile::Rolling => plan.rolling_restart(&mut random),
             Profile::Restarts => plan.restarts(&mut random),
-            Profile::Operations | Profile::Years => return plan.operated(&mut random),
+            Profile::Operations | Profile::Years | Profile::Counts => return plan.operated(&mut random),
             Profile::Regions => plan.paused_regions(&mut random),
             Profile::Bursts => plan.bursts(&mut random),
             Profile::Wan => {

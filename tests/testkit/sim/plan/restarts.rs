@@ -38,6 +38,19 @@ impl Plan {
                 ..self
             };
         }
+        if self.profile == Profile::Counts {
+            let regions = random.random_range(1..4);
+            let nodes = (0..3).map(|node| NodeSpec { region: node % regions, clock: 0 }).collect();
+            return Self {
+                tracker: Tracker::Closed,
+                regions,
+                nodes,
+                webtorrent: false,
+                chitchat: false,
+                faults_end: Uptime::MAX,
+                ..self
+            };
+        }
         self.regions = random.random_range(2..4);
         self.nodes = (0..self.regions).map(|region| NodeSpec { region, clock: 0 }).collect();
         self.tracker = if random.random_bool(0.5) { Tracker::Open } else { Tracker::Closed };
