@@ -69,6 +69,9 @@ pub(super) async fn resume(tables: &Arc<Tables>, settings: &Settings) {
 
 impl TableCopy {
     pub(super) fn new(member: &Member) -> Self {
+        if let Some(cluster) = &member.cluster {
+            member.tables.downloads.links.get_or_init(|| Arc::downgrade(&cluster.view.links));
+        }
         Self {
             me: member.settings.node.id.clone(),
             mode: mode_settings(&member.settings).mode,
@@ -117,16 +120,26 @@ impl TableCopy {
     }
 
     fn contact(&self) -> Contact {
-        let has_merged =
-            |view: &ClusterView| view.tables.has_merged(downloads::TABLE, self.known_nodes(view).into_iter());
-        let has_merged = self.cluster.as_ref().is_none_or(|(view, _)| has_merged(view));
+        let has_merged = self.cluster.as_ref().is_none_or(|(view, gossip)| {
+            // A link can outlast a jump of the clock, by which this node would then settle the counts of all.
+            let is_skewed = gossip.clocks().readings(view.clock.uptime()).iter().any(|it| it.exceeds_max_skew());
+            !is_skewed && view.tables.has_merged(downloads::TABLE, self.known_nodes(view).into_iter())
+        });
         if has_merged && self.tables.metadata.is_complete() { Contact::Complete } else { Contact::Partial }
     }
 
-    /// Writes the latest downloads, and returns whether that has worked by the `deadline`.
+    /// Has this node or another store the latest downloads, and returns whether that has worked by the `deadline`.
     async fn flush_downloads(&self, deadline: Instant) -> bool {
         let downloads = &self.tables.downloads;
-        !downloads.counter.has_unwritten() || matches!(timeout_at(deadline, downloads.flush()).await, Ok(Ok(())))
+        let is_stored =
+            !downloads.counter.has_unwritten() || matches!(timeout_at(deadline, downloads.flush()).await, Ok(Ok(())));
+        if !is_stored {
+            tracing::warn!(
+                event = "downloads_unstored",
+                "no disk has taken the latest downloads, so a stop loses them"
+            );
+        }
+        is_stored
     }
 
     /// Whether an empty node would lose anything by taking itself for a new cluster.
