@@ -191,6 +191,10 @@ pub struct TorrentChange {
     pub from_file: bool,
     /// The total number of downloads. The torrent must be listed, or have a count.
     pub downloads: Option<u32>,
+    /// One of the last 400 days in UTC, such as `2027-01-31`. `downloads` is then the count of that day, and the total
+    /// changes by as much as the day does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date: Option<String>,
 }
 
 /// Response of `POST /api/v1/torrents`.

@@ -5,13 +5,13 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use tidings_api::{
-    Copies, TorrentChange, TorrentChanges, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery, TorrentsResponse,
-    check_note,
+    Copies, KEPT_DAYS, TorrentChange, TorrentChanges, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery,
+    TorrentsResponse, check_note,
 };
 use tidings_protocol::{InfoHash, Torrent};
 use tidings_swarm::Listing;
 use tidings_tracker::metadata::Audit;
-use tidings_tracker::tables::downloads;
+use tidings_tracker::tables::downloads::{self, Day};
 
 use super::{ApiError, AuthResponses, Authorized, Bearer, BodyResponses, LimitedBody, blocking, parse_object};
 use crate::auth::AuthError;
@@ -85,13 +85,17 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
         check_note(&author, &reason)?;
         let mut described = Vec::new();
         let mut counts = Vec::new();
-        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, downloads } in torrents {
+        let mut days = Vec::new();
+        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, downloads, date } in torrents {
             let info_hash = info_hash.parse()?;
             let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.parse()).transpose()?;
             described.push(Torrent { info_hash, hybrid_info_hash, is_private: from_file.then_some(false), name, size });
             if let Some(count) = downloads {
                 check_listed(context, info_hash)?;
-                counts.push((info_hash, count));
+                match date {
+                    Some(date) => days.push((info_hash, kept_day(context, &date).ok_or(ApiError::Date)?, count)),
+                    None => counts.push((info_hash, count)),
+                }
             }
         }
         let audit = Audit { author, reason };
@@ -99,9 +103,17 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
         if !counts.is_empty() {
             context.tables.downloads.set(&counts, &audit)?;
         }
+        for (info_hash, day, count) in days {
+            context.tables.downloads.set_day(info_hash, day, count, &audit)?;
+        }
         Ok(TorrentsResponse { torrents: described.len() })
     })
     .await
+}
+
+/// Returns the day of a date, if its downloads are kept.
+fn kept_day(context: &Context, date: &str) -> Option<Day> {
+    (0..=torrents::today(context)).rev().take(KEPT_DAYS.into()).find(|day| torrents::date(*day) == date)
 }
 
 /// A count for a mistyped hash would stay for good.

@@ -24,6 +24,7 @@ pub(crate) fn describe(node: &AdminArgs, torrents: &[Torrent], note: &Note) -> R
         size: torrent.size,
         from_file: torrent.is_from_file(),
         downloads: None,
+        date: None,
     };
     let mut described: Vec<_> = torrents.iter().filter(|torrent| torrent.has_details()).collect();
     // For each batch, the node copies the parts of its table that change. In any other order, that would be all of them.
@@ -31,10 +32,16 @@ pub(crate) fn describe(node: &AdminArgs, torrents: &[Torrent], note: &Note) -> R
     send(node, &described.into_iter().map(change).collect::<Vec<_>>(), note)
 }
 
-pub(super) fn set_counts(node: &AdminArgs, counts: &[(InfoHash, u32)], note: &Note) -> Result<(), Failure> {
+pub(super) fn set_counts(
+    node: &AdminArgs,
+    counts: &[(InfoHash, u32)],
+    day: Option<&str>,
+    note: &Note,
+) -> Result<(), Failure> {
     let change = |(hash, count): &(InfoHash, u32)| TorrentChange {
         info_hash: hash.to_string(),
         downloads: Some(*count),
+        date: day.map(str::to_owned),
         ..TorrentChange::default()
     };
     send(node, &counts.iter().map(change).collect::<Vec<_>>(), note)

@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// Set the total count of the torrent that is given as its file, a magnet link or an info hash
     #[arg(long, value_name = "COUNT", requires = "search", conflicts_with = "View", group = "change")]
     set_downloads: Option<u32>,
+    /// Set the count of this UTC date instead, such as 2027-01-31. The total changes by as much as the day does
+    #[arg(long, value_name = "DATE", requires = "set_downloads")]
+    day: Option<String>,
     /// Set the counts in a file, each line of which has an info hash and a count
     #[arg(long, value_name = "FILE", conflicts_with_all = ["View", "search"], group = "change")]
     import_downloads: Option<PathBuf>,
@@ -97,7 +100,7 @@ impl Args {
             (None, Some(file)) => changes::read_counts(file).map_err(Failure::Settings)?,
             (None, None) => return self.view.show(&self.node, search),
         };
-        changes::set_counts(&self.node, &counts, &self.note)?;
+        changes::set_counts(&self.node, &counts, self.day.as_deref(), &self.note)?;
         print(&format!("Set the downloads of {}.\n", counted(counts.len(), "torrent", "torrents")))?;
         crate::copies::confirm(&self.node, "torrents").map(drop)
     }
