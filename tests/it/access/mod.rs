@@ -2,6 +2,7 @@
 
 mod allow_list;
 mod compaction;
+mod downloads;
 mod import;
 mod input;
 mod memory;

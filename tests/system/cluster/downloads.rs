@@ -1,9 +1,11 @@
 //! A download counts once and survives a cut, and a client that arrives as a seeder adds none.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::clock::{clock_offset, now_millis};
+use tidings_testkit::cluster::{Cluster, elements};
+use tidings_testkit::disk::Disk;
 use tidings_testkit::figures::choose;
 use tidings_testkit::http;
 use tidings_testkit::network::{Namespaces, Network, REGIONS};
@@ -18,7 +20,7 @@ const TORRENTS: u8 = 6;
 
 pub(super) fn download(info_hash: [u8; 20], port: u16) -> [Announce; 2] {
     let start = Announce { info_hash, ..leecher(port) };
-    [start, Announce { left: 0, event: COMPLETED, ..start }]
+    [start, Announce { downloaded: 1000, left: 0, event: COMPLETED, ..start }]
 }
 
 pub(super) fn downloads(cluster: &Cluster, node: &str) -> f64 {
@@ -48,12 +50,14 @@ fn seeder_that_says_completed_adds_no_download() {
     let cluster = start(&nodes, &[]);
     for number in 0..TORRENTS {
         let seeder = Announce { info_hash: [number; 20], downloaded: 1000, left: 0, event: COMPLETED, ..leecher(7000) };
+        let seeder = Announce { peer_id: *b"-rQ9100-0123456789ab", ..seeder };
         // rqbit 9.1.0 says so with every UDP announce.
         announce(&cluster, "eu-1", &seeder);
         announce(&cluster, "eu-1", &seeder);
         // The `completed` of WebTorrent can overtake its `started`.
-        announce(&cluster, "us-1", &Announce { port: 7001, ..seeder });
-        announce(&cluster, "us-1", &Announce { port: 7001, event: STARTED, ..seeder });
+        let seeder = Announce { peer_id: *b"-WW0300-0123456789ab", port: 7001, ..seeder };
+        announce(&cluster, "us-1", &seeder);
+        announce(&cluster, "us-1", &Announce { event: STARTED, ..seeder });
         // This download ends before its start has reached the other region.
         for (node, step) in nodes.into_iter().zip(download([number; 20], 7002)) {
             announce(&cluster, node, &step);
@@ -109,7 +113,6 @@ fn downloads_count_through_a_split_of_a_region() {
     let cluster = start(&nodes, &["node.region=eu"]);
     let namespaces = cluster.network.namespaces();
     namespaces.isolate("ap");
-    // A node that does not hold a partition never gets the start of a download from the other side.
     announce_through_a_cut(&cluster, ["eu-1", "ap-1"], |number| number, Duration::from_secs(choose(12, 30)));
     // The connections of a link return in any order. A third of the attempts of ap-1 fail, which spreads them out.
     let rule = "-A OUTPUT -p tcp --syn --dport 7072 -m statistic --mode nth --every 3 --packet 0 -j DROP";
@@ -117,6 +120,91 @@ fn downloads_count_through_a_split_of_a_region() {
     namespaces.heal();
     cluster.wait_ready();
     assert_converges("downloads", 60.0, || nodes.iter().map(|node| downloads(&cluster, node)).sum::<f64>());
+}
+
+#[test]
+#[ignore = "needs root, ip"]
+fn downloads_that_begin_before_a_split_of_a_region_and_end_during_it_count() {
+    let nodes = ["eu-1", "us-1", "ap-1"];
+    let cluster = start(&nodes, &["node.region=eu"]);
+    let steps = |number: u16| download([number as u8 % TORRENTS; 20], 7000 + number);
+    for number in 0..60 {
+        announce(&cluster, "eu-1", &steps(number)[0]);
+    }
+    cluster.network.namespaces().isolate("ap");
+    // A node that does not hold a partition never gets the start of a download from the other side.
+    for number in 0..60 {
+        announce(&cluster, "ap-1", &steps(number)[1]);
+    }
+    cluster.network.namespaces().heal();
+    cluster.wait_ready();
+    assert_converges("downloads", [60; 3], || nodes.map(|node| total(&cluster, node)));
+}
+
+/// Returns the sum of the counts that `tidings torrents` shows.
+pub(super) fn total(cluster: &Cluster, node: &str) -> u64 {
+    elements(&cluster.json(node, "torrents")).map(|torrent| torrent["downloads"].as_u64().unwrap()).sum()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_a_full_disk_hands_its_downloads_over() {
+    let mut cluster = Cluster::new(Network::loopback(), &[]);
+    let disk = Disk::tmpfs(cluster.data_dir("eu-1"), 32 << 20);
+    cluster.launch_nodes(&["eu-1", "us-1"]);
+    run_acl(&cluster, "eu-1", &["add", "allowed-torrents", &hex::encode([0; 20])]);
+    disk.fill();
+    let client = cluster.client("eu-1");
+    for port in 7000..7300 {
+        for step in download([0; 20], port) {
+            client.announce(&step);
+        }
+        sleep(Duration::from_millis(5));
+    }
+    cluster.stop("eu-1");
+    assert_converges("downloads", 300, || total(&cluster, "us-1"));
+    disk.free();
+    cluster.launch_nodes(&["eu-1"]);
+    assert_converges("downloads", 300, || total(&cluster, "eu-1"));
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn host_that_runs_45_days_ahead_changes_no_count() {
+    // Events are first settled after a sixth of the TTL.
+    let settings = ["announce.interval=2s", "announce.min_interval=1s", "announce.peer_ttl=6s"];
+    let mut cluster = Cluster::new(Network::loopback(), &settings);
+    cluster.launch_nodes(&["eu-1", "us-1"]);
+    run_acl(&cluster, "eu-1", &["add", "allowed-torrents", &hex::encode([0; 20])]);
+    let mut ports = 7000..;
+    let mut download_at = |cluster: &Cluster, nodes: &[&str]| {
+        for (node, port) in nodes.iter().cycle().take(100).zip(&mut ports) {
+            for step in download([0; 20], port) {
+                assert!(http::get(cluster.announce(node), &step.target()).is_served());
+            }
+        }
+    };
+    download_at(&cluster, &["eu-1", "us-1"]);
+    assert_converges("downloads", 100, || total(&cluster, "us-1"));
+    cluster.stop("eu-1");
+    cluster.environment = clock_offset("+45d").into();
+    cluster.relaunch("us-1", &[]);
+    wait_until("us-1 serves", || {
+        http::try_get(cluster.announce("us-1"), &download([0; 20], 6000)[0].target()).is_ok_and(|it| it.is_served())
+    });
+    download_at(&cluster, &["us-1"]);
+    sleep(Duration::from_secs(3));
+    cluster.environment.clear();
+    cluster.stop("us-1");
+    cluster.launch_nodes(&["eu-1", "us-1"]);
+    download_at(&cluster, &["eu-1", "us-1"]);
+    for node in ["eu-1", "us-1"] {
+        assert_converges("downloads", 300, || total(&cluster, node));
+        let days = cluster.json(node, "torrents --daily")[0]["days"].clone();
+        let tomorrow =
+            humantime::format_rfc3339(UNIX_EPOCH + Duration::from_millis(now_millis()) + Duration::from_hours(24));
+        assert!(elements(&days).all(|day| day["date"].as_str() < Some(&tomorrow.to_string()[..10])), "{days}");
+    }
 }
 
 #[test]
@@ -165,7 +253,13 @@ fn counts_survive_a_join_a_crash_and_a_restore_and_seeders_add_none() {
     ap.kill();
     wait_until("ap-1 is down", || eu.members_up() == 2);
     for port in 8000..8020 {
-        announce(&us, &Announce { downloaded: 1000, ..download([1; 20], port)[1] });
+        announce(
+            &us,
+            &Announce {
+                peer_id: format!("-rQ9100-0123456{port:05}").as_bytes().try_into().unwrap(),
+                ..download([1; 20], port)[1]
+            },
+        );
     }
     for step in download([1; 20], 7001) {
         announce(&us, &step);

@@ -22,8 +22,10 @@ use tidings_testkit::load_report::MAX_LOAD_SECS;
 use tidings_testkit::network::Network;
 use tidings_testkit::process::Run;
 use tidings_testkit::route::Route;
+use tidings_testkit::udp_client::Announce;
 use tidings_testkit::wait::{assert_converges, wait_for_ok, wait_until};
 
+use super::downloads::{download, total};
 use super::rebalancing::population;
 use crate::diagnosis::wait_until_healthy;
 use crate::private::load::{Accounts, Load as PrivateLoad, totals_of, totals_on};
@@ -230,6 +232,58 @@ fn closed_cluster_loses_no_peers_and_serves_no_stranger() {
 
 #[test]
 #[ignore = "slow"]
+fn downloads_count_exactly_in_one_region() {
+    check_downloads(&["eu-1", "eu-2", "eu-3"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn downloads_count_exactly_in_three_regions() {
+    check_downloads(&["eu-1", "us-1", "ap-1"]);
+}
+
+/// Has downloads begin and end at different nodes throughout an upgrade and a rollback.
+fn check_downloads(nodes: &'static [&'static str]) {
+    /// So many downloads are under way at any time.
+    const RUNNING: u32 = 100;
+    let torrent = |number: u32| [0x80 + (number % 20) as u8; 20];
+    let mut rollout = Rollout::start(Cluster::new(Network::loopback(), &[]).routine(), nodes, &Figures::default());
+    let hashes = Vec::from_iter((0..20).map(|number| hex::encode(torrent(number)))).join(" ");
+    rollout.cluster.try_run("eu-1", &format!("acl add allowed-torrents {hashes}"), "").unwrap();
+    for node in nodes {
+        wait_until("it has the list", || rollout.cluster.json(node, "acl show")["lists"][1]["entries"] == 20);
+    }
+    let mut finished = 0;
+    for (direction, first) in [("upgrade", 0), ("rollback", 1 << 19)] {
+        let addrs = Vec::from_iter(nodes.iter().map(|node| rollout.cluster.announce(node)));
+        let clients = Repeated::start(move |started: &mut u32| {
+            for (step, number) in [Some(*started), started.checked_sub(RUNNING)].into_iter().enumerate() {
+                let Some(number) = number.map(|number| first + number) else { continue };
+                let peer_id = format!("-TR4060-{number:012}").as_bytes().try_into().unwrap();
+                let announce = Announce { peer_id, num_want: 0, ..download(torrent(number), 6881)[step] };
+                let request = format!("GET {}", announce.target());
+                let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 32, 0, 0).to_bits() + 7 * number);
+                let send =
+                    |addr: &SocketAddr| http::exchange(Route::to(*addr).source(source).tcp()?, &request, "", b"");
+                let mut urls = addrs.iter().cycle().skip(*started as usize % addrs.len());
+                wait_until("a client is served", || {
+                    urls.by_ref().take(addrs.len()).any(|addr| send(addr).is_ok_and(|reply| reply.is_served()))
+                });
+            }
+            *started += 1;
+            sleep(Duration::from_millis(5));
+        });
+        rollout.roll(|_, _| {});
+        finished += u64::from(clients.finish() - RUNNING);
+        for node in nodes {
+            let what = format!("the downloads at {node} after the {direction}");
+            assert_converges(&what, finished, || total(&rollout.cluster, node));
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn public_cluster_loses_no_peers() {
     /// Gets a finished download through each binary at each step, and keeps them in both directions.
     const SWARM: [u8; 20] = [0xab; 20];
@@ -244,7 +298,7 @@ fn public_cluster_loses_no_peers() {
         let load = Load::start(&rollout.cluster, "eu", &SIX_NODES, &SIX_NODES, &args);
         rollout.roll(|cluster, writer| {
             seeders += 1;
-            for query in ["&event=started", "&left=0&event=completed"] {
+            for query in ["&event=started", "&downloaded=9&left=0&event=completed"] {
                 http::announce(cluster.announce(writer), &SWARM, 5000 + seeders, query);
             }
         });

@@ -1,16 +1,21 @@
 //! Real clients are counted, and counted once.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
+use tidings_testkit::cluster::Cluster;
 use tidings_testkit::http;
+use tidings_testkit::namespace::Namespace;
+use tidings_testkit::network::{Namespaces, Network};
 use tidings_testkit::process::Process;
 use tidings_testkit::torrent::{self, Torrent};
 use tidings_testkit::tracker::TrackerProcess;
-use tidings_testkit::wait::wait_until;
+use tidings_testkit::wait::{assert_converges, wait_until};
 
-use super::client::PYTHON;
+use super::client::{Client, PYTHON};
+use super::has_content;
 use super::namespace::{Host, IPV4, IPV6};
 use super::tracker::{Scheme, Tracker};
 
@@ -43,6 +48,52 @@ fn dual_stack_libtorrent_is_one_seeder() {
         assert!(reply.contains(b"8:completei1e") && reply.contains(b"10:incompletei1e"), "{}", reply.text());
     }
     tracker.wait_for(&torrent, "a scrape agrees", 1, 1);
+}
+
+#[test]
+#[ignore = "needs root, ip, iptables, aria2c, transmission-daemon"]
+fn five_clients_with_one_port_behind_one_router_are_five_downloads() {
+    let mut cluster = Cluster::new(Network::Namespaces(Namespaces::new(&["eu", "us"])), &[]);
+    cluster.launch_nodes(&["eu-1"]);
+    let directory = cluster.dir.path();
+    let tracker = cluster.announce("eu-1");
+    let torrent = Torrent::new(&format!("http://{tracker}/announce"), false);
+    torrent.write(&directory.join("it.torrent"));
+    cluster.try_run("eu-1", &format!("acl add allowed-torrents {}", hex::encode(torrent.info_hash)), "").unwrap();
+    let [server, router] = ["eu", "us"].map(|region| cluster.network.namespaces().region(region));
+    router.sysctl(&["net.ipv4.ip_forward=1"]);
+    router.iptables(&["-t", "nat", "-A", "POSTROUTING", "-o", "up0", "-j", "MASQUERADE"]);
+    let scrape = || server.enter(|| http::scrape(tracker, &[torrent.info_hash]))[0];
+
+    fs::write(directory.join(torrent::NAME), &torrent.content).unwrap();
+    let _seeder = Client::Aria2WithoutDht.start(server, directory, directory, (tracker.ip(), 6881));
+    wait_until("the seeder has announced", || scrape()[0] == 1);
+    // All five must have started before one finishes.
+    let block = ["INPUT", "-p", "tcp", "--dport", "6881", "-j", "DROP"];
+    server.iptables(&[&["-A"], &block[..]].concat());
+    let pupils = Vec::from_iter((1..=5).map(|number| {
+        let host = Namespace::with_loopback();
+        let port = format!("lan{number}");
+        let gateway = format!("192.168.{number}.1");
+        let ip = Ipv4Addr::new(192, 168, number, 2);
+        host.ip(&["link", "add", "eth0", "type", "veth", "peer", "name", &port, "netns", router.name()]);
+        for (namespace, device, ip) in [(router, &*port, gateway.clone()), (&host, "eth0", ip.to_string())] {
+            namespace.ip(&["addr", "add", &format!("{ip}/24"), "dev", device]);
+            namespace.ip(&["link", "set", device, "up"]);
+        }
+        host.ip(&["route", "add", "default", "via", &gateway]);
+        let home = directory.join(port);
+        fs::create_dir(&home).unwrap();
+        torrent.write(&home.join("it.torrent"));
+        (Client::Transmission.start(&host, &home, &home, (ip.into(), 51413)), home.join(torrent::NAME), host)
+    }));
+    let announces = || cluster.metric("eu-1", "tidings_requests_total", &["action=\"announce\""]);
+    wait_until("all have started", || announces() >= 6.0);
+    server.iptables(&[&["-D"], &block[..]].concat());
+    for (_, file, _) in &pupils {
+        wait_until("it has the file", || has_content(file, &torrent.content));
+    }
+    assert_converges("seeders, downloads and leechers", [2, 5, 0], scrape);
 }
 
 #[test]
