@@ -2,6 +2,7 @@
 
 use tidings_api::{ChangeId, ChangePart, Copies, CopyState, MemberCopy, MemberState, MemberStatus};
 use tidings_cluster::NodeId;
+use tidings_cluster::link::ConnectFailure;
 use tidings_cluster::node_verifier::revoked_until;
 use tidings_config::Replicate;
 use tidings_tracker::metadata::Progress;
@@ -49,7 +50,8 @@ pub(crate) fn confirmations(context: &Context, change: &ChangeId) -> Copies {
             |part| matches!(part, ChangePart::Revocation { node, .. } if node.eq_ignore_ascii_case(&member.id));
         let state = match view.links.link(&id) {
             _ if member.state == MemberState::Left || change.parts().any(is_its_revocation) => continue,
-            _ if member.state == MemberState::Down => CopyState::Down,
+            _ if member.state == MemberState::Down && !may_be_running(context, view, &member) => CopyState::Down,
+            None if member.state == MemberState::Down => CopyState::Behind,
             None if member.id == context.settings.node.id && !has_loaded_revocations(view, change) => CopyState::Behind,
             // This node itself, or a gateway as seen from another.
             None => continue,
@@ -60,6 +62,16 @@ pub(crate) fn confirmations(context: &Context, change: &ChangeId) -> Copies {
         copies.push(MemberCopy { node: member.id, state });
     }
     Copies { copies }
+}
+
+/// Whether a member that gossip lists as down may well be serving clients. A node that is starved of CPU time misses
+/// heartbeats too, and a node that is not admitted still runs. A refused connection settles the question.
+fn may_be_running(context: &Context, view: &ClusterView, member: &MemberStatus) -> bool {
+    let id = NodeId::from(member.id.as_str());
+    if view.links.link(&id).is_some_and(|link| link.connect_failure() == Some(ConnectFailure::Refused)) {
+        return false;
+    }
+    is_rejected(context, member) || view.clocks.is_starved(&id, context.clock.uptime())
 }
 
 fn copy_state(view: &ClusterView, member: &NodeId, part: ChangePart<'_>) -> CopyState {
