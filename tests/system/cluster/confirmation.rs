@@ -92,6 +92,9 @@ fn every_change_exits_with_3_while_a_member_cannot_get_it() {
 
     firewall(&cluster.network, "-D", &["INPUT", "OUTPUT"], "tcp", "7072");
     wait_until("us-1 has the site's change", || state() == "confirmed");
+    // A command reads the user first, which needs the announce that us-1 has served meanwhile.
+    let has_announce = || cluster.try_run("eu-1", "private user show 1", "").is_ok_and(|it| it.contains(&hash(1)));
+    wait_until("eu-1 has all totals", has_announce);
     for (command, (code, text)) in repeatable.iter().zip(run_all(&cluster, &repeatable)) {
         assert_eq!(code, 0, "{command}: {text}");
     }
