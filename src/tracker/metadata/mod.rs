@@ -59,7 +59,7 @@ pub use self::removals::{Reinstate, Removals, Removed};
 pub use self::row_map::RowMap;
 pub use self::schema::{Index, Schema};
 use self::store::Store;
-pub use self::sync::{MetadataRequest, MetadataService, Progress, TableAgreement};
+pub use self::sync::{MetadataRequest, MetadataService, Progress, TableAgreement, TableSet};
 use self::table::Replica;
 pub(crate) use self::table::Unchanged;
 pub use self::table::{Mutation, Table, TableSnapshot};

@@ -20,6 +20,9 @@ pub trait Schema: Sized + 'static {
     const WITHDRAWAL: Option<ChangeKind> = None;
     /// Whether the table takes writes even after [`Metadata::close`](super::Metadata::close).
     const STAYS_OPEN: bool = false;
+    /// Whether the rows are statistics, which have no say in who is served. A starting node copies such a table after the
+    /// others, and answers its clients meanwhile.
+    const IS_STATISTICS: bool = false;
     /// Finds the rows that others have made obsolete, among those related to the sorted keys that have just been written.
     ///
     /// They are dropped without a tombstone, so a row must stay obsolete for good. The result must be sorted.

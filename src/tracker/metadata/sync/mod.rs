@@ -18,7 +18,7 @@ use tidings_cluster::link::{Class, Link, Links, ReplyTo, Service};
 use tidings_cluster::rpc::{RejectReason, Request, ServiceId};
 use tidings_common::clock::Uptime;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::transfer::{SyncError, push, serve, sync_table};
 use super::Metadata;
@@ -39,6 +39,8 @@ const MIN_DIGEST_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that a node may take to serve a request, not counting the transfer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which the pull of a table of statistics checks whether the lists have arrived.
+const LISTS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Mismatches of a table beyond this are dropped, and detected again with the next digest.
 const MAX_PENDING_SYNCS: usize = 1024;
 /// Listed among the digests by a node whose tables are complete. No table has this name.
@@ -133,6 +135,14 @@ pub enum Progress {
     Behind,
 }
 
+/// The tables that a question is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableSet {
+    /// Those that decide who is served, which are all but the [statistics](super::Schema::IS_STATISTICS).
+    Lists,
+    All,
+}
+
 /// How the tables of this node compare with those of another that is sending its digests.
 #[derive(Clone, Debug)]
 pub struct TableAgreement {
@@ -198,20 +208,32 @@ impl MetadataService {
         service
     }
 
-    /// Whether every table has been brought up to date with another node since startup.
-    pub fn has_synced(&self) -> bool {
-        self.queues.values().all(|queue| queue.has_synced.load(Relaxed))
+    fn queues_of(&self, set: TableSet) -> impl Iterator<Item = (&&'static str, &SyncQueue)> {
+        self.queues
+            .iter()
+            .filter(move |(table, _)| set == TableSet::All || !self.metadata.tables[*table].is_statistics())
     }
 
-    /// Whether a table whose name `matters` is being pulled for the first time since startup.
+    /// Whether every table of the set has been brought up to date with another node since startup.
+    pub fn has_synced(&self, set: TableSet) -> bool {
+        self.queues_of(set).all(|(_, queue)| queue.has_synced.load(Relaxed))
+    }
+
+    /// Whether the first pull of a list since startup is running, or about to.
+    fn is_fetching_lists(&self) -> bool {
+        let is_busy = |queue: &SyncQueue| queue.is_pulling() || !queue.nodes.lock().is_empty();
+        self.queues_of(TableSet::Lists).any(|(_, queue)| !queue.has_synced.load(Relaxed) && is_busy(queue))
+    }
+
+    /// Whether a list whose name `matters` is being pulled for the first time since startup.
     pub fn is_loading(&self, matters: impl Fn(&str) -> bool) -> bool {
-        let mut queues = self.queues.iter().filter(|(table, _)| matters(table));
+        let mut queues = self.queues_of(TableSet::Lists).filter(|(table, _)| matters(table));
         queues.any(|(_, queue)| queue.is_pulling() && !queue.has_loaded.load(Relaxed))
     }
 
     /// Whether the first pull of a table since startup has found more than a page of changes, and is still going on.
-    pub fn is_catching_up(&self) -> bool {
-        let mut first_pulls = self.queues.iter().filter(|(_, it)| it.is_pulling() && !it.has_synced.load(Relaxed));
+    pub fn is_catching_up(&self, set: TableSet) -> bool {
+        let mut first_pulls = self.queues_of(set).filter(|(_, it)| it.is_pulling() && !it.has_synced.load(Relaxed));
         first_pulls.any(|(table, _)| self.metadata.tables[table].is_partial())
     }
 
@@ -297,9 +319,9 @@ impl MetadataService {
         remotes.iter().map(describe).collect()
     }
 
-    /// Whether every table has been brought up to date with a complete node since startup.
-    pub fn has_copied_all(&self) -> bool {
-        self.queues.values().all(|queue| queue.is_complete.load(Relaxed))
+    /// Whether every table of the set has been brought up to date with a complete node since startup.
+    pub fn has_copied_all(&self, set: TableSet) -> bool {
+        self.queues_of(set).all(|(_, queue)| queue.is_complete.load(Relaxed))
     }
 
     fn mark_synced(&self, table: &'static str, node: &NodeId, is_source_complete: bool) {
@@ -385,6 +407,10 @@ impl MetadataService {
                 queue.ready.notified().await;
                 continue;
             };
+            // Clients may be waiting for the lists, whose pages would share a narrow link with these.
+            while self.metadata.tables[table].is_statistics() && self.is_fetching_lists() {
+                sleep(LISTS_CHECK_INTERVAL).await;
+            }
             let Some(link) = links.link(&node) else { continue };
             let remote =
                 self.remotes.lock().get(&node).map(|remote| (remote.digests.get(table).copied(), remote.is_complete));

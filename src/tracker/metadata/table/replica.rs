@@ -62,6 +62,9 @@ pub(crate) trait Replica: Send + Sync {
     /// Whether the table has ever had a change. A damaged one may have.
     fn is_written(&self) -> bool;
 
+    /// See [`Schema::IS_STATISTICS`].
+    fn is_statistics(&self) -> bool;
+
     /// Whether a pull has stored some of its pages, but not the last.
     fn is_partial(&self) -> bool;
 
@@ -114,6 +117,10 @@ impl<S: Schema> Replica for Table<S> {
     fn is_written(&self) -> bool {
         let log = &self.snapshot().log;
         log.seen.max_stamp() > 0 || log.changes > 0 || log.loss.is_some()
+    }
+
+    fn is_statistics(&self) -> bool {
+        S::IS_STATISTICS
     }
 
     fn is_partial(&self) -> bool {

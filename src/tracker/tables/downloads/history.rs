@@ -100,6 +100,7 @@ impl Schema for DownloadSchema {
     const NAME: &'static str = super::TABLE;
     const MAX_ROWS: usize = 2 * MAX_TORRENTS;
     const STAYS_OPEN: bool = true;
+    const IS_STATISTICS: bool = true;
     const OBSOLETE: Option<fn(&Rows, &[Key]) -> Vec<Key>> = Some(obsolete);
 
     type Key = Key;
