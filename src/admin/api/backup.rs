@@ -108,7 +108,9 @@ pub(super) async fn get_backup(
 fn error_type(error: &ApiError) -> &'static str {
     match error {
         ApiError::Cursor | ApiError::Metadata(MetadataError::Malformed) => "malformed",
-        ApiError::Loading | ApiError::CatchingUp | ApiError::MissingLists(_) => "incomplete",
+        ApiError::Loading | ApiError::CatchingUp | ApiError::MissingCounts(_) | ApiError::MissingLists(_) => {
+            "incomplete"
+        }
         _ => "storage",
     }
 }
@@ -134,7 +136,7 @@ fn check_source(context: &Context) -> Result<(), ApiError> {
     if context.users.as_ref().is_some_and(|users| !users.is_complete()) {
         return Err(ApiError::Loading);
     }
-    super::acl::check_complete(context)
+    crate::torrents::check_complete(context)
 }
 
 async fn read(context: &Context, cursor: Cursor) -> Result<BackupPart, ApiError> {

@@ -51,6 +51,8 @@ pub enum ApiError {
     Loading,
     #[error("this node lacks the access lists of its cluster, so its answer would be incomplete: {0}")]
     MissingLists(String),
+    #[error("this node lacks the download counts of its cluster, so its answer would be incomplete: {0}")]
+    MissingCounts(String),
     #[error("invalid query: expected cursor=NEXT from the previous part")]
     Cursor,
     #[error(transparent)]
@@ -117,6 +119,7 @@ impl ApiError {
             Self::CatchingUp
             | Self::LeavePending
             | Self::Loading
+            | Self::MissingCounts(_)
             | Self::MissingLists(_)
             | Self::Owner(_)
             | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,

@@ -118,7 +118,7 @@ fn kept_day(context: &Context, date: &str) -> Option<Day> {
 
 /// A count for a mistyped hash would stay for good.
 fn check_listed(context: &Context, info_hash: InfoHash) -> Result<(), ApiError> {
-    super::acl::check_complete(context)?;
+    torrents::check_complete(context)?;
     let is_registered = context.users.as_ref().is_some_and(|users| users.is_registered(&info_hash));
     let is_listed = context.tables.downloads.counter.is_listed(&info_hash);
     if is_listed || is_registered { Ok(()) } else { Err(ApiError::Unlisted(info_hash)) }

@@ -64,6 +64,15 @@ struct Listing {
     _turn: OwnedMutexGuard<()>,
 }
 
+/// Fails if this node lacks the lists or the download counts of its cluster.
+pub(crate) fn check_complete(context: &Context) -> Result<(), ApiError> {
+    crate::api::acl::check_complete(context)?;
+    match &context.lifecycle.borrow().status().missing_counts {
+        Some(cause) => Err(ApiError::MissingCounts(cause.clone())),
+        None => Ok(()),
+    }
+}
+
 /// Returns a page of the torrents that match a query.
 pub(crate) async fn page(
     context: &Arc<Context>,
@@ -75,7 +84,7 @@ pub(crate) async fn page(
         return Err(ApiError::TorrentsQuery(format!("limit must be 1 to {MAX_TORRENTS_PAGE}")));
     }
     let since = first_day(&query.since, today(context))?;
-    crate::api::acl::check_complete(context)?;
+    check_complete(context)?;
     let _turn = context.torrent_listing.clone().lock_owned().await;
     let lists = context.http.access.all_lists();
     let listing = Arc::new(Listing { context: context.clone(), lists, query, viewer, since, _turn });

@@ -6,6 +6,7 @@
 //! Invariants:
 //! * A node begins to listen within `PATIENCE`, whatever the others do, and goes on until it stops.
 //! * An open tracker that has lost its patience for the lists never refuses its clients again.
+//! * Missing counts delay only readiness, and never a client.
 //! * A cluster is new only if no store has data or knows where to get some, and nothing shows an earlier cluster.
 //! * A node leaves only after every store has been confirmed by a node that stays.
 
@@ -163,6 +164,8 @@ pub struct Status {
     /// Whether the cluster is new, so that empty stores are complete.
     pub is_founding: bool,
     pub missing_lists: Option<MissingLists>,
+    /// Why the node lacks the download counts, although it has the lists.
+    pub missing_counts: Option<String>,
     /// Damage is not among them, because it has a health condition of its own.
     pub obstacles: Vec<Obstacle>,
     pub leave: Leave,
@@ -195,10 +198,12 @@ impl Lifecycle {
         let was_founding = std::mem::replace(&mut self.status.is_founding, is_new);
 
         self.status.missing_lists = None;
+        self.status.missing_counts = None;
         for store in stores.iter().filter(|store| store.state.lacks_data()) {
             match (store.data, store.state) {
                 (Data::Lists, _) if start.approach == Approach::None => {}
                 (Data::Lists, _) => obstacles.push(self.miss_lists(start, now, store, objection.as_deref())),
+                (Data::Counts, _) => obstacles.push(self.miss_counts(store, objection.as_deref())),
                 (Data::Peers, _) | (_, State::Filling) => obstacles.push(Obstacle::Starting(store.cause.clone())),
                 _ => obstacles.push(Obstacle::Overdue(store.cause.clone())),
             }
@@ -265,6 +270,16 @@ impl Lifecycle {
         if is_patient { Obstacle::Starting(text) } else { Obstacle::Overdue(text) }
     }
 
+    fn miss_counts(&mut self, counts: &Report, objection: Option<&str>) -> Obstacle {
+        let objection = objection.filter(|_| counts.state == State::Empty);
+        let cause = objection.unwrap_or(&counts.cause).to_owned();
+        let text = format!("serves its clients, but lacks the download counts of its cluster: {cause}");
+        self.status.missing_counts = Some(cause);
+        let is_stuck =
+            objection.is_some() || matches!(counts.state, State::Missing(Source::Unknown | Source::Unreachable));
+        if is_stuck { Obstacle::Overdue(text) } else { Obstacle::Starting(text) }
+    }
+
     /// Whether a longer wait would be worse for the first clients than an empty swarm or a retry.
     fn may_listen(&self, start: &Start, now: Uptime, search: &Search, stores: &[Report]) -> bool {
         let Company::Since(found) = self.status.company else {
@@ -286,6 +301,7 @@ impl Lifecycle {
         };
         let held_until = |store: &Report| match (store.data, store.state) {
             (Data::Peers, State::Missing(Source::Unreachable)) => start.at + PATIENCE,
+            (Data::Counts, _) => now,
             (_, State::Empty | State::Missing(_)) => found + CONTACT_TIME,
             (_, State::Stale) if start.policy.seeds == Favour::Safety => found + CONTACT_TIME,
             _ => now,

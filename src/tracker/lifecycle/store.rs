@@ -30,6 +30,8 @@ pub enum Data {
     Peers,
     /// All tables, of which the access lists decide whom the node serves.
     Lists,
+    /// The tables of a node that has its lists, and lacks only the download counts or other statistics.
+    Counts,
     Ledger,
 }
 
@@ -120,7 +122,7 @@ impl fmt::Display for Unconfirmed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             Data::Peers => "the peers",
-            Data::Lists => "the access lists, download counts and other tables",
+            Data::Lists | Data::Counts => "the access lists, download counts and other tables",
             Data::Ledger => "the users and totals",
         })
     }

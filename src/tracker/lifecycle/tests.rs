@@ -58,3 +58,18 @@ fn only_new_bytes_within_the_patience_extend_it() {
     assert!(!waits(43, 201_000), "only pings have arrived since");
     assert!(!waits(44, 900_000), "a node that answers does not begin to refuse again");
 }
+
+#[test]
+fn missing_counts_delay_only_readiness() {
+    let states = [Source::Connected { received: 0 }, Source::Unreachable, Source::Unknown].map(State::Missing);
+    for policy in [Policy::OPEN, Policy::OPEN.closed(), Policy::PRIVATE] {
+        for state in states {
+            let Node(mut lifecycle, start, _) = Node::new(policy, Approach::Asks);
+            let report = Report { data: Data::Counts, state, cause: "why".into() };
+            lifecycle.observe(&start, Uptime::ZERO, &Search { has_member: true, ..Search::default() }, &[report]);
+            let status = lifecycle.status();
+            assert!(status.listens && status.missing_lists.is_none(), "{policy:?}, {state:?}");
+            assert_eq!((status.phase, status.missing_counts.as_deref()), (Phase::Loading, Some("why")));
+        }
+    }
+}

@@ -97,9 +97,12 @@ impl Tables {
         if fallen.is_empty() { Ok(()) } else { self.downloads.set(&fallen, audit) }
     }
 
-    /// Whether any access list has ever had an entry on this node, or a setting has been stored.
+    /// Whether this node has ever had an entry of an access list, a stored setting, or the details of a torrent. The
+    /// details pair the hashes of hybrid torrents, so a takedown depends on them.
     pub fn has_lists(&self) -> bool {
-        self.metadata.written_tables().any(|name| name == settings::TABLE || name.parse::<AclName>().is_ok())
+        self.metadata
+            .written_tables()
+            .any(|name| [settings::TABLE, torrents::TABLE].contains(&name) || name.parse::<AclName>().is_ok())
     }
 
     /// Whether the tables have never had a row that the nodes would not write again by themselves.

@@ -115,6 +115,7 @@ pub struct SeededSchema;
 impl Schema for SeededSchema {
     const NAME: &'static str = SEEDED_TABLE;
     const MAX_ROWS: usize = MAX_TORRENTS;
+    const IS_STATISTICS: bool = true;
 
     type Key = ByteArray<20>;
     type Value = ();

@@ -19,6 +19,7 @@ use tidings_common::task::BoxFuture;
 use tidings_config::Settings;
 use tidings_tracker::access::Access;
 use tidings_tracker::lifecycle::{Data, Departure, Handover, Report, Round, Source, State, Status, Store, Unconfirmed};
+use tidings_tracker::metadata::TableSet;
 use tidings_tracker::router::Router;
 use tidings_tracker::tables::Tables;
 use tidings_tracker::tables::downloads::{self, Contact};
@@ -91,6 +92,13 @@ impl TableCopy {
         nodes.retain(|node| self.tables.roster.get(node.as_str()) != Some(Expectation::Removed));
         nodes.extend(self.tables.roster.expected(&self.me));
         nodes
+    }
+
+    /// Whether the tables that decide who is served have arrived, whatever the others lack.
+    fn has_lists(&self) -> bool {
+        let Some((view, _)) = &self.cluster else { return false };
+        let is_complete = self.tables.metadata.is_complete() || view.tables.has_copied_all(TableSet::Lists);
+        is_complete && !view.tables.is_catching_up(TableSet::Lists)
     }
 
     /// Says where tables that are not complete can come from.
@@ -225,20 +233,22 @@ impl Store for TableCopy {
             _ if metadata.is_damaged() => (State::Damaged, String::new()),
             Some((view, gossip)) if !metadata.is_complete() => self.lack(view, &**gossip),
             None if !metadata.is_complete() => (State::Empty, String::new()),
-            Some((view, _)) if view.tables.is_catching_up() => {
+            Some((view, _)) if view.tables.is_catching_up(TableSet::All) => {
                 let source = Source::Connected { received: view.tables.moved_bytes() };
                 (State::Missing(source), "it has yet to copy their latest changes from another node".into())
             }
-            Some((view, _)) if !view.tables.has_synced() => (State::Stale, String::new()),
+            Some((view, _)) if !view.tables.has_synced(TableSet::Lists) => (State::Stale, String::new()),
             _ => (State::Complete, String::new()),
         };
-        Report { data: Data::Lists, state, cause }
+        let lacks_only_counts = matches!(state, State::Empty | State::Missing(_)) && self.has_lists();
+        Report { data: if lacks_only_counts { Data::Counts } else { Data::Lists }, state, cause }
     }
 
     fn follow<'a>(&'a self, status: &'a Status) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let metadata = &self.tables.metadata;
-            let has_copied_all = self.cluster.as_ref().is_some_and(|(view, _)| view.tables.has_copied_all());
+            let has_copied_all =
+                self.cluster.as_ref().is_some_and(|(view, _)| view.tables.has_copied_all(TableSet::All));
             if !metadata.is_complete() && !metadata.is_damaged() && (status.is_founding || has_copied_all) {
                 self.complete().await;
             }
