@@ -20,7 +20,7 @@ pub struct TorrentsQuery {
     pub search: String,
     /// Only torrents in this state.
     pub state: Option<TorrentState>,
-    /// Only listed torrents that have no seeder.
+    /// Only listed torrents that have neither a seeder nor a web seed.
     pub unseeded: bool,
     /// Counts only the downloads since a UTC date such as `2027-01-31`, or within a time such as `7d`.
     pub since: String,
@@ -124,6 +124,9 @@ pub struct TorrentReport {
     pub seeders: u32,
     /// Likewise.
     pub leechers: u32,
+    /// Whether its file or link names a web seed, so that it can be downloaded without a seeder.
+    #[serde(default)]
+    pub has_web_seed: bool,
     /// The downloads in the requested period, or else all.
     pub downloads: u32,
     /// All downloads.
@@ -189,6 +192,9 @@ pub struct TorrentChange {
     /// replace them.
     #[serde(default)]
     pub from_file: bool,
+    /// Whether the torrent has a web seed. False has an effect only with `from_file`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_web_seed: bool,
     /// The total number of downloads. The torrent must be listed, or have a count.
     pub downloads: Option<u32>,
     /// One of the last 400 days in UTC, such as `2027-01-31`. `downloads` is then the count of that day, and the total

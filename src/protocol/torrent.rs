@@ -15,6 +15,8 @@ use crate::InfoHash;
 const MAX_FILE_BYTES: u64 = 128 << 20;
 /// The nesting limit of libtorrent. The file tree of a v2 torrent nests once per directory.
 const MAX_DEPTH: usize = 100;
+/// BitComet's padding files predate the attribute of BEP 47, and only their names mark them.
+const PADDING_PREFIX: &[u8] = b"_____padding_file_";
 
 /// What a tracker needs to know about a torrent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +29,10 @@ pub struct Torrent {
     pub is_private: Option<bool>,
     /// The name of its file or folder, as the torrent file or the link gives it. It may have any characters.
     pub name: Option<String>,
-    /// The size of its content in bytes, without padding files (BEP 47).
+    /// The size of its content in bytes, without padding files and symbolic links (BEP 47).
     pub size: Option<u64>,
+    /// Whether it names a web server that has its content (BEP 17, BEP 19), so that it needs no seeder.
+    pub has_web_seed: bool,
 }
 
 /// Why something does not name a torrent.
@@ -71,6 +75,7 @@ impl Torrent {
         for (key, value) in url::form_urlencoded::parse(query.as_bytes()) {
             match key.trim_start_matches("amp;") {
                 "dn" if !value.is_empty() => torrent.name = Some(value.into()),
+                "ws" if !value.is_empty() => torrent.has_web_seed = true,
                 "xl" => torrent.size = value.parse().ok(),
                 _ => {}
             }
@@ -108,17 +113,18 @@ impl Torrent {
 
     /// Decodes the content of a torrent file. The hashes are those of the `info` dictionary as it is written.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let [info] = lookup(bytes, [b"info"])?;
+        let [info, url_list, http_seeds] = lookup(bytes, [b"info", b"url-list", b"httpseeds"])?;
         let info = info?;
-        let [pieces, tree, private, name, utf8_name, length, files] =
-            lookup(info, [b"pieces", b"file tree", b"private", b"name", b"name.utf-8", b"length", b"files"])?;
+        let [pieces, tree, private, name, utf8_name, files] =
+            lookup(info, [b"pieces", b"file tree", b"private", b"name", b"name.utf-8", b"files"])?;
         let hash = |algorithm| truncate(digest(algorithm, info).as_ref());
         let v1 = pieces.and_then(|_| hash(&SHA1_FOR_LEGACY_USE_ONLY));
         let v2 = tree.and_then(|_| hash(&SHA256));
         let is_private = Some(private == Some(b"i1e"));
         let name = utf8_name.or(name).and_then(split_string).map(|(name, _)| String::from_utf8_lossy(name).into());
-        let size = tree.and_then(tree_size).or_else(|| files.and_then(list_size)).or_else(|| length.and_then(integer));
-        Some(Self { is_private, name, size, ..Self::new(v1, v2)? })
+        let size = tree.and_then(tree_size).or_else(|| files.and_then(list_size)).or_else(|| file_size(info, b""));
+        let has_web_seed = [url_list, http_seeds].into_iter().flatten().flat_map(strings).any(|url| !url.is_empty());
+        Some(Self { is_private, name, size, has_web_seed, ..Self::new(v1, v2)? })
     }
 
     /// Whether it was read from its torrent file.
@@ -128,7 +134,7 @@ impl Torrent {
 
     /// Whether more is known than one hash.
     pub const fn has_details(&self) -> bool {
-        self.name.is_some() || self.size.is_some() || self.hybrid_info_hash.is_some()
+        self.name.is_some() || self.size.is_some() || self.hybrid_info_hash.is_some() || self.has_web_seed
     }
 
     /// Returns the one or two hashes under which clients announce the torrent.
@@ -137,7 +143,14 @@ impl Torrent {
     }
 
     fn new(v1: Option<InfoHash>, v2: Option<InfoHash>) -> Option<Self> {
-        Some(Self { info_hash: v1.or(v2)?, hybrid_info_hash: v1.and(v2), is_private: None, name: None, size: None })
+        Some(Self {
+            info_hash: v1.or(v2)?,
+            hybrid_info_hash: v1.and(v2),
+            is_private: None,
+            name: None,
+            size: None,
+            has_web_seed: false,
+        })
     }
 }
 
@@ -160,15 +173,30 @@ fn integer(value: &[u8]) -> Option<u64> {
     Some(split_number(value.strip_prefix(b"i")?, b'e')?.0)
 }
 
+/// Returns the strings of a list, or the one string that stands in its place.
+fn strings(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let first = split_string(value.strip_prefix(b"l").unwrap_or(value));
+    std::iter::successors(first, |(_, rest)| split_string(rest)).map(|(string, _)| string)
+}
+
+/// Returns what the file with these properties adds to the content, which is nothing for padding or a link (BEP 47).
+fn file_size(properties: &[u8], name: &[u8]) -> Option<u64> {
+    let [length, attributes] = lookup(properties, [b"length", b"attr"])?;
+    let attributes = attributes.and_then(split_string).unwrap_or_default().0;
+    if attributes.contains(&b'p') || attributes.contains(&b'l') || name.starts_with(PADDING_PREFIX) {
+        return Some(0);
+    }
+    integer(length?)
+}
+
 /// Adds up the `files` of a v1 torrent (BEP 3).
 fn list_size(files: &[u8]) -> Option<u64> {
     let mut size = 0u64;
     let mut rest = files.strip_prefix(b"l")?;
     while !rest.starts_with(b"e") {
-        let [length, attributes] = lookup(rest, [b"length", b"attr"])?;
-        if attributes.and_then(split_string).is_none_or(|(attributes, _)| !attributes.contains(&b'p')) {
-            size = size.checked_add(integer(length?)?)?;
-        }
+        let [path] = lookup(rest, [b"path"])?;
+        let name = path.and_then(|path| strings(path).last()).unwrap_or_default();
+        size = size.checked_add(file_size(rest, name)?)?;
         rest = skip_value(rest)?;
     }
     Some(size)
@@ -178,6 +206,7 @@ fn list_size(files: &[u8]) -> Option<u64> {
 fn tree_size(tree: &[u8]) -> Option<u64> {
     let mut size = 0u64;
     let mut rest = tree.strip_prefix(b"d")?;
+    let mut file_name: &[u8] = b"";
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix(b"e") {
             rest = after;
@@ -185,10 +214,10 @@ fn tree_size(tree: &[u8]) -> Option<u64> {
         }
         let (name, value) = split_string(rest)?;
         if name.is_empty() {
-            let [length] = lookup(value, [b"length"])?;
-            size = size.checked_add(integer(length?)?)?;
+            size = size.checked_add(file_size(value, file_name)?)?;
             rest = skip_value(value)?;
         } else {
+            file_name = name;
             rest = value.strip_prefix(b"d")?;
         }
     }
@@ -301,6 +330,10 @@ mod tests {
             ("9:file treed1:ad0:d6:lengthi7eee1:bd1:cd0:d6:lengthi2eeeee", Some(9)),
             ("5:filesld6:lengthi18446744073709551615eee6:pieces0:", None),
             ("6:lengthi-1e6:pieces0:", None),
+            ("5:filesld6:lengthi7eed6:lengthi9e4:pathl1:a20:_____padding_file_0_eee6:pieces0:", Some(7)),
+            ("5:filesld6:lengthi7e4:pathl20:_____padding_file_0_1:aeee6:pieces0:", Some(7)),
+            ("5:filesld6:lengthi7eed4:attr2:xl4:pathl1:beee6:pieces0:", Some(7)),
+            ("9:file treed1:ad0:d6:lengthi7eee1:bd0:d4:attr1:leee", Some(7)),
         ] {
             assert_eq!(Torrent::decode(format!("d4:infod{info}ee").as_bytes()).and_then(|it| it.size), size, "{info}");
         }
@@ -317,6 +350,23 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn web_seed_is_any_url_that_is_not_empty() {
+        for (keys, has_web_seed) in [
+            ("8:url-list8:http://a", true),
+            ("8:url-listl0:8:http://ae", true),
+            ("9:httpseedsl8:http://ae", true),
+            ("8:url-list0:", false),
+            ("8:url-listle", false),
+            ("", false),
+        ] {
+            let torrent = Torrent::decode(format!("d4:infod6:pieces0:e{keys}e").as_bytes()).unwrap();
+            assert_eq!(torrent.has_web_seed, has_web_seed, "{keys}");
+        }
+        let link = format!("magnet:?xt=urn:btih:{}&ws=http%3A%2F%2Fa", "01".repeat(20));
+        assert!(Torrent::parse(&link).unwrap().has_web_seed);
     }
 
     #[test]

@@ -117,7 +117,7 @@ pub const DOWNLOADS_MISSED: Metric =
 pub const TORRENTS_WITHOUT_SEEDER: Metric = gauge(
     "tidings_torrents_without_seeder",
     &[],
-    "Listed torrents that this node owns, and that had a seeder but have none now. The sum over one region is the total.",
+    "Listed torrents that this node owns, and that had a seeder but now have neither a seeder nor a web seed. The sum over one region is the total.",
 );
 pub const SWARMS: Metric =
     gauge("tidings_swarms", &["family"], "Swarms stored, including swarms that contain only tombstones.");

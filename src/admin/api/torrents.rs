@@ -27,7 +27,7 @@ use crate::torrents::{self, Viewer};
     params(
         ("search" = Option<String>, Query, description = "Words of a name or reason, the start of a hash, or a magnet link"),
         ("state" = inline(Option<TorrentState>), Query, description = "Only torrents in this state"),
-        ("unseeded" = Option<bool>, Query, description = "Only listed torrents without a seeder"),
+        ("unseeded" = Option<bool>, Query, description = "Only listed torrents without a seeder or a web seed"),
         ("since" = Option<String>, Query, description = "Count the downloads within a time such as 7d, or since a UTC date"),
         ("daily" = Option<bool>, Query, description = "Add the daily counts"),
         ("sort" = inline(Option<TorrentOrder>), Query, description = "The order; default name"),
@@ -85,11 +85,17 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
         check_note(&author, &reason)?;
         let mut described = Vec::new();
         let mut counts = Vec::new();
-        let mut days = Vec::new();
-        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, downloads, date } in torrents {
+        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, has_web_seed, downloads } in torrents {
             let info_hash = info_hash.parse()?;
             let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.parse()).transpose()?;
-            described.push(Torrent { info_hash, hybrid_info_hash, is_private: from_file.then_some(false), name, size });
+            described.push(Torrent {
+                info_hash,
+                hybrid_info_hash,
+                is_private: from_file.then_some(false),
+                name,
+                size,
+                has_web_seed,
+            });
             if let Some(count) = downloads {
                 check_listed(context, info_hash)?;
                 match date {

@@ -109,7 +109,7 @@ fn table(query: &TorrentsQuery, page: &TorrentsPage, today: Day) -> Markup {
 
 fn row(torrent: &TorrentReport, today: Day) -> Markup {
     let own_page = link(TorrentsQuery { search: torrent.info_hash.clone(), ..TorrentsQuery::default() });
-    let is_unseeded = torrent.seeders == 0 && torrent.state == TorrentState::Listed;
+    let is_unseeded = torrent.seeders == 0 && !torrent.has_web_seed && torrent.state == TorrentState::Listed;
     let days = daily_counts(torrent, today, RECENT_DAYS);
     let peak = days.iter().map(|(_, downloads)| *downloads).max().unwrap_or(0);
     html! {
@@ -118,7 +118,7 @@ fn row(torrent: &TorrentReport, today: Day) -> Markup {
                 a href=(own_page) { @if let Some(name) = &torrent.name { bdi { (name) } } @else { code { (torrent.info_hash) } } }
             }
             td.nowrap data-label="Size" { (torrent.size.map_or("–".into(), |size| ByteSize(size).to_string())) }
-            td.bad[is_unseeded] data-label="Seeders" { (count(torrent.seeders.into())) }
+            td.bad[is_unseeded] data-label="Seeders" { (count(torrent.seeders.into())) @if torrent.has_web_seed { " + web" } }
             td data-label="Leechers" { (count(torrent.leechers.into())) }
             td data-label="Downloads" { (count(torrent.downloads.into())) }
             td.name data-label="State" {

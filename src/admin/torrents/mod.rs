@@ -20,6 +20,7 @@ use tidings_tracker::tables::downloads::{Day, day_of};
 use tidings_tracker::tables::torrents::Details;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
+use unicode_normalization::UnicodeNormalization;
 
 pub use self::seeders::watch_seeders;
 use crate::api::ApiError;
@@ -148,7 +149,7 @@ impl Listing {
             self.add_changes(&mut entries)?;
         }
         if !search.is_empty() && Torrent::parse(search).is_none() {
-            let text = search.to_lowercase();
+            let text = fold(search);
             entries.retain(|entry| entry.mentions(&text, hybrids));
         }
         Ok(entries)
@@ -182,7 +183,8 @@ impl Listing {
 
     /// Returns the number of matches, and those of the page.
     fn select(&self, mut entries: Vec<Entry>, limit: usize) -> (usize, Vec<Entry>) {
-        entries.retain(|entry| !self.query.unseeded || entry.seeders == 0);
+        let is_unseeded = |entry: &Entry| entry.seeders == 0 && !self.context.tables.torrents.has_web_seed(entry.hash);
+        entries.retain(|entry| !self.query.unseeded || is_unseeded(entry));
         // The sorts are stable, so names and then hashes break ties.
         entries.sort_by_cached_key(|entry| (entry.name().is_none(), entry.name().map(str::to_lowercase)));
         match self.query.sort {
@@ -219,6 +221,7 @@ impl Listing {
             size: entry.size(),
             seeders: entry.seeders,
             leechers: entry.leechers,
+            has_web_seed: self.context.tables.torrents.has_web_seed(entry.hash),
             downloads: self.downloads(entry.hash),
             total_downloads: self.context.tables.downloads.counter.get(&entry.hash).unwrap_or(0),
             state: entry.state,
@@ -240,14 +243,19 @@ impl Entry {
         self.details.as_ref()?.size
     }
 
-    /// `text` must be in lower case. A hash has to begin with it, or else any short number would match many.
+    /// `text` must be [folded](fold). A hash has to begin with it, or else any short number would match many.
     fn mentions(&self, text: &str, hybrids: &Hybrids) -> bool {
         let reason = self.change.as_ref().map(|change| change.audit.reason.as_str()).filter(|it| *it != NO_REASON);
         let has_all_words = |field: String| text.split_whitespace().all(|word| field.contains(word));
         let is_prefix = text.len() >= MIN_HASH_PREFIX && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        self.name().into_iter().chain(reason).map(str::to_lowercase).any(has_all_words)
+        self.name().into_iter().chain(reason).map(fold).any(has_all_words)
             || (is_prefix && hybrids.both(self.hash).any(|hash| hash.to_string().starts_with(text)))
     }
+}
+
+/// Returns the form in which texts are searched. A keyboard types "é" as one character, whereas macOS stores two in a name.
+fn fold(text: &str) -> String {
+    if text.is_ascii() { text.to_ascii_lowercase() } else { text.to_lowercase().nfd().collect() }
 }
 
 /// Returns the torrents that are on an allow list or registered, sorted. A hybrid torrent has its v1 hash.

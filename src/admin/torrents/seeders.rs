@@ -1,4 +1,4 @@
-//! Counts the listed torrents that have had a seeder, and have none now.
+//! Counts the listed torrents that have had a seeder, and now have neither a seeder nor a web seed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -70,7 +70,8 @@ async fn check(context: &Arc<Context>, seen: &mut HashSet<InfoHash>, has_heard_a
             }
             let is_seen = counts.seeders > 0 || lists.hybrids().both(hash).any(|hash| seen.contains(&hash));
             let is_known = seeded.contains(&hash);
-            if counts.seeders == 0 && (is_seen || (is_known && has_heard_all)) {
+            let has_had_seeder = is_seen || (is_known && has_heard_all);
+            if counts.seeders == 0 && has_had_seeder && !context.tables.torrents.has_web_seed(hash) {
                 lost.insert(hash);
             }
             if is_seen && !is_known {

@@ -23,6 +23,7 @@ pub(crate) fn describe(node: &AdminArgs, torrents: &[Torrent], note: &Note) -> R
         name: torrent.name.as_ref().map(|name| name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned()),
         size: torrent.size,
         from_file: torrent.is_from_file(),
+        has_web_seed: torrent.has_web_seed,
         downloads: None,
         date: None,
     };

@@ -36,6 +36,9 @@ Examples:
   tidings torrents --csv > torrents.csv
   tidings torrents image.iso.torrent --set-downloads 1200     bring a count from a former tracker
 
+The CSV is UTF-8. Excel garbles its accents if you open the file, so import it with Data > From Text/CSV, and choose
+the file origin \"65001: Unicode (UTF-8)\".
+
 Exit codes: 0 success; 1 node unreachable; 2 invalid usage, settings or token; 3 a new count has not reached a member.";
 
 #[derive(Debug, clap::Args)]
@@ -68,7 +71,7 @@ struct View {
     /// Show the downloads of each day
     #[arg(long)]
     daily: bool,
-    /// Show only listed torrents that have no seeder
+    /// Show only listed torrents that have neither a seeder nor a web seed
     #[arg(long, conflicts_with = "state")]
     unseeded: bool,
     /// Show only torrents in this state

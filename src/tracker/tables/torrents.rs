@@ -1,6 +1,6 @@
-//! What the node knows about torrents beyond their hashes: what their sources say, and which have had a seeder.
+//! What the node knows about torrents beyond their hashes: what their sources say, and who seeds them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::Itertools;
@@ -10,7 +10,7 @@ use tidings_api::{MAX_DESCRIBED_TORRENTS, MAX_NAME_BYTES, MAX_TORRENTS};
 use tidings_protocol::{InfoHash, Torrent};
 
 use crate::access::{Access, Hybrids, LayeredHashes};
-use crate::metadata::{Audit, Index, Metadata, MetadataError, RowMap, Schema, Table};
+use crate::metadata::{Audit, Index, MAX_CHANGE_ROWS, Metadata, MetadataError, Mutation, RowMap, Schema, Table};
 
 /// The name of the table of details.
 pub const TABLE: &str = "torrent-details";
@@ -109,7 +109,7 @@ impl Index<ByteArray<20>, Arc<Details>> for DetailIndex {
     }
 }
 
-/// The listed torrents that have had a seeder.
+/// The listed torrents that have had a seeder, by their hashes, and those with a web seed, by their [`web_seed_key`].
 pub struct SeededSchema;
 
 impl Schema for SeededSchema {
@@ -120,6 +120,15 @@ impl Schema for SeededSchema {
     type Key = ByteArray<20>;
     type Value = ();
     type Index = LayeredHashes;
+}
+
+/// Returns the key that records a torrent's web seed.
+///
+/// Release 0.6.0 would drop a new field of the details, and refuse a backup with a new table. To that release, this key is
+/// the hash of a torrent that nobody has listed, so it replicates and keeps the row.
+fn web_seed_key(info_hash: InfoHash) -> ByteArray<20> {
+    const MASK: &[u8; 20] = b"tidings/has-web-seed";
+    ByteArray::new(std::array::from_fn(|at| info_hash.0[at] ^ MASK[at]))
 }
 
 /// The tables about torrents.
@@ -159,7 +168,25 @@ impl Torrents {
                 rows.insert(key, Arc::new(known.with(torrent)));
             }
             rows.into_iter().collect()
-        })
+        })?;
+        self.store_web_seeds(torrents, audit)
+    }
+
+    /// Web seeds are not covered by the info hash, so a later file can drop them. A link without one says nothing.
+    fn store_web_seeds(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
+        let key = |torrent: &Torrent| web_seed_key(torrent.info_hash);
+        let present: BTreeSet<_> = torrents.iter().filter(|torrent| torrent.has_web_seed).map(key).collect();
+        let absent = torrents.iter().filter(|torrent| torrent.is_from_file()).map(key);
+        delete(&self.seeded, absent.filter(|key| !present.contains(key)), audit)?;
+        if present.is_empty() {
+            return Ok(());
+        }
+        self.seeded.update(audit, |_| present.into_iter().map(|key| (key, ())).collect())
+    }
+
+    /// Whether the file or link of the torrent with this v1 hash has named a web seed.
+    pub fn has_web_seed(&self, info_hash: InfoHash) -> bool {
+        self.seeded.snapshot().index().get(&web_seed_key(info_hash)).is_some()
     }
 
     /// Returns the torrents that have had a seeder.
@@ -175,4 +202,13 @@ impl Torrents {
         self.seeded
             .update(&Audit::automatic("seeded"), |_| hashes.iter().map(|hash| (ByteArray::new(hash.0), ())).collect())
     }
+}
+
+/// Deletes those of any number of keys that a table has. Blocks on disk I/O.
+fn delete<S: Schema>(table: &Table<S>, keys: impl Iterator<Item = S::Key>, audit: &Audit) -> Result<(), MetadataError> {
+    let snapshot = table.snapshot();
+    for keys in &keys.filter(|key| snapshot.index().get(key).is_some()).chunks(MAX_CHANGE_ROWS) {
+        table.write(Mutation::Delete(keys.collect()), audit.clone())?;
+    }
+    Ok(())
 }
