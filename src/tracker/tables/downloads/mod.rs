@@ -96,7 +96,14 @@ impl Downloads {
 
     /// Returns the days on which a torrent was downloaded, in order and with their counts.
     pub fn days(&self, info_hash: InfoHash) -> Box<[(Day, u32)]> {
-        self.history(self.table.snapshot().index(), info_hash).current(self.counter.now()).days
+        self.days_since(info_hash, 0)
+    }
+
+    /// Like [`Self::days`], from the day `first` on.
+    pub fn days_since(&self, info_hash: InfoHash, first: Day) -> Box<[(Day, u32)]> {
+        let hashes = self.counter.access.lists().hybrids().both(info_hash);
+        let days = History::read_since(self.table.snapshot().index(), hashes, first).current(self.counter.now()).days;
+        days.into_iter().filter(|(day, _)| *day >= first).collect()
     }
 
     /// Returns how often this process has written downloads to the table.
