@@ -58,8 +58,7 @@ pub struct Context {
     pub pseudonyms: Arc<Pseudonyms>,
     /// Held while a lookup reads all peers, so that only one does at a time.
     pub peer_search: tokio::sync::Mutex<()>,
-    /// Held while the torrents are listed, which needs memory for each.
-    pub torrent_listing: Arc<tokio::sync::Mutex<()>>,
+    pub torrent_listing: Arc<crate::torrents::Listings>,
     /// The listed torrents that this node owns, and that have lost their last seeder.
     pub lost_seeders: AtomicU64,
     /// Recent request rates and latencies.

@@ -3,8 +3,12 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Maximum number of torrents in a [`TorrentsPage`].
-pub const MAX_TORRENTS_PAGE: usize = 100_000;
+/// Maximum `limit` of a [`TorrentsQuery`].
+pub const MAX_TORRENTS_LIMIT: usize = 100_000;
+/// Maximum number of torrents in a [`TorrentsPage`], whatever the limit is.
+pub const MAX_PAGE_TORRENTS: usize = 5_000;
+/// A [`TorrentsPage`] also ends with the torrent that brings its daily counts to this number.
+pub const MAX_PAGE_DAYS: usize = 20_000;
 /// Maximum number of torrents whose details are kept.
 pub const MAX_DESCRIBED_TORRENTS: usize = 2_000_000;
 /// A longer name is cut.
@@ -13,7 +17,7 @@ pub const MAX_NAME_BYTES: usize = 255;
 pub const KEPT_DAYS: u16 = 400;
 
 /// The query of `GET /api/v1/torrents`.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct TorrentsQuery {
     /// Words of a name or a reason, or the start of a hash, in any case. A magnet link stands for its hash.
@@ -24,7 +28,7 @@ pub struct TorrentsQuery {
     pub unseeded: bool,
     /// Counts only the downloads since a UTC date such as `2027-01-31`, or within a time such as `7d`.
     pub since: String,
-    /// Adds the daily counts.
+    /// Adds the daily counts of that period.
     pub daily: bool,
     /// The order.
     pub sort: TorrentOrder,
@@ -99,7 +103,7 @@ pub enum TorrentState {
 /// Response of `GET /api/v1/torrents`.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct TorrentsPage {
-    /// The requested part of the matching torrents.
+    /// The requested part of the matching torrents. A page ends early at 5,000 torrents or about 20,000 daily counts.
     pub torrents: Vec<TorrentReport>,
     /// Number of matching torrents.
     pub matches: usize,
@@ -135,7 +139,7 @@ pub struct TorrentReport {
     pub state: TorrentState,
     /// The change of a cluster-wide list that has listed or denied it. Null without the admin token.
     pub change: Option<EntryChange>,
-    /// All kept days that had downloads, in order. Only with `daily`.
+    /// The days of the requested period that had downloads, in order. Only with `daily`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<Vec<DailyDownloads>>,
 }

@@ -18,7 +18,7 @@ use crate::auth::AuthError;
 use crate::context::Context;
 use crate::members;
 use crate::state::{AdminState, SharedState};
-use crate::torrents::{self, Viewer};
+use crate::torrents::{self, Days, Viewer};
 
 /// List the torrents that are or were listed. With the token, also the denied ones, and authors and reasons.
 #[utoipa::path(
@@ -29,11 +29,11 @@ use crate::torrents::{self, Viewer};
         ("state" = inline(Option<TorrentState>), Query, description = "Only torrents in this state"),
         ("unseeded" = Option<bool>, Query, description = "Only listed torrents without a seeder or a web seed"),
         ("since" = Option<String>, Query, description = "Count the downloads within a time such as 7d, or since a UTC date"),
-        ("daily" = Option<bool>, Query, description = "Add the daily counts"),
+        ("daily" = Option<bool>, Query, description = "Add the daily counts of that period"),
         ("sort" = inline(Option<TorrentOrder>), Query, description = "The order; default name"),
         ("reverse" = Option<bool>, Query, description = "Reverse the order"),
         ("offset" = Option<u32>, Query, description = "Skip so many torrents"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 100000, description = "Maximum results; default 1000"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 100000, description = "Maximum results; default 1000. A page may have fewer, so follow next"),
     ),
     responses(
         (status = OK, body = TorrentsPage),
@@ -49,7 +49,7 @@ pub(super) async fn list_torrents(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::TorrentsQuery(error.body_text()))?;
     let page = match viewer(&state, &headers, &query) {
-        Ok(viewer) => torrents::page(&state.context, query, viewer).await?,
+        Ok(viewer) => torrents::page(&state.context, query, viewer, Days::OfPeriod).await?,
         Err(error) => return Ok(error.response("/api/v1/").into_response()),
     };
     Ok(blocking(move || Ok(page)).await)

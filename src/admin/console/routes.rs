@@ -134,7 +134,7 @@ async fn torrents(
         Err(error) => return error.response("/console/"),
     };
     let asked = TorrentsQuery { daily: true, limit: Some(torrents::PAGE_SIZE), ..query.clone() };
-    let found = crate::torrents::page(&state.context, asked, viewer).await;
+    let found = crate::torrents::page(&state.context, asked, viewer, crate::torrents::Days::All).await;
     let webtorrent = if state.context.webtorrent.is_some() { Some(state.swarms().await) } else { None };
     let content = html! {
         (torrents::content(&query, found.as_ref().map_err(ToString::to_string), crate::torrents::today(&state.context)))

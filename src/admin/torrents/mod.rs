@@ -1,16 +1,17 @@
 //! Lists the torrents that the operator has listed or denied, with their details and counts.
 
+mod pages;
 mod seeders;
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 use itertools::Itertools;
 use tidings_api::{
-    DailyDownloads, EntryChange, KEPT_DAYS, MAX_TORRENTS_PAGE, NO_REASON, TorrentOrder, TorrentReport, TorrentState,
-    TorrentsPage, TorrentsQuery,
+    DailyDownloads, EntryChange, KEPT_DAYS, MAX_PAGE_DAYS, MAX_PAGE_TORRENTS, MAX_TORRENTS_LIMIT, NO_REASON,
+    TorrentOrder, TorrentReport, TorrentState, TorrentsPage, TorrentsQuery,
 };
 use tidings_protocol::{Counts, InfoHash, Torrent};
 use tidings_swarm::Listing as _;
@@ -22,6 +23,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 use unicode_normalization::UnicodeNormalization;
 
+pub(crate) use self::pages::Listings;
+use self::pages::{Selection, may_be_cut};
 pub use self::seeders::watch_seeders;
 use crate::api::ApiError;
 use crate::context::Context;
@@ -29,6 +32,8 @@ use crate::context::Context;
 const DEFAULT_LIMIT: usize = 1000;
 /// Digits of a hash that a search needs.
 const MIN_HASH_PREFIX: usize = 4;
+/// Bytes of each name that a sort copies.
+const NAME_START_BYTES: usize = 47;
 const DAY_SECONDS: u64 = 86_400;
 /// Hashes in one scrape, which takes an owner a few dozen microseconds.
 const SCRAPE_SIZE: usize = 256;
@@ -43,6 +48,14 @@ pub(crate) enum Viewer {
     Admin,
 }
 
+/// The daily counts that a query with `daily` gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Days {
+    OfPeriod,
+    /// The console's charts do not depend on the period.
+    All,
+}
+
 /// A torrent on its way into a page. It is small, because a list can have millions.
 struct Entry {
     /// The v1 hash of a hybrid torrent.
@@ -52,6 +65,8 @@ struct Entry {
     change: Option<Arc<ChangeHeader>>,
     seeders: u32,
     leechers: u32,
+    /// Its number in the column by which the listing is sorted. Greater ones come first.
+    rank: u64,
 }
 
 /// A query, and what its answer is read from.
@@ -61,6 +76,7 @@ struct Listing {
     query: TorrentsQuery,
     viewer: Viewer,
     since: Option<Day>,
+    days: Days,
     /// Held until the last step has ended, even if the request is gone by then.
     _turn: OwnedMutexGuard<()>,
 }
@@ -79,34 +95,38 @@ pub(crate) async fn page(
     context: &Arc<Context>,
     query: TorrentsQuery,
     viewer: Viewer,
+    days: Days,
 ) -> Result<TorrentsPage, ApiError> {
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
-    if !(1..=MAX_TORRENTS_PAGE).contains(&limit) {
-        return Err(ApiError::TorrentsQuery(format!("limit must be 1 to {MAX_TORRENTS_PAGE}")));
+    if !(1..=MAX_TORRENTS_LIMIT).contains(&limit) {
+        return Err(ApiError::TorrentsQuery(format!("limit must be 1 to {MAX_TORRENTS_LIMIT}")));
     }
     let since = first_day(&query.since, today(context))?;
     check_complete(context)?;
-    let _turn = context.torrent_listing.clone().lock_owned().await;
+    let listings = &context.torrent_listing;
+    let _turn = listings.take_turn().await;
     let lists = context.http.access.all_lists();
-    let listing = Arc::new(Listing { context: context.clone(), lists, query, viewer, since, _turn });
+    let listing = Arc::new(Listing { context: context.clone(), lists, query, viewer, since, days, _turn });
     let query = &listing.query;
-    let mut entries = listing.run(Listing::matches).await??;
-    let needs_all_peers = query.unseeded || matches!(query.sort, TorrentOrder::Seeders | TorrentOrder::Leechers);
-    if needs_all_peers {
-        listing.count_peers(&mut entries).await?;
-    }
-    let (matches, mut entries) = listing.run(move |listing| listing.select(entries, limit)).await?;
-    if !needs_all_peers {
-        listing.count_peers(&mut entries).await?;
-    }
-    let next = Some(query.offset.saturating_add(limit)).filter(|next| *next < matches);
-    let report = move |listing: &Listing| {
-        if listing.query.search.trim().is_empty() {
-            listing.add_changes(&mut entries)?;
-        }
-        Ok::<_, MetadataError>(entries.iter().map(|entry| listing.report(entry)).collect())
+    let mut selection = match listings.resume(query, viewer) {
+        Some(rest) => rest,
+        None => listing.select(limit).await?,
     };
-    let torrents = listing.run(report).await??;
+    let report = move |listing: &Listing| (listing.report_page(&mut selection, limit), selection);
+    let ((mut torrents, hashes), rest) = listing.run(report).await?;
+    if !listing.needs_all_peers() {
+        for (torrent, counts) in torrents.iter_mut().zip(scrape(context, listing.lists.hybrids(), &hashes).await?) {
+            torrent.seeders = counts.seeders;
+            torrent.leechers = counts.leechers;
+        }
+    }
+    let matches = rest.matches;
+    let next = Some(query.offset.saturating_add(torrents.len())).filter(|next| *next < matches);
+    if let Some(next) = next
+        && torrents.len() < limit
+    {
+        listings.keep(query, viewer, next, rest);
+    }
     Ok(TorrentsPage { torrents, matches, next, since: since.map(date) })
 }
 
@@ -120,6 +140,19 @@ impl Listing {
         spawn_blocking(move || step(&listing)).await.map_err(|_| ApiError::Stopping)
     }
 
+    /// Whether the peers of all matches decide which of them are on a page.
+    const fn needs_all_peers(&self) -> bool {
+        self.query.unseeded || matches!(self.query.sort, TorrentOrder::Seeders | TorrentOrder::Leechers)
+    }
+
+    async fn select(self: &Arc<Self>, limit: usize) -> Result<Selection, ApiError> {
+        let mut entries = self.run(Self::matches).await??;
+        if self.needs_all_peers() {
+            self.count_peers(&mut entries).await?;
+        }
+        Ok(self.run(move |listing| listing.sort(entries, limit)).await??)
+    }
+
     /// Returns the torrents that the viewer may see and that match the search, in the order of their hashes.
     fn matches(&self) -> Result<Vec<Entry>, MetadataError> {
         let Self { context, lists, query, viewer, .. } = self;
@@ -130,25 +163,23 @@ impl Listing {
             context.tables.downloads.counter.torrents().into_iter().chain(denied).map(|hash| hybrids.main(hash));
         let all = listed.into_iter().map(|hash| (hash, TorrentState::Listed));
         let all = all.merge(others.sorted_unstable().map(|hash| (hash, TorrentState::Removed)));
+        let search = query.search.trim();
+        let only = Torrent::parse(search).map(|torrent| hybrids.main(torrent.info_hash));
         let mut entries = Vec::new();
-        for (hash, state) in all.dedup_by(|a, b| a.0 == b.0) {
+        for (hash, state) in all.dedup_by(|a, b| a.0 == b.0).filter(|(hash, _)| only.is_none_or(|only| only == *hash)) {
             let state = if lists.denies(&hash) { TorrentState::Denied } else { state };
             let is_visible = state != TorrentState::Denied || *viewer == Viewer::Admin;
             let is_wanted =
                 query.state.is_none_or(|it| it == state) && (!query.unseeded || state == TorrentState::Listed);
             if is_visible && is_wanted {
                 let details = context.tables.torrents.details(hash);
-                entries.push(Entry { hash, state, details, change: None, seeders: 0, leechers: 0 });
+                entries.push(Entry { hash, state, details, change: None, seeders: 0, leechers: 0, rank: 0 });
             }
-        }
-        let search = query.search.trim();
-        if let Some(torrent) = Torrent::parse(search) {
-            entries.retain(|entry| entry.hash == hybrids.main(torrent.info_hash));
         }
         if !search.is_empty() {
             self.add_changes(&mut entries)?;
         }
-        if !search.is_empty() && Torrent::parse(search).is_none() {
+        if !search.is_empty() && only.is_none() {
             let text = fold(search);
             entries.retain(|entry| entry.mentions(&text, hybrids));
         }
@@ -181,39 +212,76 @@ impl Listing {
         Ok(())
     }
 
-    /// Returns the number of matches, and those of the page.
-    fn select(&self, mut entries: Vec<Entry>, limit: usize) -> (usize, Vec<Entry>) {
-        let is_unseeded = |entry: &Entry| entry.seeders == 0 && !self.context.tables.torrents.has_web_seed(entry.hash);
-        entries.retain(|entry| !self.query.unseeded || is_unseeded(entry));
-        // The sorts are stable, so names and then hashes break ties.
-        entries.sort_by_cached_key(|entry| (entry.name().is_none(), entry.name().map(str::to_lowercase)));
-        match self.query.sort {
-            TorrentOrder::Name => {}
-            TorrentOrder::Size => entries.sort_by_cached_key(|entry| Reverse(entry.size())),
-            TorrentOrder::Seeders => entries.sort_by_key(|entry| Reverse(entry.seeders)),
-            TorrentOrder::Leechers => entries.sort_by_key(|entry| Reverse(entry.leechers)),
-            TorrentOrder::Downloads => entries.sort_by_cached_key(|entry| Reverse(self.downloads(entry.hash))),
-            TorrentOrder::State => entries.sort_by_key(|entry| entry.state),
+    /// Sorts the matches that this request, or one that continues it, can ask for.
+    fn sort(&self, mut entries: Vec<Entry>, limit: usize) -> Result<Selection, MetadataError> {
+        let query = &self.query;
+        if query.unseeded {
+            entries.retain(|entry| entry.seeders == 0 && !self.context.tables.torrents.has_web_seed(entry.hash));
         }
-        if self.query.reverse {
+        for entry in &mut entries {
+            entry.rank = self.rank(entry);
+        }
+        let matches = entries.len();
+        let end = query.offset.saturating_add(limit);
+        if end < matches && !may_be_cut(query, limit) {
+            entries.select_nth_unstable_by(end, |a, b| if query.reverse { b.compare(a) } else { a.compare(b) });
+            entries.truncate(end);
+        }
+        // Comparing whole names is slow, and copies of them take much memory. Once the starts of the names are in order,
+        // the exact sort needs only about one comparison for each torrent.
+        entries.sort_by_cached_key(|entry| (Reverse(entry.rank), entry.name().is_none(), entry.name_start()));
+        entries.sort_by(Entry::compare);
+        if query.reverse {
             entries.reverse();
         }
-        (entries.len(), entries.into_iter().skip(self.query.offset).take(limit).collect())
+        entries.drain(..query.offset.min(matches));
+        entries.shrink_to_fit();
+        // A search has needed them already.
+        if query.search.trim().is_empty() {
+            self.add_changes(&mut entries)?;
+        }
+        Ok(Selection { entries: entries.into(), matches })
+    }
+
+    fn rank(&self, entry: &Entry) -> u64 {
+        match self.query.sort {
+            TorrentOrder::Name => 0,
+            TorrentOrder::Size => entry.size().map_or(0, |size| size.saturating_add(1)),
+            TorrentOrder::Seeders => entry.seeders.into(),
+            TorrentOrder::Leechers => entry.leechers.into(),
+            TorrentOrder::Downloads => self.downloads(entry.hash).into(),
+            TorrentOrder::State => u64::MAX - entry.state as u64,
+        }
     }
 
     fn downloads(&self, hash: InfoHash) -> u32 {
         let downloads = &self.context.tables.downloads;
         let Some(total) = downloads.counter.get(&hash) else { return 0 };
         let Some(since) = self.since else { return total };
-        downloads
-            .days(hash)
-            .iter()
-            .filter(|(day, _)| *day >= since)
-            .fold(0, |sum, (_, count)| sum.saturating_add(*count))
+        downloads.days_since(hash, since).iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+
+    /// Takes the torrents of one page from the front of `selection`, and returns their reports and their hashes.
+    fn report_page(&self, selection: &mut Selection, limit: usize) -> (Vec<TorrentReport>, Vec<InfoHash>) {
+        let mut torrents = Vec::new();
+        let mut hashes = Vec::new();
+        let mut days = 0;
+        while torrents.len() < limit.min(MAX_PAGE_TORRENTS)
+            && days < MAX_PAGE_DAYS
+            && let Some(entry) = selection.entries.pop_front()
+        {
+            let torrent = self.report(&entry);
+            days += torrent.days.as_ref().map_or(0, Vec::len);
+            torrents.push(torrent);
+            hashes.push(entry.hash);
+        }
+        (torrents, hashes)
     }
 
     fn report(&self, entry: &Entry) -> TorrentReport {
         let daily = |(day, downloads)| DailyDownloads { date: date(day), downloads };
+        let first = self.since.filter(|_| self.days == Days::OfPeriod).unwrap_or(0);
+        let days = || self.context.tables.downloads.days_since(entry.hash, first).into_iter().map(daily).collect();
         TorrentReport {
             name: entry.name().map(str::to_owned),
             info_hash: entry.hash.to_string(),
@@ -226,10 +294,7 @@ impl Listing {
             total_downloads: self.context.tables.downloads.counter.get(&entry.hash).unwrap_or(0),
             state: entry.state,
             change: entry.change.as_deref().map(entry_change),
-            days: self
-                .query
-                .daily
-                .then(|| self.context.tables.downloads.days(entry.hash).into_iter().map(daily).collect()),
+            days: self.query.daily.then(days),
         }
     }
 }
@@ -237,6 +302,24 @@ impl Listing {
 impl Entry {
     fn name(&self) -> Option<&str> {
         self.details.as_ref()?.name.as_deref()
+    }
+
+    /// Returns the first bytes of the name in lower case, padded with zeros.
+    fn name_start(&self) -> [u8; NAME_START_BYTES] {
+        let name = self.name().unwrap_or_default().to_lowercase();
+        let length = name.len().min(NAME_START_BYTES);
+        let mut start = [0; NAME_START_BYTES];
+        start[..length].copy_from_slice(&name.as_bytes()[..length]);
+        start
+    }
+
+    /// Compares by the rank, then by the name in any case, and then by the hash. Torrents without a name come last.
+    fn compare(&self, other: &Self) -> Ordering {
+        let by_name = || match (self.name(), other.name()) {
+            (Some(own), Some(other)) => compare_ignoring_case(own, other),
+            (own, other) => own.is_none().cmp(&other.is_none()),
+        };
+        other.rank.cmp(&self.rank).then_with(by_name).then_with(|| self.hash.cmp(&other.hash))
     }
 
     fn size(&self) -> Option<u64> {
@@ -251,6 +334,12 @@ impl Entry {
         self.name().into_iter().chain(reason).map(fold).any(has_all_words)
             || (is_prefix && hybrids.both(self.hash).any(|hash| hash.to_string().starts_with(text)))
     }
+}
+
+/// Compares two texts as if they were in lower case, without copying them.
+fn compare_ignoring_case(a: &str, b: &str) -> Ordering {
+    let shared = a.floor_char_boundary(a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count());
+    a[shared..].chars().flat_map(char::to_lowercase).cmp(b[shared..].chars().flat_map(char::to_lowercase))
 }
 
 /// Returns the form in which texts are searched. A keyboard types "é" as one character, whereas macOS stores two in a name.
@@ -319,6 +408,14 @@ fn first_day(since: &str, today: Day) -> Result<Option<Day>, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_sorted_in_any_case() {
+        let names = ["", "a", "AB", "ac", "aÄ", "aäb", "aÖ", "b"];
+        for (a, b) in (0..names.len()).cartesian_product(0..names.len()) {
+            assert_eq!(compare_ignoring_case(names[a], names[b]), a.cmp(&b), "{a}, {b}");
+        }
+    }
 
     #[test]
     fn period_is_a_length_or_a_date() {

@@ -9,19 +9,18 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use strum::VariantNames;
-use tidings_api::{MAX_TORRENTS_PAGE, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery};
+use tidings_api::{MAX_TORRENTS_LIMIT, TorrentOrder, TorrentState, TorrentsPage, TorrentsQuery};
 use tidings_protocol::Torrent;
 use tidings_tools::failure::Failure;
-use tidings_tools::output::{counted, print, print_json, tell};
+use tidings_tools::output::{Reader, counted, print, print_part, tell};
 
 pub(crate) use self::changes::describe;
+use self::output::{Format, Position};
 use crate::admin::{AdminArgs, Note};
 use crate::torrent_folder::is_torrent_file;
 
 /// Longer than the default, because a list can have millions of entries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A torrent can have 400 daily counts.
-const DAILY_PAGE: usize = 2_000;
 
 const HELP: &str = "\
 Shows the torrents that are in allowed-torrents or acl.torrents_file, whatever acl.mode is, and those that a private
@@ -118,44 +117,55 @@ impl View {
             return Err(Failure::Settings(anyhow!("{search} is a folder, whose torrents `tidings lookup` shows")));
         }
         let is_filtered = !search.is_empty() || self.unseeded || self.state.is_some();
-        let TorrentsPage { mut torrents, since, matches, .. } = self.fetch(node, search)?;
-        for days in torrents.iter_mut().filter_map(|torrent| torrent.days.as_mut()) {
-            days.retain(|day| Some(&day.date) >= since.as_ref());
-        }
-        if self.json {
-            print_json(&torrents)
-        } else if self.csv {
-            print(&if self.daily { output::daily_csv(&torrents) } else { output::csv(&torrents) })
-        } else if torrents.is_empty() {
-            let hint = "No torrent is listed. `tidings acl import allowed-torrents FOLDER` lists yours.";
-            tell(if is_filtered { "No torrent matches." } else { hint });
-            Ok(())
-        } else {
-            let table = if self.daily { output::daily_table(&torrents) } else { output::table(&torrents) };
-            print(&table)?;
-            if torrents.len() < matches {
-                tell(format!("These are the first {} of {matches} torrents.", torrents.len()));
-            }
-            Ok(())
-        }
-    }
-
-    /// Returns all pages as one.
-    fn fetch(&self, node: &AdminArgs, search: String) -> Result<TorrentsPage, Failure> {
         let Self { state, unseeded, daily, reverse, .. } = *self;
         let since = self.since.clone().unwrap_or_default();
         let sort = self.sort.unwrap_or_default();
-        let mut query = TorrentsQuery { search, state, unseeded, since, daily, sort, reverse, offset: 0, limit: None };
-        let wanted = self.limit.map_or(usize::MAX, |limit| limit as usize);
-        let mut torrents = Vec::new();
-        loop {
-            query.limit = Some((wanted - torrents.len()).min(if daily { DAILY_PAGE } else { MAX_TORRENTS_PAGE }));
-            let mut page = node.call(async |client| client.clone().with_timeout(TIMEOUT).torrents(&query).await)?;
-            torrents.append(&mut page.torrents);
-            match page.next.filter(|_| torrents.len() < wanted) {
-                Some(next) => query.offset = next,
-                None => return Ok(TorrentsPage { torrents, ..page }),
-            }
+        let query = TorrentsQuery { search, state, unseeded, since, daily, sort, reverse, offset: 0, limit: None };
+        let format = self.format();
+        let mut shown = 0;
+        let mut matches = 0;
+        read_pages(node, query, self.limit.map_or(usize::MAX, |limit| limit as usize), |page| {
+            let position = if shown == 0 { Position::First } else { Position::Later };
+            shown += page.torrents.len();
+            matches = page.matches;
+            print_part(&format.page(&page.torrents, position)?)
+        })?;
+        let is_table = matches!(format, Format::Table | Format::DailyTable);
+        if format == Format::Json {
+            print(if shown == 0 { "]\n" } else { "\n]\n" })?;
+        } else if is_table && shown == 0 {
+            let hint = "No torrent is listed. `tidings acl import allowed-torrents FOLDER` lists yours.";
+            tell(if is_filtered { "No torrent matches." } else { hint });
+        } else if is_table && self.limit.is_some_and(|limit| limit as usize == shown) && shown < matches {
+            tell(format!("These are the first {shown} of {matches} torrents."));
+        }
+        Ok(())
+    }
+
+    const fn format(&self) -> Format {
+        match self {
+            Self { json: true, .. } => Format::Json,
+            Self { csv: true, daily: true, .. } => Format::DailyCsv,
+            Self { csv: true, .. } => Format::Csv,
+            Self { daily: true, .. } => Format::DailyTable,
+            _ => Format::Table,
+        }
+    }
+}
+
+/// Visits the pages of up to `wanted` torrents. All of them together could take gigabytes.
+fn read_pages(
+    node: &AdminArgs,
+    mut query: TorrentsQuery,
+    wanted: usize,
+    mut visit: impl FnMut(&TorrentsPage) -> Result<Reader, Failure>,
+) -> Result<(), Failure> {
+    loop {
+        query.limit = Some((wanted - query.offset).min(MAX_TORRENTS_LIMIT));
+        let page = node.call(async |client| client.clone().with_timeout(TIMEOUT).torrents(&query).await)?;
+        match (visit(&page)?, page.next) {
+            (Reader::Open, Some(next)) if next < wanted => query.offset = next,
+            _ => return Ok(()),
         }
     }
 }

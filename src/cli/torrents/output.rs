@@ -1,5 +1,6 @@
-//! Torrents as tables and as CSV (RFC 4180).
+//! Torrents as tables, as JSON and as CSV (RFC 4180), one page at a time.
 
+use anyhow::Context;
 use bytesize::ByteSize;
 use tidings_api::{DailyDownloads, TorrentReport, TorrentState};
 use tidings_tools::output::{aligned_columns, utc};
@@ -7,7 +8,47 @@ use tidings_tools::output::{aligned_columns, utc};
 const MAX_NAME_CHARS: usize = 80;
 const CSV_HEADER: &str = "name,info_hash,hybrid_info_hash,size,seeders,leechers,downloads,state,author,time,reason\n";
 
-pub(super) fn table(torrents: &[TorrentReport]) -> String {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Table,
+    DailyTable,
+    Csv,
+    DailyCsv,
+    /// One array, which the caller has to close.
+    Json,
+}
+
+/// Where a page stands in the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    First,
+    Later,
+}
+
+impl Format {
+    /// Renders a page. The first line, which is a header or opens the array, is only on the first page.
+    pub(super) fn page(self, torrents: &[TorrentReport], position: Position) -> anyhow::Result<String> {
+        let text = match self {
+            Self::Table | Self::DailyTable if torrents.is_empty() => String::new(),
+            Self::Table => table(torrents),
+            Self::DailyTable => daily_table(torrents),
+            Self::Csv => csv(torrents),
+            Self::DailyCsv => daily_csv(torrents),
+            Self::Json => {
+                let array = serde_json::to_string_pretty(torrents).context("cannot serialize the output as JSON")?;
+                array.trim_end_matches([']', '\n']).to_owned()
+            }
+        };
+        Ok(match (position, text.split_once('\n')) {
+            (Position::First, _) => text,
+            (Position::Later, Some((_, items))) if self == Self::Json => format!(",\n{items}"),
+            (Position::Later, Some((_, rows))) => rows.to_owned(),
+            (Position::Later, None) => String::new(),
+        })
+    }
+}
+
+fn table(torrents: &[TorrentReport]) -> String {
     let row = |torrent: &TorrentReport| {
         let state = <&str>::from(torrent.state);
         let denial = torrent.change.as_ref().filter(|_| torrent.state == TorrentState::Denied);
@@ -37,14 +78,14 @@ fn days(torrents: &[TorrentReport]) -> impl Iterator<Item = (&TorrentReport, &Da
     torrents.iter().flat_map(|torrent| torrent.days.iter().flatten().map(move |day| (torrent, day)))
 }
 
-pub(super) fn daily_table(torrents: &[TorrentReport]) -> String {
+fn daily_table(torrents: &[TorrentReport]) -> String {
     let row = |(torrent, day): (&TorrentReport, &DailyDownloads)| {
         [shortened(torrent.name.as_ref().unwrap_or(&torrent.info_hash)), day.date.clone(), day.downloads.to_string()]
     };
     aligned_columns(&["TORRENT", "DATE", "DOWNLOADS"], &days(torrents).map(row).collect::<Vec<_>>(), &[2])
 }
 
-pub(super) fn csv(torrents: &[TorrentReport]) -> String {
+fn csv(torrents: &[TorrentReport]) -> String {
     let mut out = String::from(CSV_HEADER);
     for torrent in torrents {
         let change = torrent.change.as_ref();
@@ -66,7 +107,7 @@ pub(super) fn csv(torrents: &[TorrentReport]) -> String {
     out
 }
 
-pub(super) fn daily_csv(torrents: &[TorrentReport]) -> String {
+fn daily_csv(torrents: &[TorrentReport]) -> String {
     let row = |(torrent, day): (&TorrentReport, &DailyDownloads)| {
         format!("{},{},{},{}\n", text(torrent.name.as_deref()), torrent.info_hash, day.date, day.downloads)
     };
