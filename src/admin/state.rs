@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::extract::State;
 use tidings_api::{EventsReport, HISTORY_STEP_SECONDS, HistoryReport, NodesReport, SwarmsReport, TracesReport};
-use tidings_tracker::tables::Tables;
+use tidings_protocol::Torrent;
+use tidings_tracker::metadata::{Audit, MetadataError};
 use tokio_util::sync::CancellationToken;
 
 use super::api::traces::{self, TraceQuery};
@@ -48,8 +49,13 @@ impl AdminState {
         }
     }
 
-    pub fn tables(&self) -> &Tables {
-        &self.context.tables
+    /// Stores what the files or links of `torrents` say. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// If the table is full of torrents that are in use, or cannot be written.
+    pub fn add_details(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
+        let Context { tables, users, .. } = &*self.context;
+        tables.add_details(torrents, audit, |hash| users.as_ref().is_some_and(|users| users.is_registered(hash)))
     }
 
     pub(crate) async fn nodes(&self) -> Arc<NodesReport> {

@@ -143,7 +143,7 @@ pub(super) async fn update_acl(
         let audit = Audit { author: request.author.clone(), reason: request.reason.clone() };
         let response = tables.acls.get(name).update(request)?;
         if !described.is_empty() {
-            tables.describe(&described, &audit)?;
+            state.add_details(&described, &audit)?;
         }
         Ok(AclResponse { warning: warning.or(response.warning), ..response })
     })

@@ -105,7 +105,7 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
             }
         }
         let audit = Audit { author, reason };
-        context.tables.describe(&described, &audit)?;
+        state.add_details(&described, &audit)?;
         if !counts.is_empty() {
             context.tables.downloads.set(&counts, &audit)?;
         }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use tidings_api::AclName;
 use tidings_common::clock::Clock;
-use tidings_protocol::Torrent;
+use tidings_protocol::{InfoHash, Torrent};
 
 use self::acl::Acls;
 pub use self::certificate::CertificateSchema;
@@ -81,11 +81,33 @@ impl Tables {
         })
     }
 
-    /// Stores what the files or links of `torrents` say. A hybrid gets the greater count of its hashes. Blocks on disk I/O.
+    /// Stores what the files or links of `torrents` say. If the table is full, it first drops the details of the torrents
+    /// that are neither allowed, denied, registered nor counted. Blocks on disk I/O.
     ///
     /// # Errors
-    /// If a table is full, or cannot be written.
-    pub fn describe(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
+    /// If that makes no room, or a table cannot be written.
+    pub fn add_details(
+        &self,
+        torrents: &[Torrent],
+        audit: &Audit,
+        is_registered: impl Fn(&InfoHash) -> bool,
+    ) -> Result<(), MetadataError> {
+        let lists = self.torrents.access.all_lists();
+        match self.describe(torrents, audit) {
+            // A node that lacks some rows cannot tell which torrents are in use.
+            Err(MetadataError::TableFull { .. }) if self.metadata.is_complete() && lists.missing().is_none() => {
+                let is_counted = |hash: &InfoHash| self.downloads.counter.get(hash).is_some();
+                self.torrents.retain(|hash| {
+                    lists.allows(hash) || lists.denies(hash) || is_registered(hash) || is_counted(hash)
+                })?;
+                self.describe(torrents, audit)
+            }
+            result => result,
+        }
+    }
+
+    /// Stores details, and gives a hybrid the greater count of its hashes.
+    fn describe(&self, torrents: &[Torrent], audit: &Audit) -> Result<(), MetadataError> {
         let counter = &self.downloads.counter;
         let greater = |torrent: &Torrent| torrent.info_hashes().filter_map(|hash| counter.get(&hash)).max();
         let before: Vec<_> = torrents.iter().map(greater).collect();

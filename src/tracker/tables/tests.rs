@@ -192,3 +192,31 @@ fn frozen_lists_of_a_join_are_merged() {
         assert_eq!([1, 2].map(|byte| access.lists().permits(&InfoHash([byte; 20]))), [false, true]);
     }
 }
+
+#[test]
+fn full_table_of_details_drops_only_torrents_that_are_not_in_use() {
+    let (tables, access) = open(None, WallClock::at(START));
+    let hash = |number: u8| InfoHash([number; 20]);
+    let torrent = |number: u8| Torrent {
+        hybrid_info_hash: Some(hash(number + 128)),
+        has_web_seed: true,
+        ..Torrent::parse(&hash(number).to_string()).unwrap()
+    };
+    let add = |torrents: &[Torrent]| tables.add_details(torrents, &audit(), |it| *it == hash(3));
+    add(&Vec::from_iter((0..100).map(torrent))).unwrap();
+    for (name, number) in [(AclName::AllowedTorrents, 0), (AclName::DeniedTorrents, 1 + 128)] {
+        let Audit { author, reason } = audit();
+        let entries = vec![hash(number).to_string()];
+        let request = AclRequest { action: AclAction::Add, entries, author, reason, dry_run: false, replacement: None };
+        tables.acls.get(name).update(request).unwrap();
+    }
+    tables.downloads.set(&[(hash(2), 7)], &audit()).unwrap();
+    assert!(matches!(add(&[torrent(100)]), Err(MetadataError::TableFull { .. })), "the lists may lack entries");
+
+    tables.metadata.assume_complete();
+    add(&[torrent(100)]).unwrap();
+    let kept = |has: &dyn Fn(InfoHash) -> bool| Vec::from_iter((0..=100).filter(|number| has(hash(*number))));
+    assert_eq!(kept(&|it| tables.torrents.details(it).is_some()), [0, 1, 2, 3, 100]);
+    assert_eq!(kept(&|it| tables.torrents.has_web_seed(it)), [0, 1, 2, 3, 100]);
+    assert!(access.lists().denies(&hash(1)));
+}

@@ -43,12 +43,12 @@ impl Details {
     }
 }
 
-/// The details of torrents, by their v1 hash if they have one. They outlive the entries of the lists, as counts do.
+/// The details of torrents, by their v1 hash if they have one. They outlive the entries of the lists while there is room.
 pub struct DetailSchema;
 
 impl Schema for DetailSchema {
     const NAME: &'static str = TABLE;
-    const MAX_ROWS: usize = MAX_DESCRIBED_TORRENTS;
+    const MAX_ROWS: usize = if cfg!(test) { 100 } else { MAX_DESCRIBED_TORRENTS };
 
     type Key = ByteArray<20>;
     type Value = Arc<Details>;
@@ -135,17 +135,19 @@ fn web_seed_key(info_hash: InfoHash) -> ByteArray<20> {
 pub struct Torrents {
     details: Arc<Table<DetailSchema>>,
     seeded: Arc<Table<SeededSchema>>,
+    pub(super) access: Arc<Access>,
 }
 
 impl Torrents {
     pub(super) fn open(metadata: &mut Metadata, access: Arc<Access>) -> Result<Self, MetadataError> {
+        let observed = access.clone();
         let details = metadata.open_table::<DetailSchema>(move |snapshot| {
             let hybrids = &snapshot.index().hybrids;
-            if hybrids.changes_since(access.all_lists().hybrids()).next().is_some() {
-                access.update_replicated(|lists| lists.hybrids = hybrids.clone());
+            if hybrids.changes_since(observed.all_lists().hybrids()).next().is_some() {
+                observed.update_replicated(|lists| lists.hybrids = hybrids.clone());
             }
         })?;
-        Ok(Self { details, seeded: metadata.open_table(|_| {})? })
+        Ok(Self { details, seeded: metadata.open_table(|_| {})?, access })
     }
 
     /// Returns the details of the torrent that has this hash, if any are known.
@@ -170,6 +172,19 @@ impl Torrents {
             rows.into_iter().collect()
         })?;
         self.store_web_seeds(torrents, audit)
+    }
+
+    /// Drops the details of the torrents for none of whose hashes `is_needed` holds. Blocks on disk I/O.
+    pub(super) fn retain(&self, is_needed: impl Fn(&InfoHash) -> bool) -> Result<(), MetadataError> {
+        let snapshot = self.details.snapshot();
+        let hashes =
+            |key: &ByteArray<20>, details: &Details| [*key].into_iter().chain(details.v2).map(|it| InfoHash(*it));
+        let unneeded =
+            snapshot.index().rows.iter().filter(|(key, details)| !hashes(key, details).any(|it| is_needed(&it)));
+        let keys: Vec<_> = unneeded.map(|(key, _)| *key).collect();
+        let audit = Audit::automatic("the table is full");
+        delete(&self.seeded, keys.iter().map(|key| web_seed_key(InfoHash(**key))), &audit)?;
+        delete(&self.details, keys.into_iter(), &audit)
     }
 
     /// Web seeds are not covered by the info hash, so a later file can drop them. A link without one says nothing.

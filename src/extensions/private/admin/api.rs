@@ -266,7 +266,7 @@ pub(super) async fn save_torrents(
         };
         let hybrids: Vec<_> = specs.iter().filter_map(hybrid).collect();
         let saved = private.save_torrents(specs)?;
-        state.tables().describe(&hybrids, &Audit { author: "operator".into(), reason: "registered".into() })?;
+        state.add_details(&hybrids, &Audit { author: "operator".into(), reason: "registered".into() })?;
         Ok(saved)
     })
     .await
