@@ -81,7 +81,7 @@ pub fn read_list<G: Grammar>(path: &Path, key: &'static str, limit: usize) -> Re
             report(&mut invalid, Remark::new(Severity::Invalid, cause));
             break;
         }
-        let result = match line.strip_prefix(';') {
+        let result = match line.strip_prefix(';').filter(|_| !parser.grammar.has_semicolon_columns()) {
             Some(rest) if !rest.starts_with(' ') && verdict::<G>(rest).is_ok() => Err(SEMICOLON),
             Some(_) => Ok(()),
             None if line.starts_with('#') || line.starts_with("//") => Ok(()),

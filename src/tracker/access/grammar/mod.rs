@@ -5,6 +5,7 @@
 //! able to match a client.
 
 mod clients;
+mod counts;
 mod file;
 mod networks;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use csv_core::ReadFieldResult;
 use tidings_protocol::Torrent;
 
 pub use self::clients::{ClientGrammar, quote_client};
+pub use self::counts::CountGrammar;
 pub use self::file::{List, ListError, read_list};
 pub use self::networks::NetworkGrammar;
 pub use self::torrents::TorrentGrammar;
@@ -39,6 +41,11 @@ pub trait Grammar: Default {
     /// # Errors
     /// If the line needs the writer's attention. The [`Severity`] says what was appended.
     fn parse(&mut self, line: &str, entries: &mut Vec<Self::Entry>) -> Result<(), Remark>;
+
+    /// Whether a semicolon at the start of a line is known to end an empty column, rather than to start a comment.
+    fn has_semicolon_columns(&self) -> bool {
+        false
+    }
 
     /// Returns the torrents of which the lines have said more than a hash.
     fn into_described(self) -> Vec<Torrent> {
