@@ -125,9 +125,10 @@ fn kept_day(context: &Context, date: &str) -> Option<Day> {
 /// A count for a mistyped hash would stay for good.
 fn check_listed(context: &Context, info_hash: InfoHash) -> Result<(), ApiError> {
     torrents::check_complete(context)?;
-    let is_registered = context.users.as_ref().is_some_and(|users| users.is_registered(&info_hash));
-    let is_listed = context.tables.downloads.counter.is_listed(&info_hash);
-    if is_listed || is_registered { Ok(()) } else { Err(ApiError::Unlisted(info_hash)) }
+    let is_registered = |hash| context.users.as_ref().is_some_and(|users| users.is_registered(&hash));
+    let mut hashes = context.http.access.lists().hybrids().both(info_hash);
+    let is_listed = hashes.any(|hash| context.tables.downloads.counter.is_listed(&hash) || is_registered(hash));
+    if is_listed { Ok(()) } else { Err(ApiError::Unlisted(info_hash)) }
 }
 
 /// Compare the other members' copies of the download counts with this node's.

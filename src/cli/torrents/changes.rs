@@ -1,9 +1,6 @@
 //! Sends the details and the download counts of torrents to a node.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-
-use anyhow::{Context, anyhow, bail};
+use anyhow::anyhow;
 use indicatif::ProgressIterator;
 use tidings_api::{MAX_NAME_BYTES, TorrentChange, TorrentChanges, TorrentsResponse};
 use tidings_protocol::{InfoHash, Torrent};
@@ -57,55 +54,11 @@ fn send(node: &AdminArgs, changes: &[TorrentChange], note: &Note) -> Result<(), 
         });
         sent.map_err(|failure| match number * BATCH_LEN {
             0 => failure,
-            done => Failure::Unfinished(anyhow!("{failure}; the {done} lowest info hashes were saved")),
+            done => Failure::Unfinished(anyhow!(
+                "saved the first {done} of {} torrents; run the command again for the rest: {failure}",
+                changes.len()
+            )),
         })?;
     }
     Ok(())
-}
-
-/// Reads lines of an info hash and a count. The first may be a title, and `#` starts a comment.
-pub(super) fn read_counts(path: &Path) -> anyhow::Result<Vec<(InfoHash, u32)>> {
-    let text = tidings_common::text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    parse_counts(&String::from_utf8_lossy(&text)).map_err(|error| anyhow!("{}: {error}", path.display()))
-}
-
-fn parse_counts(text: &str) -> anyhow::Result<Vec<(InfoHash, u32)>> {
-    let mut counts = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let cells = line.split('#').next().unwrap_or_default().split([',', ';', ':', ' ', '\t', '"']);
-        let cells: Vec<&str> = cells.filter(|cell| !cell.is_empty()).collect();
-        let row = match cells[..] {
-            [] => continue,
-            [hash, count] => Torrent::parse(hash).zip(count.parse::<u32>().ok()),
-            _ => None,
-        };
-        match row {
-            Some((Torrent { info_hash, .. }, count)) if *counts.entry(info_hash).or_insert(count) != count => {
-                bail!("line {number} gives {info_hash} a second count")
-            }
-            None if number > 1 || line.contains(|it: char| it.is_ascii_digit()) => {
-                bail!("line {number} is not an info hash and a count")
-            }
-            _ => {}
-        }
-    }
-    if counts.is_empty() {
-        bail!("the file has no counts");
-    }
-    Ok(counts.into_iter().collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reads_exactly_a_hash_and_a_count() {
-        let [a, b] = ["0a", "0b"].map(|digits| digits.repeat(20));
-        let counts = parse_counts(&format!("hash,downloads\r\n\"{a}\";7\r\n\r\n{b}\t0 # none yet\r\n")).unwrap();
-        assert_eq!(counts, [(InfoHash([10; 20]), 7), (InfoHash([11; 20]), 0)]);
-        for text in [format!("{a},\"1,200\""), format!("{a} -1"), format!("{a} 1\n{a} 2"), a, String::new()] {
-            assert!(parse_counts(&text).is_err(), "{text}");
-        }
-    }
 }

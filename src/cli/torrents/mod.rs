@@ -1,6 +1,7 @@
 //! `tidings torrents`: lists the operator's torrents with their counts, and sets counts.
 
 mod changes;
+mod import;
 mod output;
 
 use std::path::{Path, PathBuf};
@@ -50,10 +51,7 @@ pub(crate) struct Args {
     /// Set the total count of the torrent that is given as its file, a magnet link or an info hash
     #[arg(long, value_name = "COUNT", requires = "search", conflicts_with = "View", group = "change")]
     set_downloads: Option<u32>,
-    /// Set the count of this UTC date instead, such as 2027-01-31. The total changes by as much as the day does
-    #[arg(long, value_name = "DATE", requires = "set_downloads")]
-    day: Option<String>,
-    /// Set the counts in a file, each line of which has an info hash and a count
+    /// Set the counts of the listed torrents from a table with info hashes and downloads, or from opentracker's state
     #[arg(long, value_name = "FILE", conflicts_with_all = ["View", "search"], group = "change")]
     import_downloads: Option<PathBuf>,
     #[command(flatten)]
@@ -99,7 +97,7 @@ impl Args {
         let search = self.search.unwrap_or_default();
         let counts = match (self.set_downloads, &self.import_downloads) {
             (Some(count), _) => vec![(Torrent::resolve(&search)?.info_hash, count)],
-            (None, Some(file)) => changes::read_counts(file).map_err(Failure::Settings)?,
+            (None, Some(file)) => import::prepare(&self.node, file)?,
             (None, None) => return self.view.show(&self.node, search),
         };
         changes::set_counts(&self.node, &counts, self.day.as_deref(), &self.note)?;
