@@ -2,21 +2,17 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tidings_common::clock::{Clock, SystemClock};
-use tidings_config::Settings;
 use tidings_protocol::InfoHash;
 use tidings_testkit::binary::command;
+use tidings_testkit::history;
 use tidings_testkit::process::Run;
 use tidings_testkit::tracker::TrackerProcess;
 use tidings_testkit::udp_client::{Client, leecher};
-use tidings_tracker::access::{Access, Emergency, FileLists};
-use tidings_tracker::metadata::Metadata;
-use tidings_tracker::tables::Tables;
 
 const BARE: usize = 1_400_000;
 const NAMED: usize = 100_000;
@@ -59,11 +55,7 @@ pub fn run_all() -> Result<()> {
     let hashes = import(dir, NAMED, |at, hash| {
         format!("magnet:?xt=urn:btih:{hash}&dn=distribution-{at}-amd64-netinst.iso&xl={at}\n")
     })?;
-    let settings = Settings::default();
-    let access = Arc::new(Access::new(FileLists::default(), &settings, 7, Arc::new(Emergency::new(&settings))));
-    let clock: Arc<_> = Arc::new(SystemClock::start());
-    let metadata = Metadata::new(Some(&dir.join("data")), clock.clone(), 1);
-    Tables::open_in(metadata, &access, &(clock as _))?.downloads.invent_history(&hashes, DAYS);
+    history::invent(&dir.join("data"), &hashes, DAYS);
     let node = start(dir);
     println!("a node with {NAMED} named torrents and {DAYS} days of each: {:.1} MB", resident(&node));
 

@@ -27,6 +27,7 @@ pub mod events;
 pub mod figures;
 pub mod fuzz;
 pub mod golden;
+pub mod history;
 pub mod hostile;
 pub mod http;
 pub mod load;

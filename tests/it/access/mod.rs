@@ -5,6 +5,7 @@ mod compaction;
 mod downloads;
 mod import;
 mod input;
+mod listing;
 mod memory;
 mod torrents;
 
