@@ -33,6 +33,8 @@ pub enum ApiError {
     Change(#[from] InvalidChangeId),
     #[error("invalid query: {0}")]
     TorrentsQuery(String),
+    #[error("the date must be one of the last {} days in UTC, written like 2027-01-31", tidings_api::KEPT_DAYS)]
+    Date,
     #[error("{0} is not listed and has no count; list it first")]
     Unlisted(InfoHash),
     #[error("emergency mode can last at most a day (86400 seconds)")]

@@ -85,7 +85,10 @@ pub(super) async fn change_torrents(_: Authorized, state: SharedState, LimitedBo
         check_note(&author, &reason)?;
         let mut described = Vec::new();
         let mut counts = Vec::new();
-        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, has_web_seed, downloads } in torrents {
+        let mut days = Vec::new();
+        for TorrentChange { info_hash, hybrid_info_hash, name, size, from_file, has_web_seed, downloads, date } in
+            torrents
+        {
             let info_hash = info_hash.parse()?;
             let hybrid_info_hash = hybrid_info_hash.map(|hash| hash.parse()).transpose()?;
             described.push(Torrent {

@@ -5,6 +5,7 @@ mod seeders;
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
@@ -132,12 +133,16 @@ pub(crate) async fn page(
 
 impl Listing {
     /// Runs a step whose cost grows with the lists.
+    ///
+    /// glibc gives each thread an arena that keeps freed memory, so every thread of the blocking pool would end up with
+    /// that of a whole listing. The step gets a new thread instead, which inherits the arena of the one before.
     async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         step: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let listing = self.clone();
-        spawn_blocking(move || step(&listing)).await.map_err(|_| ApiError::Stopping)
+        let ended = spawn_blocking(move || thread::spawn(move || step(&listing)).join()).await;
+        ended.ok().and_then(Result::ok).ok_or(ApiError::Stopping)
     }
 
     /// Whether the peers of all matches decide which of them are on a page.
@@ -161,11 +166,11 @@ impl Listing {
         let denied = lists.denied().filter(|_| *viewer == Viewer::Admin);
         let others =
             context.tables.downloads.counter.torrents().into_iter().chain(denied).map(|hash| hybrids.main(hash));
+        let mut entries = Vec::with_capacity(listed.len());
         let all = listed.into_iter().map(|hash| (hash, TorrentState::Listed));
         let all = all.merge(others.sorted_unstable().map(|hash| (hash, TorrentState::Removed)));
         let search = query.search.trim();
         let only = Torrent::parse(search).map(|torrent| hybrids.main(torrent.info_hash));
-        let mut entries = Vec::new();
         for (hash, state) in all.dedup_by(|a, b| a.0 == b.0).filter(|(hash, _)| only.is_none_or(|only| only == *hash)) {
             let state = if lists.denies(&hash) { TorrentState::Denied } else { state };
             let is_visible = state != TorrentState::Denied || *viewer == Viewer::Admin;

@@ -51,6 +51,9 @@ pub(crate) struct Args {
     /// Set the total count of the torrent that is given as its file, a magnet link or an info hash
     #[arg(long, value_name = "COUNT", requires = "search", conflicts_with = "View", group = "change")]
     set_downloads: Option<u32>,
+    /// Set the count of this UTC date instead, such as 2027-01-31. The total changes by as much as the day does
+    #[arg(long, value_name = "DATE", requires = "set_downloads")]
+    day: Option<String>,
     /// Set the counts of the listed torrents from a table with info hashes and downloads, or from opentracker's state
     #[arg(long, value_name = "FILE", conflicts_with_all = ["View", "search"], group = "change")]
     import_downloads: Option<PathBuf>,

@@ -18,6 +18,7 @@ mod failover;
 mod gateway;
 mod internal_ports;
 mod join;
+mod key_rotation;
 mod late_counts;
 mod late_requests;
 mod lists;
