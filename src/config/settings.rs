@@ -387,7 +387,7 @@ section! {
     /// limit per torrent uses at most 10s.
     #[serde(with = "humantime_serde")]
     live burst: Duration = Duration::from_hours(1), range(WholeSeconds, 1, 3600);
-    /// Networks that are never rate-limited or blocked.
+    /// Networks that are never rate-limited, and blocked only by a narrower entry.
     #[serde(deserialize_with = "networks")]
     live exempt_networks: Vec<IpNet> = private_networks();
 }

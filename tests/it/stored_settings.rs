@@ -99,7 +99,11 @@ fn every_storable_setting_has_its_effect_on_a_running_node() {
     };
     scope(|scope| {
         for some in cases.chunks(6) {
-            scope.spawn(|| some.iter().for_each(check));
+            scope.spawn(move || {
+                for case in some {
+                    check(case);
+                }
+            });
         }
     });
 }

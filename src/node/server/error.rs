@@ -14,9 +14,9 @@ use tidings_tracker::partition::snapshot::DataDirError;
 
 use super::cluster::ClusterError;
 use super::features::MissingFeature;
+use super::member_data::MemberData;
 use super::secret::SecretError;
 use super::sockets::{BindError, UnixBindError};
-use crate::data_dir::MemberData;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

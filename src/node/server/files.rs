@@ -18,8 +18,9 @@ use super::cluster::{Cluster, ClusterError, Keys};
 use super::error::{ReloadError, StartError};
 use super::frontends::Frontends;
 use super::inspection::list_facts;
+use super::member_data::check_membership;
 use super::secret::Secret;
-use crate::data_dir::{check_data, check_membership};
+use crate::data_dir::check_data;
 
 /// The files read at startup.
 pub(crate) struct Files {

@@ -16,6 +16,7 @@ mod inspection;
 mod last_stop;
 pub mod limits;
 pub mod member;
+mod member_data;
 mod network;
 mod restarts;
 mod scaling;
@@ -207,15 +208,10 @@ impl Node {
         background::spawn_node_workers(&background, &context, cluster.as_ref());
         let state = (core.common.outcomes.traces().clone(), tables.settings.clone());
         background.spawn("trace-settings", state, |(traces, table)| trace_settings::follow(traces, table));
-        attach_reports(&context, cluster.as_ref());
+        attach(&context, cluster.as_ref());
         let admin = admin_listener.map(|it| admin::Server::start(it, context.clone(), tokens)).transpose()?;
 
-        if let Some(cluster) = cluster {
-            cluster.remember_members(&context);
-        }
-        if let Some(file) = &context.setup.files.lock().settings {
-            crate::data_dir::save_settings(&context.settings, &file.path);
-        }
+        member_data::save_settings(&context);
         let enrollment = crate::enrollment::start(&context, join_listener);
         Ok(Self { enrollment, context, claim, frontends, member, snapshots, threads, admin, background, exporter })
     }
@@ -421,11 +417,12 @@ async fn bind_sockets(
     Ok((sockets, admin_listener))
 }
 
-/// Lets the statistics page and other nodes report on this one.
-fn attach_reports(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
+/// Lets the statistics page and other nodes report on this one, and this one remember the others.
+fn attach(context: &Arc<admin::Context>, cluster: Option<&Cluster>) {
     context.http.statistics.get_or_init(|| Box::new(tidings_admin::stats::statistics(context)));
     if let Some(cluster) = cluster {
         cluster.services.register(admin::ReportService::new(context));
+        cluster.remember_members(context);
     }
 }
 

@@ -120,6 +120,7 @@ fn pages_add_up_to_one_listing_even_if_counts_change() {
 
 #[test]
 #[ignore = "slow"]
+#[expect(clippy::disallowed_methods, reason = "the command takes real time")]
 fn no_listing_takes_much_memory() {
     let count = choose(20_000, 200_000);
     let old = count / 10;

@@ -44,7 +44,7 @@ fn start_and_pause(torrents: usize) -> Duration {
     let address = Scheme::Https4.address();
     issue_certificate(directory);
     let mut command = host.command(&binary());
-    command.env("TIDINGS_NODE__DATA_DIR", directory.join("data")).settings(&tls::settings(directory));
+    command.env("TIDINGS_NODE__DATA_DIR", directory.join("data")).settings(tls::settings(directory));
     let tracker = Process::start("tracker", command);
     tracker.wait_until("the tracker listens", || host.enter(|| TcpStream::connect(address)).is_ok());
 

@@ -6,7 +6,7 @@ mod identity;
 mod keys;
 mod membership;
 pub(super) mod rotation;
-pub(crate) mod seeds;
+pub(super) mod seeds;
 
 use std::net::IpAddr;
 use std::sync::Arc;

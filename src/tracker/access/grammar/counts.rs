@@ -29,12 +29,12 @@ const DAILY_COLUMNS: [&str; 4] = ["name", "infohash", "date", "downloads"];
 const MINUTES: Range<u32> = 15_800_000..100_000_000;
 
 const EXPECTED: &str = "expected an info hash and a count";
-const NO_COUNT: Remark = Remark(Severity::Invalid, "the count is not a whole number from 0 to 4294967295");
-const WHICH_COLUMN: Remark = Remark(
+const NO_COUNT: Remark = Remark::new(Severity::Invalid, "the count is not a whole number from 0 to 4294967295");
+const WHICH_COLUMN: Remark = Remark::new(
     Severity::Invalid,
     "cannot tell which column has the downloads; add a header that names one column info_hash, and one downloads",
 );
-const DAILY: Remark = Remark(Severity::Invalid, "these are daily counts; export the totals, without --daily");
+const DAILY: Remark = Remark::new(Severity::Invalid, "these are daily counts; export the totals, without --daily");
 
 /// The grammar of files with download counts.
 #[derive(Default)]
@@ -73,9 +73,9 @@ impl Grammar for CountGrammar {
             None | Some(Header { delimiter: None, .. }) => {
                 (cells[first_hash], find_count(&cells, first_hash, delimiter)?)
             }
-            Some(_) => return Err(Remark(Severity::Invalid, "the line has other columns than the header")),
+            Some(_) => return Err(Remark::new(Severity::Invalid, "the line has other columns than the header")),
         };
-        let torrent = Torrent::parse(hash).ok_or(Remark(Severity::Invalid, EXPECTED))?;
+        let torrent = Torrent::parse(hash).ok_or(Remark::new(Severity::Invalid, EXPECTED))?;
         // Programs that hold numbers as floats write "1200.0", whereas "1.000" is a thousand in many countries.
         let count = count.strip_suffix(".0").or(count.strip_suffix(".00")).unwrap_or(count);
         entries.push((torrent.info_hash, count.parse().map_err(|_| NO_COUNT)?));
@@ -92,16 +92,16 @@ impl Header {
     fn parse(cells: &[&str], delimiter: Option<char>) -> Result<Self, Remark> {
         // A mistyped hash must not pass for a title.
         if cells.iter().any(|cell| cell.len() >= 32 && !cell.contains(' ')) {
-            return Err(Remark(Severity::Invalid, EXPECTED));
+            return Err(Remark::new(Severity::Invalid, EXPECTED));
         }
         let names: Vec<_> = cells.iter().map(|cell| cell.replace([' ', '_', '-'], "").to_lowercase()).collect();
         let find = |wanted: &[&str]| Vec::from_iter((0..names.len()).filter(|at| wanted.contains(&&*names[*at])));
-        let title = Remark(Severity::NoEntry, EXPECTED);
-        let hash = names.iter().position(|name| name.contains("hash")).ok_or(title)?;
+        let title = || Remark::new(Severity::NoEntry, EXPECTED);
+        let hash = names.iter().position(|name| name.contains("hash")).ok_or_else(title)?;
         match (&*find(&["downloads"]), &*find(&SYNONYMS)) {
             _ if names == DAILY_COLUMNS => Err(DAILY),
             (&[count], _) | ([], &[count]) => Ok(Self { delimiter, columns: cells.len(), hash, count }),
-            ([], []) if find(&OTHER_NUMBERS).is_empty() => Err(title),
+            ([], []) if find(&OTHER_NUMBERS).is_empty() => Err(title()),
             _ => Err(WHICH_COLUMN),
         }
     }
@@ -126,7 +126,7 @@ fn find_count<'a>(cells: &[&'a str], hash: usize, delimiter: Option<char>) -> Re
         others.retain(|cell| !cell.is_empty() && !cell.starts_with(char::is_alphabetic));
     }
     match others[..] {
-        [] => Err(Remark(Severity::Invalid, EXPECTED)),
+        [] => Err(Remark::new(Severity::Invalid, EXPECTED)),
         [count] => Ok(count),
         // opentracker's state has the time of the torrent's last activity before its count.
         [time, count] if delimiter.is_none() && time.parse().is_ok_and(|time| MINUTES.contains(&time)) => Ok(count),

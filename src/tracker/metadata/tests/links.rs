@@ -26,11 +26,13 @@ impl Clock for VirtualClock {
     }
 }
 
+type Listener = mpsc::UnboundedSender<Box<dyn Stream>>;
+
 /// The port of a node is its index.
 #[derive(Clone)]
 struct Network {
     round_trip: Duration,
-    listeners: Arc<parking_lot::Mutex<BTreeMap<u16, mpsc::UnboundedSender<Box<dyn Stream>>>>>,
+    listeners: Arc<parking_lot::Mutex<BTreeMap<u16, Listener>>>,
     /// The firewall of a node drops all packets to its port, without closing a connection.
     is_blocked: [Arc<AtomicBool>; 2],
 }
