@@ -26,13 +26,13 @@ impl Clock for VirtualClock {
     }
 }
 
-type Listener = mpsc::UnboundedSender<Box<dyn Stream>>;
+type Acceptor = mpsc::UnboundedSender<Box<dyn Stream>>;
 
 /// The port of a node is its index.
 #[derive(Clone)]
 struct Network {
     round_trip: Duration,
-    listeners: Arc<parking_lot::Mutex<BTreeMap<u16, Listener>>>,
+    listeners: Arc<parking_lot::Mutex<BTreeMap<u16, Acceptor>>>,
     /// The firewall of a node drops all packets to its port, without closing a connection.
     is_blocked: [Arc<AtomicBool>; 2],
 }
