@@ -109,7 +109,7 @@ impl Index<ByteArray<20>, Arc<Details>> for DetailIndex {
     }
 }
 
-/// The listed torrents that have had a seeder, by their hashes, and those with a web seed, by their [`web_seed_key`].
+/// The listed torrents that have had a seeder, by their hashes, and those with a web seed, by their `web_seed_key`.
 pub struct SeededSchema;
 
 impl Schema for SeededSchema {

@@ -1,6 +1,6 @@
 //! Downloads of listed torrents, on both sides of cuts and around restarts, joins and restores.
 //!
-//! [`run`] has seeds of its own, in which clients share an address and port, clocks are wrong, and disks fail.
+//! `run` has seeds of its own, in which clients share an address and port, clocks are wrong, and disks fail.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -30,7 +30,7 @@ pub const COUNTS_ARE_TRUE: &str = "counts are true";
 
 /// The days of a torrent add up to its total.
 pub const DAYS_ADD_UP: &str = "days add up";
-/// Names under which the faults of [`run`] are counted among the checks.
+/// Names under which the faults of `run` are counted among the checks.
 pub const FAULTS: [&str; 3] = [SHARED_ADDRESSES, WRONG_CLOCKS, FAILED_DISKS];
 const SHARED_ADDRESSES: &str = "shared addresses";
 const WRONG_CLOCKS: &str = "wrong clocks";
