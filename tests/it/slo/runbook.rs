@@ -76,6 +76,7 @@ fn own_commands(line: &str) -> Vec<String> {
         let command = if let Some(in_container) = command.strip_prefix("docker exec ") {
             in_container.split_once(' ')?.1.to_owned()
         } else if let Some(in_service) = command.strip_prefix("docker compose run --rm ") {
+            let in_service = in_service.strip_prefix("-T ").unwrap_or(in_service);
             let in_service = match in_service.strip_prefix("-v ") {
                 Some(with_volume) => with_volume.split_once(' ')?.1,
                 None => in_service,
