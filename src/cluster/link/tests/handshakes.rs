@@ -33,7 +33,7 @@ async fn incompatible_nodes_report_reason() {
     for label in [Label { id: ClusterId(2), ..b.label }, Label { mode: Mode::Private, ..b.label }] {
         assert_rejected(Hello { label, ..b.clone() }, "b", "the nodes belong to the").await;
     }
-    assert_rejected(Hello { versions: [1, 2], ..b.clone() }, "b", "versions: 1-2 and 3-").await;
+    assert_rejected(Hello { versions: [1, 2], ..b.clone() }, "b", "versions: 1-2 and 4-").await;
     assert_rejected(Hello { incarnation: 2, ..b.clone() }, "b", "has incarnation 2, expected 1").await;
     assert_rejected(b.clone(), "c", "\"b\", expected \"c\"").await;
     assert_rejected(hello("a"), "b", "duplicate node id \"a\"").await;
