@@ -28,7 +28,7 @@ use tokio::sync::watch;
 pub use self::retention::Service;
 use self::retention::{Retention, needed_ttl};
 use crate::access::Access;
-use crate::metadata::{Audit, Metadata, MetadataError, Mutation, RowMap, Schema, Table, TableSnapshot};
+use crate::metadata::{Audit, Metadata, MetadataError, Mutation, RowMap, Schema, Table, TableSnapshot, Unchanged};
 
 pub const TABLE: &str = "settings";
 /// The key of a closure is this, followed by a node ID.
@@ -299,7 +299,7 @@ impl SettingsTable {
             }
             rows.push((name, row));
         }
-        self.table.write(Mutation::Put(rows), audit).map(drop)
+        self.table.write_with(Mutation::Put(rows), Unchanged::Write, audit).map(drop)
     }
 
     /// Discards all rows without a trace that other nodes could fetch. Blocks on disk I/O.

@@ -232,7 +232,9 @@ fn settings_are_written_and_read_as_released() {
         let dir = tempfile::tempdir().unwrap();
         sample.write(dir.path());
         let read = Node::new(1, 0, Some(dir.path()));
-        assert_eq!(read.tables.settings.current().settings, written.tables.settings.current().settings);
+        let mut expected = written.tables.settings.current().settings.clone();
+        expected.all.node.data_dir = DataDir::Named(dir.path().into());
+        assert_eq!(read.tables.settings.current().settings, expected);
         read.set("acl.mode=off");
         assert!(!dir.path().join("format-version.2").exists());
     }
