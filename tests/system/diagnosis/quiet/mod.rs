@@ -72,7 +72,7 @@ fn network() -> Network {
     Network::Namespaces(namespaces)
 }
 
-/// Follows "Changing settings" in docs/guide/upgrade.md.
+/// Follows "Settings file" in docs/guide/configuration.md.
 fn change_setting(cluster: &mut Cluster, watch: &Watch<'_>, run: &Run) {
     let changed = ["announce.max_numwant=150".to_owned()];
     for node in FOUR_NODES {
