@@ -231,7 +231,7 @@ macro_rules! refusals {
         /// Every text that a tracker sends to a client: a failure reason, a warning or a reason to close a WebSocket.
         ///
         /// Tools delete a torrent if its tracker's message contains certain words. The encoders therefore accept no
-        /// other text, and a test checks [`Self::ALL`] against the words under "Refusals" in `docs/guide/private.md`.
+        /// other text, and a test checks [`Self::ALL`] against the words in `tests/testkit/cleaners.md`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum TrackerMessage {
             $(#[doc = concat!("`", $own_text, "`")] $own,)*

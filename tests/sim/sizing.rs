@@ -1,4 +1,4 @@
-//! The figures in the guide's section on sizing.
+//! The disk space that the guide to private trackers allows for an account, after three weeks of daily restarts.
 
 use tidings_testkit::figures::{Figures, choose};
 use tidings_testkit::sim::sizing::measure;

@@ -1,4 +1,4 @@
-//! The words in a tracker's message that clients and clean-up tools act on, as the guide to private trackers lists them.
+//! The words in a tracker's message that clients and clean-up tools act on, as `cleaners.md` lists them.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ pub enum Meaning {
     OversizedScrape,
 }
 
-/// A row of the guide's table.
+/// A row of the table.
 #[derive(Debug)]
 pub struct Rule {
     pub tool: String,
@@ -31,10 +31,10 @@ impl Rule {
 
 /// Reads the table.
 pub fn rules() -> Vec<Rule> {
-    let guide = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/private.md")).unwrap();
-    let lines = guide.lines().skip_while(|line| !line.starts_with("| Tool | Takes it for |"));
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("cleaners.md")).unwrap();
+    let lines = page.lines().skip_while(|line| !line.starts_with("| Tool | Takes it for |"));
     let rules: Vec<_> = lines.skip(2).take_while(|line| line.starts_with('|')).map(parse_row).collect();
-    assert!(!rules.is_empty(), "the guide has no table of words");
+    assert!(!rules.is_empty(), "cleaners.md has no table of words");
     rules
 }
 

@@ -2,6 +2,12 @@
 //!
 //! Partition owners push announces into a [`Queue`]. The [`Exporter`] appends them to a log of JSON Lines files, which
 //! is either the sink itself or the spool for Kafka. A [`Source`] reads events back from files or from a topic.
+//!
+//! Two nodes may apply one announce, but only one answers the client, so that node writes the event. The event has the
+//! stamp of the peer's record, so replaying it into a healthy cluster changes nothing.
+//!
+//! Every event goes through the log, even while Kafka is up, so there is no code path that only an outage exercises.
+//! The log is never synced, because a slow disk must not overflow the queue in front of it.
 
 #![warn(missing_docs, unreachable_pub)]
 

@@ -3,7 +3,18 @@
 //! The crate plugs into the HTTP frontend as its [`UpgradeHandler`](tidings_tracker::frontend::http::UpgradeHandler).
 //! Each `websocket` has a `session` with the peers of its client. The `registry` keeps this node's peers registered with
 //! the `owner` of their swarm, an actor on some node, which selects the recipients of offers. Offers and answers then go
-//! straight from node to node, through the `relay`. See `docs/design/webtorrent.md`.
+//! straight from node to node, through the `relay`.
+//!
+//! ```text
+//! announce:  leecher ──> us-1 <──> ap-2, the owner, which names the seeder and its node
+//! offer:                 us-1 ───> eu-1 ──> seeder
+//! answer:    leecher <── us-1 <─── eu-1 <── seeder
+//! ```
+//!
+//! A WebRTC peer can be reached only through its socket, so its record is worthless without the node that has that
+//! socket. These peers are therefore not replicated. A swarm also has one owner in the whole cluster, rather than one
+//! in each region. An announce may cross an ocean, but the owner knows whether a peer id is taken, and how many offers
+//! each peer has had. It sees no addresses or session descriptions.
 
 #![warn(unreachable_pub)]
 

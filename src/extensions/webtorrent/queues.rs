@@ -1,5 +1,7 @@
 //! The queues of one socket: the offers and answers that wait until it can take them, and the messages that wait to be
 //! written.
+//!
+//! Replies go before offers and answers, because libtorrent never announces again if it misses one.
 
 use std::collections::VecDeque;
 use std::task::{Context, Waker};

@@ -1,4 +1,4 @@
-//! Checks every message that a client can get against the guide's table of the words that tools act on.
+//! Checks every message that a client can get against the words that tools act on, in `tests/testkit/cleaners.md`.
 
 use tidings_protocol::TrackerMessage;
 use tidings_testkit::cleaners::{self, Meaning};

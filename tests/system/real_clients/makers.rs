@@ -1,4 +1,6 @@
 //! The torrents of the manual fail over, whichever program makes them.
+//!
+//! `failover-times.md` has the times that clients take with other lists of URLs.
 
 use std::fs;
 use std::path::Path;

@@ -110,6 +110,6 @@ fn qbit_manage_deletes_only_a_deleted_torrent() {
 
     let rules = cleaners::rules();
     let is_its_rule = |rule: &&Rule| rule.tool.starts_with("qbit_manage") && rule.meaning == Meaning::RemovedTorrent;
-    assert_eq!(rules.iter().find(is_its_rule).unwrap().words, lines("word "), "the guide's table is out of date");
+    assert_eq!(rules.iter().find(is_its_rule).unwrap().words, lines("word "), "cleaners.md is out of date");
     Figures::default().note("messages that make it delete a torrent", format!("1 of {}", TrackerMessage::ALL.len()));
 }

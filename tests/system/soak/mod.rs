@@ -99,7 +99,7 @@ fn separate_nodes(cluster: &Cluster) {
 }
 
 /// Tombstones and vanished peers accumulate for one TTL, or 45 minutes. Until then, memory may grow with the number of
-/// records, and by the part of each fault's backlog that is not returned; docs/results/scale.md publishes that limit.
+/// records, and by the part of each fault's backlog that is not returned. The manual's sizing allows for that.
 /// From then on, it must be flat.
 fn check_memory(figures: &mut Figures, samples: &Samples, node: &str) {
     let [full, last] =

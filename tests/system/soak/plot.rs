@@ -1,4 +1,4 @@
-//! The plot of a run, for `docs/results`.
+//! The plot of a run: each node's peers, memory and replication lag.
 
 use super::samples::{Sample, Samples};
 use super::{CRASHING, Event, JOINING, NODES};

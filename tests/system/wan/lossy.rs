@@ -11,7 +11,7 @@ use super::recording::{POPULATION, Recording, Sample, start_cluster};
 const WARM_UP: f64 = 10.0;
 /// In seconds.
 const MAX_LAG: f64 = 2.0;
-/// The same at a round trip of 400 ms, with 1 % loss. It is the limit that docs/results/scale.md publishes.
+/// The same at a round trip of 400 ms, with 1 % loss.
 const MAX_DISTANT_LAG: f64 = 4.0;
 
 /// Returns how many seconds ago the sender already had more records than the receiver has. Unlike the lag metric, this

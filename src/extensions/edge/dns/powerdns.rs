@@ -1,4 +1,6 @@
 //! PowerDNS HTTP API provider. Supports weights through LUA records.
+//!
+//! The API has no conditional updates, so concurrent writers can overwrite each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! Reads all partitions of a topic. It joins no consumer group and commits nothing: the caller keeps the offsets.
+//!
+//! A group's offsets would outlive the restored peers, so a replay after a second loss would skip everything.
 
 use std::cell::Cell;
 use std::sync::Arc;
