@@ -56,6 +56,7 @@ fn counts_each_datagram_once() {
     assert_eq!(counted(Family::V6), []);
 }
 
+/// lftp 4.9.2 repeats a refused announce as soon as the error arrives.
 #[test]
 fn trap_42_copies_of_a_refused_request_get_one_error() {
     let node = Node::start(local_settings(1));

@@ -30,6 +30,8 @@ fn assert_counts(tracker: &TrackerProcess, expected: [u32; 3]) {
     }
 }
 
+/// If a dual-stack client counts twice, tools remove a torrent that seems to have another seeder
+/// (<https://github.com/arvidn/libtorrent/issues/7653>).
 #[test]
 fn trap_41_dual_stack_client_counts_once_everywhere() {
     let tracker = TrackerProcess::start(&["announce.full_scrape=true".into()]);

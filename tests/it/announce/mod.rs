@@ -1,4 +1,7 @@
-//! End-to-end, byte-level tests of a single node over real sockets, including the traps in `docs/reference/traps.md`.
+//! End-to-end, byte-level tests of a single node over real sockets.
+//!
+//! A trap is a quirk of real clients, or a mistake that trackers have made. Its tests, here and elsewhere, carry its
+//! number, as in `trap_01`. Comments in the source refer to those numbers.
 
 mod admission;
 mod blocking;

@@ -18,6 +18,7 @@ fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
+/// Clients reuse a connection ID for far longer than BEP 15 allows.
 #[test]
 fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
     let clock = TestClock::skewed(0);
@@ -41,6 +42,7 @@ fn trap_01_id_is_served_for_an_hour_and_then_gets_short_error() {
     assert_eq!(client.announce(&leecher(1001)).leechers, 1);
 }
 
+/// NAT can change the source port between two packets.
 #[test]
 fn trap_02_id_survives_port_change() {
     let node = Node::start(settings());
@@ -50,6 +52,7 @@ fn trap_02_id_survives_port_change() {
     assert_eq!(other.announce(&leecher(1001)).leechers, 1);
 }
 
+/// After a failover, an ID reaches a node that did not issue it.
 #[test]
 fn trap_03_nodes_sharing_secret_accept_id() {
     let secret = tempfile::NamedTempFile::new().unwrap();
@@ -65,6 +68,7 @@ fn trap_03_nodes_sharing_secret_accept_id() {
     at(&foreign).error(&leecher(1001).bytes(client.id, 5));
 }
 
+/// Peer IDs repeat across hosts.
 #[test]
 fn trap_05_peers_are_keyed_by_address() {
     let node = Node::start(settings());
@@ -77,6 +81,7 @@ fn trap_05_peers_are_keyed_by_address() {
     assert_eq!((reply.leechers, reply.peers), (2, vec![local(2)]));
 }
 
+/// A dual-stack client announces once for each address family (BEP 7).
 #[test]
 fn trap_06_address_families_are_separate() {
     let node = Node::start(settings());
@@ -90,6 +95,7 @@ fn trap_06_address_families_are_separate() {
     assert_eq!(v4.announce(&leecher(1001)).peers, []);
 }
 
+/// A hybrid torrent announces two info hashes (BEP 52).
 #[test]
 fn trap_07_hybrid_torrent_has_two_swarms() {
     let node = Node::start(settings());
@@ -101,6 +107,7 @@ fn trap_07_hybrid_torrent_has_two_swarms() {
     assert_eq!(client.scrape(&[HASH, v2]), [[0, 0, 1], [0, 0, 1]]);
 }
 
+/// A client that accepts no connections announces port 0 or 1.
 #[test]
 fn trap_13_ports_zero_and_one_get_peers_but_are_not_listed() {
     let node = Node::start(settings());
@@ -114,6 +121,7 @@ fn trap_13_ports_zero_and_one_get_peers_but_are_not_listed() {
     assert_eq!(client.scrape(&[HASH]), [[0, 0, 1]]);
 }
 
+/// UDP clients send either -1 or 0 to mean the default.
 #[test]
 fn trap_14_numwant_is_exact_and_has_a_default() {
     let node = Node::start(settings());
@@ -129,6 +137,7 @@ fn trap_14_numwant_is_exact_and_has_a_default() {
     }
 }
 
+/// A fragmented UDP reply can get lost.
 #[test]
 fn trap_15_reply_fits_minimum_ipv6_mtu() {
     let node = Node::start(settings());
@@ -141,6 +150,7 @@ fn trap_15_reply_fits_minimum_ipv6_mtu() {
     assert!(reply.bytes <= 1232);
 }
 
+/// A strict check of the length would reject announces with extensions (BEP 41).
 #[test]
 fn trap_18_accepts_trailing_announce_bytes() {
     let node = Node::start(settings());
@@ -151,6 +161,7 @@ fn trap_18_accepts_trailing_announce_bytes() {
     }
 }
 
+/// Clients send events that no BEP defines.
 #[test]
 fn trap_19_unknown_event_is_ignored() {
     let node = Node::start(settings());
@@ -200,6 +211,7 @@ fn trap_21_no_amplification_for_unverified_sources() {
     assert!(replies > 0 && replies < sent, "{replies} of {sent}");
 }
 
+/// `completed` may be lost or repeated.
 #[test]
 fn trap_22_completed_counts_once_per_known_leecher() {
     let node = Node::start(settings());
@@ -214,6 +226,7 @@ fn trap_22_completed_counts_once_per_known_leecher() {
     assert_eq!(client.scrape(&[HASH]), [[2, 1, 0]]);
 }
 
+/// Treating `stopped` like other announces would waste memory and traffic.
 #[test]
 fn trap_23_stopped_yields_no_peers_or_swarm() {
     let node = Node::start(settings());
@@ -231,6 +244,7 @@ fn trap_23_stopped_yields_no_peers_or_swarm() {
     assert_eq!((reply.leechers, reply.peers), (4, vec![]));
 }
 
+/// Swapping a `stopped` and the following `started` would remove a live peer.
 #[test]
 fn trap_24_burst_preserves_event_order() {
     let node = Node::start(settings());
@@ -246,6 +260,7 @@ fn trap_24_burst_preserves_event_order() {
     }
 }
 
+/// A client with `left=0` may still need a magnet link's metadata.
 #[test]
 fn trap_25_seeder_receives_seeders_even_if_leechers_could_fill_the_reply() {
     let node = Node::start(settings());
@@ -283,6 +298,7 @@ fn leecher_that_starts_without_a_seeder_gets_the_short_interval() {
     }
 }
 
+/// A fixed interval makes clients announce together. Tracker lists require five minutes to three hours.
 #[test]
 fn trap_27_udp_interval_jitter_is_bounded() {
     let node = Node::start(settings());
@@ -293,6 +309,7 @@ fn trap_27_udp_interval_jitter_is_bounded() {
     assert!(intervals.iter().all(|interval| (1620..=1980).contains(interval) && (300..=10_800).contains(interval)));
 }
 
+/// An IPv4 client can appear as `::ffff:a.b.c.d`.
 #[test]
 fn trap_08_forwarded_mapped_address_is_ipv4() {
     let mut settings = settings();

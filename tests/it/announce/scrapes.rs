@@ -48,6 +48,7 @@ fn oversized_scrape_gets_the_first_counts() {
     }
 }
 
+/// Clients match the results of a UDP scrape by position.
 #[test]
 fn trap_17_scrape_keeps_order_across_partitions() {
     let node = Node::start(settings());

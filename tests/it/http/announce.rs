@@ -43,6 +43,7 @@ fn ipv6_peers_are_in_peers6() {
     assert_eq!(reply.bytes("external ip"), b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01");
 }
 
+/// Anyone can forge `ip=` or a proxy header.
 #[test]
 fn trap_09_ignores_ip_parameter() {
     let tracker = Tracker::new();
@@ -164,6 +165,7 @@ fn trap_09_ignores_untrusted_proxy_header() {
     assert_eq!(reply.bytes("external ip"), [127, 0, 0, 1]);
 }
 
+/// Outsiders cannot reach a peer's LAN address.
 #[test]
 fn trap_10_local_peer_gets_external_address() {
     let mut options = options();
@@ -202,6 +204,7 @@ fn trap_13_client_without_port_gets_peers_but_is_not_listed() {
     }
 }
 
+/// Rejecting this event (BEP 21) would shut out partial seeds.
 #[test]
 fn trap_26_accepts_paused_event() {
     assert_eq!(announce(&mut Tracker::new().connect(), "port=6881&event=paused").int("interval"), 1800);
@@ -217,6 +220,7 @@ fn trap_27_http_interval_jitter_is_bounded() {
     }
 }
 
+/// Many clients ignore a failure reason unless the status is 200.
 #[test]
 fn trap_28_failures_have_status_200_and_a_reason() {
     let tracker = Tracker::new();
@@ -272,6 +276,7 @@ fn retry_delays_are_spread() {
     }
 }
 
+/// Clients expect compact peer lists without asking for them (BEP 23).
 #[test]
 fn trap_29_honours_compact_parameter() {
     let tracker = Tracker::new();
@@ -282,6 +287,7 @@ fn trap_29_honours_compact_parameter() {
     assert_eq!(announce(&mut client, "port=6882&compact=1").bytes("peers").len(), 6);
 }
 
+/// Reading `info_hash` as text would corrupt it. Python's `urlencode` writes the byte 0x20 as `+`.
 #[test]
 fn trap_30_accepts_any_info_hash_encoding() {
     let tracker = Tracker::new();

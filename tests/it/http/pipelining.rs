@@ -30,6 +30,8 @@ fn assert_peers(tracker: &Tracker, expected: i64) {
     assert_converges("the peers", expected, || tracker.get(&stop).int("incomplete"));
 }
 
+/// libtorrent 2.2 pipelines every `stopped` at shutdown, and closes its connections without waiting
+/// (<https://github.com/arvidn/libtorrent/pull/8538>).
 #[test]
 fn trap_39_pipelined_announces_take_effect_in_order() {
     let mut proxied = options();

@@ -23,6 +23,7 @@ fn request(number: u16) -> String {
     format!("GET {} HTTP/1.1\r\nHost: tracker\r\n\r\n", target(number))
 }
 
+/// Real clients put a space before the query, or use the wrong path.
 #[test]
 fn trap_32_accepts_space_before_query() {
     let tracker = Tracker::new();
