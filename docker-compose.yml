@@ -1,4 +1,4 @@
-# Six nodes in three regions on one machine, with simulated clients. See docs/guide/containers.md.
+# Six nodes in three regions on one machine, with simulated clients. See docs/guide/demo.md.
 #
 #   docker compose up --wait    builds the image and starts the cluster
 #   deploy/docker/up --wait     the same, where no image can be pulled
@@ -11,6 +11,8 @@
 #   ap-1  6971                            7270
 #
 # To add a node, copy a service without ports and add its name to the command of `keys`.
+# Renew the certificates at least once a year, with `docker compose run --rm keys cluster keys renew /keys`.
+# If remote UDP clients raise `shared_address` after the cluster is recreated, run `conntrack -D -p udp`.
 #
 # This cluster is for trials: its binary is not optimised, and all nodes can read each other's keys.
 # deploy/compose runs one node per host, for production.

@@ -39,7 +39,7 @@ fn commands_build_the_images_from_source() {
     docker(&["image", "rm", &cluster.image]);
 }
 
-/// The restart and the new node are described in the guide.
+/// The new node is added as `docs/guide/packages.md` describes.
 #[test]
 #[ignore = "needs docker, compose-v2"]
 fn cluster_restarts_and_grows_without_losing_peers() {
@@ -129,7 +129,7 @@ fn failover_test_of_the_guide_finds_no_fault_without_a_kill() {
 }
 
 fn guide_steps(heading: &str) -> Vec<Step> {
-    let guide = include_str!("../../../docs/guide/containers.md");
+    let guide = include_str!("../../../docs/guide/demo.md");
     readme::steps_in(guide.split_once(&format!("### {heading}\n")).unwrap().1)
 }
 

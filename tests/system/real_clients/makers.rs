@@ -1,5 +1,14 @@
 //! The torrents of the manual fail over, whichever program makes them.
 //!
+//! Their URLs suit the quirks of these clients:
+//!
+//! - `us4` has only an IPv4 address. Without DHT, aria2 1.37 does not announce over IPv4 if it can reach a URL over
+//!   IPv6, so downloaders that use IPv4 could not find it.
+//! - The URL of `us4` comes second. Without DHT, aria2 cannot use UDP, and loses two seconds on each UDP tier.
+//! - `eu` has no HTTP URL. `transmission-create` 4.1 would merge it into the first tier, and aria2 would then wait for
+//!   two minutes when `eu` fails.
+//! - Each name has one host. Over UDP, Transmission and rtorrent do not try a name's second address.
+//!
 //! `failover-times.md` has the times that clients take with other lists of URLs.
 
 use std::fs;
