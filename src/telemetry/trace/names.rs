@@ -1,5 +1,7 @@
 //! Span names and attribute keys. Attributes follow the OpenTelemetry semantic conventions 1.45
 //! (<https://opentelemetry.io/docs/specs/semconv/>); custom ones use the `tidings.` namespace.
+//!
+//! The doc comments in `span` and `key` are user documentation: `docs/reference/spans.md` is generated from them.
 
 /// The `tracing` target for spans that are exported rather than logged.
 pub const TARGET: &str = "tidings::trace";
@@ -78,25 +80,29 @@ pub mod key {
     pub const NETWORK_TRANSPORT: &str = "network.transport";
     /// `ipv4` or `ipv6`.
     pub(crate) const NETWORK_TYPE: &str = "network.type";
-    /// The keyed hash of the client's address, never the address.
+    /// A pseudonym of the client's address, which changes daily.
     pub const CLIENT: &str = "client.address";
-    /// The keyed hash of a private tracker's user ID.
+    /// A pseudonym of a private tracker's user, which changes daily.
     pub const USER: &str = "user.hash";
-    /// ID of the remote node.
+    /// ID of the node that the span has waited for.
     pub const SERVER: &str = "server.address";
-    /// Failure class of the span.
+    /// Why a request or an RPC did not succeed. A refused or invalid request has it too, but not the status `ERROR`.
     pub const ERROR: &str = "error.type";
+    /// The method of an HTTP request.
     pub(crate) const HTTP_METHOD: &str = "http.request.method";
+    /// The route that an HTTP request has matched.
     pub(crate) const HTTP_ROUTE: &str = "http.route";
     /// Always the route, because the real path may contain a credential.
     pub(crate) const URL_PATH: &str = "url.path";
+    /// `http` or `https`.
     pub(crate) const URL_SCHEME: &str = "url.scheme";
+    /// The status code of an HTTP response.
     pub(crate) const HTTP_STATUS: &str = "http.response.status_code";
-    /// Always [`RPC_SYSTEM_VALUE`](super::RPC_SYSTEM_VALUE).
+    /// Always `tidings`.
     pub(crate) const RPC_SYSTEM: &str = "rpc.system.name";
     /// The method of a request between nodes.
     pub(crate) const RPC_METHOD: &str = "rpc.method";
-    /// `OK` or the error type.
+    /// `OK`, or the reason why the RPC had no result.
     pub(crate) const RPC_STATUS: &str = "rpc.status_code";
     /// Resource attribute: the program name.
     pub const SERVICE_NAME: &str = "service.name";
@@ -130,6 +136,7 @@ pub mod key {
     pub const INTERVAL: &str = "tidings.interval";
     /// Why the interval has its value: `normal`, `emergency`, `retry` or `no_seeder`.
     pub const INTERVAL_REASON: &str = "tidings.interval.reason";
+    /// The number of the partition.
     pub const PARTITION: &str = "tidings.partition";
     /// ID of the partition's primary, as seen by the node that has received the announce.
     pub const PRIMARY: &str = "tidings.owner";
@@ -137,7 +144,8 @@ pub mod key {
     pub const FAILOVER_FROM: &str = "tidings.failover.from";
     /// Why it has: that node is `down`, or `not_serving` the partition, as when it starts or stops.
     pub const FAILOVER_REASON: &str = "tidings.failover.reason";
-    /// Why the reply did not come from the primary. [`Bypass`](crate::trace::Bypass) has the values.
+    /// Why the reply did not come from the primary: it was `unreachable`, `suspected` or `behind`, its reply was
+    /// `overdue`, it `declined` the request, or the request `failed`.
     pub const BYPASS: &str = "tidings.bypass";
     /// Source of the reply: `local`, `remote` or `cache`.
     pub const SOURCE: &str = "tidings.source";
@@ -155,12 +163,33 @@ pub mod key {
     pub const SOFTWARE: &str = "tidings.client.software";
     /// ID of the watch that asked for the trace.
     pub const WATCH: &str = "tidings.watch";
-    /// Reason for tail sampling: `slow`, `failed`, `refused` or `warning`. Absent from head-sampled traces.
+    /// The verdict on a request, however it was sampled. It is the first that applies of `failed`, `refused`, `slow`,
+    /// `warning`, `watched`, `probe` and `sampled`.
     pub(crate) const SAMPLING_REASON: &str = "tidings.sampling.reason";
     /// Number of records in a batch.
     pub const RECORDS: &str = "tidings.records";
     /// Whether a batch is sent to another region.
     pub const CROSS_REGION: &str = "tidings.cross_region";
+
+    // The spans of rare operations spell these keys out, as the field names of `tracing`'s macros.
+    /// Size of a pull, or of a part of a backup.
+    pub const BYTES: &str = "tidings.bytes";
+    /// Number of accounts in a checkpoint, or in a part of a backup.
+    pub const ACCOUNTS: &str = "tidings.accounts";
+    /// Number of announces that a checkpoint has settled.
+    pub const ANNOUNCES: &str = "tidings.announces";
+    /// Number of live nodes.
+    pub const MEMBERS: &str = "tidings.members";
+    /// ID of the node whose membership has changed.
+    pub const CHANGED: &str = "tidings.changed";
+    /// What has happened to that node: `joined`, `down`, `stopped`, `recovered`, `restarted`, `leaving` or `left`.
+    pub const CHANGE: &str = "tidings.change";
+    /// A hash of the new placement.
+    pub const FINGERPRINT: &str = "tidings.fingerprint";
+    /// ID of the failed node, in a failover.
+    pub const NODE: &str = "tidings.node";
+    /// Number of partitions that were taken over from that node.
+    pub const PARTITIONS: &str = "tidings.partitions";
 }
 
 /// The value of the attribute `rpc.system.name`.

@@ -1,10 +1,15 @@
-//! Generates the reference pages for settings, metrics and the CLI. `UPDATE_GOLDEN=1` rewrites them.
+//! Generates the reference pages for settings, metrics, outcomes, spans and the CLI. `UPDATE_GOLDEN=1` rewrites them.
 
 use clap::Command;
+use strum::VariantArray;
 use tidings_config::{Key, SECTIONS, Tag};
+use tidings_protocol::outcome::Reason;
+use tidings_swarm::Withheld;
 use tidings_telemetry::edge_metrics;
 use tidings_testkit::golden::assert_golden;
 use tidings_testkit::metrics::of_node;
+
+use super::{read, root};
 
 const SETTINGS_INTRO: &str = r#"# Settings
 
@@ -33,6 +38,101 @@ const METRICS_INTRO: &str = "# Metrics
 
 Nodes, probers and edge agents serve Prometheus metrics at `/metrics`. Cluster, snapshot and tracing metrics are present
 only when the feature is in use. On cluster, replication and RPC metrics, the `node` label identifies the remote node.
+";
+
+/// A table takes the place of each word in angle brackets.
+const HEALTH_PAGE: &str = "# Health, outcomes and logs
+
+This page defines what a node reports about itself. To set up monitoring, see
+[Watch the cluster](../guide/monitoring.md).
+
+## Health checks
+
+The [admin API](../guide/admin-api.md) has two health checks, which need no token and return 503 when they fail.
+
+| Endpoint | Returns 200 when | On failure |
+|---|---|---|
+| `/healthz` | The process is running and not stopping | Restart the node if it does not respond |
+| `/readyz` | The node can serve announces and holds its partitions | Route clients elsewhere |
+
+A node that is starved of CPU fails `/readyz` too. Where unready nodes are replaced automatically, use
+`/readyz?exclude=demoted`.
+
+## Health conditions
+
+Each node checks itself and the other members, and raises a named condition for each problem that it finds. A condition
+is either a warning or an error. The [runbook](../guide/runbook.md#health-conditions) lists them all, and the metric
+`tidings_condition` has a series for each. A graceful restart raises only warnings, unless it takes over a minute.
+
+## Request outcomes
+
+The node that receives a request counts it once in `tidings_requests_total`, with an outcome and a reason. A request is
+`ok` if it was served, `refused` if a rule or limit forbade it, `invalid` if the request or its connection was faulty,
+and `failed` if the tracker could not serve it. Traces and lookups use the same reasons.
+
+<outcomes>
+
+An announce can be served and still be of no use to the client. It is then also counted in
+`tidings_announce_warnings_total`, for one of these reasons:
+
+<warnings>
+
+## Withheld peers
+
+If a reply has fewer peers than the swarm, [lookups](../guide/tracing.md#lookups) and traces give these reasons:
+
+<withheld>
+
+## SLOs and alerts
+
+The [`[slo]` settings](settings.md#slo) define the service level objectives. The alerts of `tidings generate rules` page
+when 2% of an objective's error budget is used in an hour or 5% in six hours, and raise a ticket at 10% in three days.
+An alert about requests also needs at least 100 bad ones, so that a quiet cluster wakes nobody.
+
+The rules expect the Prometheus jobs `tidings` for nodes, `tidings-probe` for probers and `tidings-edge` for edge
+agents.
+
+## Logging
+
+Logs go to standard error, and never include individual client requests. The default level, `info`, covers operator
+actions and problems. Set `TIDINGS_LOG=debug` to add every state transition, and `TIDINGS_LOG_FORMAT=json` to get one
+JSON object per line.
+";
+
+const SPANS_PAGE: &str = "# Spans and sampling
+
+This page describes what [traces](../guide/tracing.md) contain, and when a node records them.
+
+## Spans
+
+<spans>
+
+## Attributes
+
+Attributes follow the OpenTelemetry semantic conventions. They never contain a client's address, a credential or a full
+info hash.
+
+<attributes>
+
+## Sampling
+
+The [`[telemetry]` settings](settings.md#telemetry) decide which announces are traced. The `TRIGGER` column of
+`tidings trace` shows why a trace was recorded:
+
+<triggers>
+
+A request that was served after a failed attempt is listed as `recovered`. A node traces only a few problems per second,
+so use metrics to count them.
+
+## Trace context
+
+Clients in `telemetry.trusted_probes` can set the trace ID and sampling flag with a W3C `traceparent`. Send it as an
+HTTP header, or in the BEP 41 URL data of a UDP announce: `/announce?traceparent=00-…-…-01`.
+
+## Exemplars
+
+In the OpenMetrics format, each bucket of `tidings_announce_duration_seconds` carries the ID of its latest traced
+announce. Start Prometheus with `--enable-feature=exemplar-storage` to store these IDs.
 ";
 
 fn assert_page(name: &str, body: &str) {
@@ -75,6 +175,65 @@ fn metrics_page_is_up_to_date() {
         }
     }
     assert_page("metrics", &page);
+}
+
+#[test]
+fn health_page_is_up_to_date() {
+    let mut outcomes = "| Outcome | Reason | Meaning |\n|---|---|---|".to_owned();
+    let mut warnings = "| Reason | Meaning |\n|---|---|".to_owned();
+    for reason in Reason::ALL {
+        let cells = format!("| `{}` | {} |", reason.label(), sentence(reason.explanation()));
+        if reason.is_warning() {
+            warnings += &format!("\n{cells}");
+        } else {
+            outcomes += &format!("\n| `{}` {cells}", reason.outcome().into_str());
+        }
+    }
+    let mut withheld = "| Reason | Meaning |\n|---|---|".to_owned();
+    for reason in Withheld::VARIANTS {
+        withheld += &format!("\n| `{}` | {} |", reason.label(), sentence(reason.explanation()));
+    }
+    let page = HEALTH_PAGE.replace("<outcomes>", &outcomes).replace("<warnings>", &warnings);
+    assert_page("health", &page.replace("<withheld>", &withheld));
+}
+
+/// Makes a sentence of a clause. A name such as `cluster.replicate` keeps its case.
+fn sentence(clause: &str) -> String {
+    let starts_with_name = clause.split(' ').next().is_some_and(|word| word.contains('.'));
+    let (first, rest) = clause.split_at(1);
+    if starts_with_name { format!("{clause}.") } else { format!("{}{rest}.", first.to_uppercase()) }
+}
+
+#[test]
+fn spans_page_is_up_to_date() {
+    let names = read(&root().join("src/telemetry/trace/names.rs"));
+    let report = read(&root().join("src/telemetry/trace/report.rs"));
+    let page = SPANS_PAGE.replace("<spans>", &doc_comment_table("Span", &names, "pub mod span"));
+    let page = page.replace("<attributes>", &doc_comment_table("Attribute", &names, "pub mod key"));
+    let page = page.replace("<triggers>", &doc_comment_table("Trigger", &report, "pub enum TraceReason"));
+    assert_page("spans", &page);
+}
+
+/// Returns a table of the doc comments in `item`, which is a module of string constants or an enum of single words.
+fn doc_comment_table(title: &str, source: &str, item: &str) -> String {
+    let (_, rest) = source.split_once(&format!("\n{item} {{\n")).unwrap_or_else(|| panic!("no `{item}`"));
+    let (body, _) = rest.split_once("\n}\n").unwrap();
+    let mut table = format!("| {title} | Meaning |\n|---|---|");
+    let mut comment: Vec<&str> = Vec::new();
+    for line in body.lines().map(str::trim) {
+        if let Some(text) = line.strip_prefix("/// ") {
+            comment.push(text);
+        } else if !line.is_empty() && !line.starts_with("//") {
+            assert!(!comment.is_empty(), "`{line}` needs a doc comment");
+            let name = match line.split('"').nth(1) {
+                Some(value) => value.to_owned(),
+                None => line.trim_end_matches(',').to_lowercase(),
+            };
+            table += &format!("\n| `{name}` | {} |", comment.join(" "));
+            comment.clear();
+        }
+    }
+    table
 }
 
 #[test]
