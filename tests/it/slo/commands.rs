@@ -19,6 +19,9 @@ const PROGRAMS: [&str; 9] = ["curl", "df", "du", "ls", "nstat", "openssl", "ss",
 /// Host names used in the runbook.
 const HOSTS: [(&str, &str); 2] = [("10.77.1.1", "eu.example.org"), ("10.77.2.1", "us.example.org")];
 const NODES: [&str; 3] = ["eu-1", "eu-2", "us-1"];
+/// Subcommands that ask the node on their host.
+const ADMIN_COMMANDS: [&str; 8] =
+    ["cluster emergency", "cluster leave", "cluster remove", "config set", "report", "status", "torrents", "trace"];
 
 #[test]
 #[ignore = "needs root, ip, curl, openssl, nstat, ss"]
@@ -34,13 +37,13 @@ fn runbook_commands_work() {
         ["leave", "remove", "restore"].iter().any(|name| command.starts_with(&format!("tidings cluster {name}")))
     };
     for command in commands.iter().filter(|command| !changes_members(command)) {
-        let (code, text) = fixture.run("eu", command);
+        let (code, text) = fixture.run("eu-1", command);
         assert_eq!(code, Some(0), "{command}: {text}");
     }
     fixture.faults(&runbook);
 
     let leave = commands.last().unwrap();
-    let (code, text) = fixture.run("eu", leave);
+    let (code, text) = fixture.run("eu-1", leave);
     assert!(code == Some(0) && leave.starts_with("tidings cluster leave"), "{leave}: {text}");
     assert!(fixture.cluster.wait_for_exit("eu-1").success());
 }
@@ -108,13 +111,13 @@ impl Fixture {
         }
         cluster.wait_ready();
         let fixture = Self { cluster, home };
-        let (code, text) = fixture.run("eu", "tidings cluster keys init ~/tracker-keys --node eu-1 eu-2 us-1");
+        let (code, text) = fixture.run("eu-1", "tidings cluster keys init ~/tracker-keys --node eu-1 eu-2 us-1");
         assert_eq!(code, Some(0), "{text}");
         fixture
     }
 
-    /// Runs a shell command in a region's network namespace. Returns its exit code and output.
-    fn run(&self, region: &str, command: &str) -> (Option<i32>, String) {
+    /// Runs a shell command as on a node's host. Returns its exit code and output.
+    fn run(&self, node: &str, command: &str) -> (Option<i32>, String) {
         // Commands that query the prober or the edge agent get one for their duration.
         let prober = "tidings probe --listen 127.0.0.1:7080 --target udp://eu.example.org:6969 --interval 1s \
                       >/dev/null & \
@@ -127,11 +130,20 @@ impl Fixture {
             _ => "",
         };
         let command = command.replace("tidings-edge resume", "tidings-edge resume --config ~/tidings-edge.toml");
-        let admin = format!("config set --dry-run --admin {} --token-file ~/admin-token", self.cluster.admin("eu-1"));
-        let command = command.replace("config set", &admin).replace("KEY=VALUE", "announce.max_numwant=80");
-        let command = command.replace("torrents --", &format!("torrents --admin {} --", self.cluster.admin("eu-1")));
+        let command = command.replace("config set", "config set --dry-run");
+        let command = command.replace("KEY=VALUE", "announce.max_numwant=80");
+        let command = command.replace("/var/lib/tidings/authority", "~/tracker-keys");
+        // The nodes of a region share a namespace, so their admin APIs and tokens are not in the default places.
+        let admin = self.cluster.admin(node).to_string();
+        let mut command = command.replace("127.0.0.1:7070", &admin);
+        if ADMIN_COMMANDS.iter().any(|name| command.starts_with(&format!("tidings {name}"))) {
+            command += &format!(" --admin {admin}");
+            if node == "eu-1" {
+                command += " --token-file ~/admin-token";
+            }
+        }
         let command = command.replace("PID", &self.cluster.pid("eu-1").to_string());
-        let mut shell = self.cluster.network.command(region, Path::new("bash"));
+        let mut shell = self.cluster.network.command(&node[..2], Path::new("bash"));
         shell.args(["-c", &format!("set -o pipefail; trap 'kill $(jobs -p) 2>/dev/null' EXIT; {prober}{command}")]);
         let path = std::env::var("PATH").unwrap();
         shell.env("PATH", format!("{}:{path}", self.home.path().display())).env("HOME", self.home.path());
@@ -142,12 +154,12 @@ impl Fixture {
     }
 
     /// Waits for a command from a section of the runbook to produce the expected exit code and output.
-    fn expect(&self, runbook: &str, heading: &str, region: &str, command: &str, code: i32, text: &str) {
+    fn expect(&self, runbook: &str, heading: &str, node: &str, command: &str, code: i32, text: &str) {
         let section = sections(runbook).into_iter().find(|(name, _)| *name == heading);
         assert!(section.unwrap().1.contains(&format!("`{command}`")), "{heading} has no `{command}`");
         let mut last = String::new();
         wait_until(&format!("{heading}: {command} ends with {code} and prints {text:?}"), || {
-            let (ended, printed) = self.run(region, command);
+            let (ended, printed) = self.run(node, command);
             let is_expected = ended == Some(code) && printed.contains(text);
             if printed != last {
                 println!("{heading}: {command} ({ended:?})\n{printed}");
@@ -159,31 +171,30 @@ impl Fixture {
 
     /// Causes faults, and checks that the runbook's commands confirm them.
     fn faults(&mut self, runbook: &str) {
-        let eu = "tidings status --admin 10.77.1.1:7070";
+        let status = "tidings status";
         let probe = "tidings probe --target udp://eu.example.org:6969";
-        let neighbour = "tidings status --admin 10.77.1.2:7070";
 
         self.cluster.signal("eu-1", Signal::STOP);
-        self.expect(runbook, "TidingsProbeFailing", "us", probe, 1, "timed out");
-        self.expect(runbook, "node_down", "us", neighbour, 1, "down");
+        self.expect(runbook, "TidingsProbeFailing", "us-1", probe, 1, "timed out");
+        self.expect(runbook, "node_down", "eu-2", status, 1, "down");
         self.cluster.signal("eu-1", Signal::CONT);
-        self.expect(runbook, "node_down", "us", neighbour, 0, "eu-1");
+        self.expect(runbook, "node_down", "eu-2", status, 0, "eu-1");
 
         let Network::Namespaces(network) = &self.cluster.network else { unreachable!("the fixture uses namespaces") };
         network.isolate("us");
-        self.expect(runbook, "network_fault", "eu", eu, 1, "down");
+        self.expect(runbook, "network_fault", "eu-1", status, 1, "down");
         network.heal();
-        self.expect(runbook, "stale_replies", "eu", eu, 0, "us-1");
+        self.expect(runbook, "stale_replies", "eu-1", status, 0, "us-1");
 
         let https = "tidings probe --target https://eu.example.org/announce";
         write_certificate(self.home.path(), HOSTS[0].1, 2020);
-        self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu", https, 1, "expired");
+        self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu-1", https, 1, "expired");
         write_certificate(self.home.path(), HOSTS[0].1, 2100);
-        self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu", https, 0, "");
+        self.expect(runbook, "TidingsHttpsCertificateExpiring", "eu-1", https, 0, "");
 
         self.cluster.signal("eu-2", Signal::KILL);
-        let remove = "tidings cluster remove eu-2 --admin 10.77.1.1:7070 --token-file admin-token";
-        self.expect(runbook, "node_down", "eu", remove, 0, "Removed eu-2");
-        self.expect(runbook, "network_fault", "eu", eu, 0, "left");
+        let remove = "tidings cluster remove eu-2";
+        self.expect(runbook, "node_down", "eu-1", remove, 0, "Removed eu-2");
+        self.expect(runbook, "network_fault", "eu-1", status, 0, "left");
     }
 }

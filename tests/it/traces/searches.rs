@@ -13,7 +13,7 @@ use tidings_testkit::wait::{assert_converges, wait_until};
 
 use super::FAST_EXPORT;
 
-const GUIDE: &str = include_str!("../../../docs/guide/opentelemetry.md");
+const GUIDE: &str = include_str!("../../../docs/guide/tracing.md");
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
 const FAILED: (&str, &str) = ("tidings.outcome", "failed");
 

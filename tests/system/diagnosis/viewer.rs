@@ -105,7 +105,7 @@ fn export_with_the_wrong_protocol_names_it() {
 #[test]
 #[ignore = "needs root, ip, prometheus"]
 fn scrape_job_of_the_guide_reads_the_metrics() {
-    let guide = include_str!("../../../docs/guide/opentelemetry.md");
+    let guide = include_str!("../../../docs/guide/tracing.md");
     let (_, rest) = guide.split_once("  prometheus:\n    config:\n").unwrap();
     let (job, _) = rest.split_once("\n\n").unwrap();
     let dir = TempDir::new().unwrap();
