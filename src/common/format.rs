@@ -1,7 +1,16 @@
 //! The version of everything that Tidings stores, and the refusal of newer data.
 //!
 //! A directory's version is in the name of an empty file, as in Pebble. That file has no contents to tear or damage, and
-//! one rename changes it. A directory without one has version 1. `docs/design/storage.md` gives the rules.
+//! one rename changes it. A directory without one has version 1.
+//!
+//! A newer format would look like damage to the repair code, so the version is checked before anything else is opened.
+//! A release with a new format must:
+//!
+//! 1. Raise the version, and keep reading the samples of all earlier ones in `tests/formats`.
+//! 2. Durably rename or create the version file before it first writes the new format. A rollback is possible only
+//!    until then.
+//! 3. Keep that file's naming, and the zstd frame and first line of a backup, by which older releases recognise newer
+//!    data.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -2,6 +2,9 @@
 //!
 //! In private mode, the key of a record includes its user, because users share addresses, and anyone can name any port.
 //! With the user in the key, an announce cannot touch the record of another user, on any node and in any order.
+//!
+//! Otherwise the key is only the address and port. Peer IDs vary by connection, port and torrent, and omitting them
+//! saves 20 bytes per peer.
 
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,4 +1,8 @@
 //! Round-trip time, liveness and health of the network path that all connections of a link share.
+//!
+//! A link is *distant* if even its lowest recent round trip takes 10 ms or more. Its timeouts then allow for losing a
+//! packet twice. Within a region, a nearby link never becomes distant, so that an overloaded node still fails over
+//! quickly.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;

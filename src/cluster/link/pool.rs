@@ -2,6 +2,10 @@
 //!
 //! Loss-based congestion control limits a TCP connection to about `1.22 / sqrt(loss)` packets per round trip (Mathis et
 //! al., 1997), whatever the bandwidth. A distant link therefore opens extra connections while it has traffic for them.
+//!
+//! BBR copes better with loss, but an unprivileged process can select it only if the host allows that. QUIC streams
+//! share one congestion window, so they would not help. QUIC would also notice a crash only by a timeout, whereas the
+//! kernel closes the TCP connections of a crashed process at once.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

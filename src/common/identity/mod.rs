@@ -4,8 +4,11 @@
 //! cluster has a permanent [`ClusterId`]. A standalone node counts as a cluster of one.
 //!
 //! The identity and the cluster's [`Mode`] form a [`Label`], which is on each data directory, log, backup and link.
-//! Data never passes between different labels unless an operator asks for it. `docs/design/cluster-identity.md` gives
-//! the rationale.
+//! Data never passes between different labels unless an operator asks for it.
+//!
+//! The keys could not serve as the identity: a trial host that is given the cluster's secret looks just like a member
+//! whose secret was replaced after a leak. A new cluster derives its ID from its placement key, so nodes that start
+//! together need no election. An empty node that has derived the wrong ID adopts that of the cluster that it finds.
 
 mod data_label;
 #[cfg(test)]

@@ -5,7 +5,10 @@
 //! (FAST 2018): all that it lists was durable and must verify, and only what follows can be an unfinished write.
 //!
 //! Every read is verified. The log reports damage, and leaves the repair to its owner, who knows the other copies. All
-//! methods block. `docs/design/storage.md` gives the rationale.
+//! methods block. `docs/design/tables.md` gives the rationale.
+//!
+//! As in TigerBeetle's fault model, a disk may flip bits, lose pages, misplace a write, fail a read, or tear a write
+//! during a power failure. A file may be truncated, deleted or replaced.
 
 mod manifest;
 mod segment;

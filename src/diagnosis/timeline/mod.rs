@@ -4,6 +4,9 @@
 //! shifts of its probes. Recording only takes a lock. A worker then stores the rows in a
 //! [database of their own](Database::Timeline), which replicates them. Nothing waits for that, so a failing disk costs only
 //! history.
+//!
+//! The database is separate because readiness, stops and backups depend on the other tables, and must not wait for one
+//! that is written every minute.
 
 mod commands;
 pub(crate) mod shift;

@@ -3,6 +3,10 @@
 //! The issuer is the node that has the CA. A client connects to it with TLS 1.3, authenticates it by the CA's pin, and
 //! exchanges one line of JSON in each direction. A joining node authenticates with the secret of a token, and a member
 //! with its certificate. Announces and replication never depend on the issuer.
+//!
+//! Joining has its own port, so that the RPC port can stay closed to hosts without a certificate. There is only one
+//! issuer, because certificates are revoked by serial number, and several issuers would each know only some of the
+//! numbers.
 
 mod client;
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Keeps a node's key directory current, which the node reloads by itself, and asks the issuer where the members are.
+//!
+//! Renewal keeps the private key, so a crash cannot leave a node with a key that does not match its certificate.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

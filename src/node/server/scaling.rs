@@ -2,6 +2,8 @@
 //!
 //! Spread over many threads, a light load wakes one for almost every request, and another for its owner. The other
 //! threads keep their sockets and serve whatever reaches them, so the choice affects only cost and capacity.
+//!
+//! HTTP connections go to all threads, because a proxy's connections would otherwise stay on one when the load rises.
 
 use std::net::UdpSocket;
 use std::sync::Arc;

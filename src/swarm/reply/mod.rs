@@ -10,6 +10,9 @@
 //! 6. **Order.** The best peers come first, and are also the last ones of their address ([`order`]).
 //!
 //! The interval then depends on whether the reply has a live seeder ([`Requester::awaits_seeder`]).
+//!
+//! Overdue peers have mostly gone, but seedboxes announce late, and a replica may have missed a renewal. That is why
+//! they keep a share.
 
 mod order;
 mod requester;

@@ -5,6 +5,8 @@
 //!
 //! The filter is asked when a peer appears, however its record arrives, and about every peer after it has been replaced.
 //! Renewals and selection never ask it.
+//!
+//! Deleting the records instead would let a node with an outdated list remove a readmitted peer from the whole cluster.
 
 use std::fmt::Debug;
 use std::net::IpAddr;

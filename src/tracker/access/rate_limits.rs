@@ -5,6 +5,9 @@
 //! An occasional announce therefore occupies a slot for about 5 ms, and a table serves far more clients than it has
 //! slots. A full bucket evicts the client with the least usage. Eviction only favours that client, and clients over
 //! their limit stay tracked.
+//!
+//! Datagrams without a valid connection ID may be spoofed, so they have a separate budget, which applies only under
+//! load. `stopped` announces also have their own, because clients do not repeat them.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::hash::BuildHasher;

@@ -10,6 +10,9 @@
 //! in an immutable in-memory `Index`, so reads take no lock and never touch the disk. A schema can also merge the values
 //! of concurrent writes.
 //!
+//! A node takes a new writer ID at every start. Otherwise, a node restored from a backup would claim to have the
+//! changes that it wrote after the backup.
+//!
 //! # Synchronization
 //!
 //! Each replica of a table has a *version vector* with this invariant: for every change that the vector covers, the

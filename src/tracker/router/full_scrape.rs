@@ -1,4 +1,7 @@
 //! Full scrapes: streams the counts of all swarms in the cluster, in batches.
+//!
+//! The reply must be sorted (BEP 3), so all info hashes are collected first, and their counts are fetched as the client
+//! reads.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

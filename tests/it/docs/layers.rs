@@ -8,7 +8,7 @@ use super::{code, files, read, root, table};
 
 #[test]
 fn node_modules_import_only_lower_layers() {
-    let rows = table("docs/architecture.md", "## Node layers");
+    let rows = table("CONTRIBUTING.md", "## Node layers");
     let layers: Vec<&str> = rows.iter().filter_map(|row| code(&row[0]).first().copied()).collect();
     let level = |name: &str| layers.iter().position(|layer| *layer == name);
 
@@ -21,7 +21,7 @@ fn node_modules_import_only_lower_layers() {
         if module == "lib" || file.ends_with("tests.rs") || file.ends_with("tests/mod.rs") {
             continue;
         }
-        let own = level(module).unwrap_or_else(|| panic!("docs/architecture.md does not list the layer {module}"));
+        let own = level(module).unwrap_or_else(|| panic!("CONTRIBUTING.md does not list the layer {module}"));
         let text = read(&file);
         let lines =
             text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.trim().starts_with("//"));

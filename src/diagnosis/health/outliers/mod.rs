@@ -1,7 +1,10 @@
 //! Finds harm to clients by comparison, without a rule for any one fault.
 //!
 //! Every few seconds, a node looks for reasons that are far more frequent than on other nodes or in its own past.
-//! See `docs/design/diagnosis.md`.
+//! It also reports a reason that affects most requests, since all nodes may have had that fault from the start.
+//!
+//! The few hosts that are refused most often are discounted, so that one broken client raises nothing. The comparison
+//! uses medians, because most clusters have too few nodes for a meaningful standard deviation.
 
 mod counts;
 mod harm;

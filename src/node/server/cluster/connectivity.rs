@@ -1,6 +1,10 @@
 //! Detects network faults between nodes by comparing gossip, outbound links and inbound links.
 //!
 //! Time is counted in checks, so that a pause of this process does not look like silence of the others.
+//!
+//! Deltas travel on connections that their sender opens. A node whose RPC port is blocked can thus still pull
+//! partitions, but its copies fall behind at once. If it reaches another holder and receives nothing on inbound links,
+//! it therefore forwards all requests and fails its readiness check.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +35,7 @@ const STALL_LAG: f64 = 10.0;
 /// Maximum number of faults reported at a time.
 const MAX_FAULTS: usize = 16;
 
-// The order of the failure detectors' timeouts, which docs/design/membership.md lists. `Duration` has no constant `<`.
+// The order of the failure detectors' timeouts. `Duration` has no constant `<`.
 const _: () = {
     let gossip_timeout = GOSSIP_INTERVAL.saturating_mul(PHI_THRESHOLD).as_millis();
     let inbound_timeout = INBOUND_TIMEOUT.as_millis();

@@ -1,5 +1,7 @@
 //! Safe wrappers for system calls without a suitable crate: `recvmmsg`, `sendmmsg`, socket options, `adjtimex`,
 //! `madvise`, `malloc_trim` and inherited descriptors. This is the only module with `unsafe` code.
+//!
+//! tokio and socket2 have no batched calls, and quinn-udp sends a batch only to a single destination.
 
 #![allow(unsafe_code, reason = "system calls that take pointers")]
 

@@ -4,7 +4,10 @@
 //! * [`digest`]s locate differences in time, and [`sketch`]es identify the differing records.
 //! * [`scan`] reads a copy incrementally, in an order shared by all nodes.
 //!
-//! The partition manager schedules pulls. See docs/design/anti-entropy.md.
+//! The partition manager schedules pulls. See docs/design/replication.md.
+//!
+//! Records are not indexed by stamp, because that would add a quarter to their memory. A repair therefore scans the
+//! whole partition, however small the difference is.
 
 pub mod digest;
 pub mod pull;

@@ -1,4 +1,7 @@
 //! Owner handles with load shedding, and the registry that maps partitions to owners.
+//!
+//! ractor's mailbox is unbounded, so the requests in flight are counted, and those above `limits.max_in_flight` are
+//! shed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

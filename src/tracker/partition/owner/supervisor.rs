@@ -1,4 +1,7 @@
 //! Starts owners, restarts them on failure, and moves them between threads.
+//!
+//! An actor cannot change its thread, so the supervisor starts a successor on the new one. Messages collect in the
+//! successor's mailbox until the old actor has emptied its own and passed on its state, so none is lost or reordered.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -2,7 +2,7 @@
 //! restarts.
 //!
 //! Each owner has one file: a base with all its records, followed by a log of changes. Owners buffer their changes, and
-//! a single thread appends them and compacts the files. See `docs/design/snapshots.md`.
+//! a single thread appends them and compacts the files. See `docs/design/replication.md`.
 
 mod dir;
 mod file;

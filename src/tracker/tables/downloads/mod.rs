@@ -2,6 +2,10 @@
 //!
 //! Owners report downloads and read counts in memory. A worker writes the reports to a table, and reads back what any node
 //! has written.
+//!
+//! To a node whose clock has jumped ahead, all events look old. A node therefore settles events only after its process
+//! has seen the clock run without a jump for the whole waiting time. A member whose clock falls behind dates its events
+//! by its uptime instead, from the last time that it agreed with the others.
 
 mod counter;
 mod history;
