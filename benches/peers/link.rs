@@ -46,6 +46,7 @@ pub fn measure(tools: &Tools, subject: Subject, bare_peers: usize, rate: u32) ->
     if !subject.is_bare() {
         clients.fill()?;
     }
+    link.steer();
     clients.run(rate, WARM_UP)?;
     let (seen, busy) = occupation(SERVER_CORE, || clients.run(rate, WINDOW))?;
     server.check_alive()?;
@@ -99,15 +100,21 @@ impl Link {
         let host = Namespace::with_loopback();
         let gateway = Namespace::with_loopback();
         host.ip(&["link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", gateway.name()]);
-        for (namespace, Site { ip, core, .. }) in [(&host, HOST), (&gateway, GATEWAY)] {
+        for (namespace, Site { ip, .. }) in [(&host, HOST), (&gateway, GATEWAY)] {
             namespace.ip(&["address", "add", &format!("{ip}/24"), "dev", "eth0"]);
             namespace.ip(&["link", "set", "eth0", "up"]);
-            let steer = format!("for it in /sys/class/net/eth0/queues/rx-*; do echo {} >$it/rps_cpus; done", 1 << core);
-            namespace.command(Path::new("sh")).args(["-ec", &steer]).succeed();
         }
         host.ip(&["route", "add", "default", "via", &GATEWAY.ip.to_string()]);
         gateway.ip(&["route", "add", "local", &format!("{PUBLIC_NETWORK}/8"), "dev", "lo"]);
         Ok(Self { host, gateway, home })
+    }
+
+    /// Has each end receive on its own core. That costs an interrupt for most datagrams, so the filling does without.
+    fn steer(&self) {
+        for (namespace, Site { core, .. }) in [(&self.host, HOST), (&self.gateway, GATEWAY)] {
+            let steer = format!("for it in /sys/class/net/eth0/queues/rx-*; do echo {} >$it/rps_cpus; done", 1 << core);
+            namespace.command(Path::new("sh")).args(["-ec", &steer]).succeed();
+        }
     }
 
     /// Moves the calling thread to one end. The processes and sockets that it then creates stay there.

@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::IoSlice;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use socket2::{MsgHdr, SockAddr, SockRef};
 use tidings_testkit::udp_client::{ANNOUNCE, Announce, CONNECT, CONNECT_MAGIC, be32, head, leecher};
-use tidings_tracker::net::bind;
+use tidings_tracker::net::{BatchReceiver, bind};
 
 use crate::memory::PEERS;
 use crate::population;
@@ -25,6 +26,8 @@ const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 32, 0, 0);
 pub const PUBLIC_NETWORK: Ipv4Addr = Ipv4Addr::new(11, 0, 0, 0);
 /// The clients that wait for a reply while a tracker is being filled.
 const IN_FLIGHT: usize = 1000;
+/// The replies that one system call reads.
+const BATCH: usize = 64;
 /// Time for the last replies.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
 
@@ -87,6 +90,8 @@ impl Seen {
 /// The clients of one tracker. Every instance sends the same requests.
 pub struct Clients {
     socket: UdpSocket,
+    /// A system call for each reply would keep a slow core from sending 20,000 clients a second.
+    receiver: BatchReceiver,
     /// The nodes of the tracker, which get the clients in turn.
     nodes: Vec<SockAddr>,
     crowd: Crowd,
@@ -99,6 +104,7 @@ impl Clients {
     pub fn new(nodes: &[SocketAddrV4], crowd: Crowd) -> Result<Self> {
         Ok(Self {
             socket: bind::udp((Ipv4Addr::UNSPECIFIED, 0).into(), false)?,
+            receiver: BatchReceiver::new(BATCH, 2048),
             nodes: nodes.iter().copied().map(SockAddr::from).collect(),
             crowd,
             random: StdRng::seed_from_u64(1),
@@ -109,16 +115,14 @@ impl Clients {
     /// Announces each of the [`PEERS`] once, as fast as the tracker answers.
     pub fn fill(&mut self) -> Result<()> {
         let mut seen = Seen::default();
-        let mut buffer = [0; 2048];
         let mut lost = 0;
         let mut last_reply = Instant::now();
         while self.sent.len() < PEERS as usize {
             let waiting = self.sent.len().saturating_sub(seen.latencies.len() + lost);
-            if waiting < IN_FLIGHT {
+            for _ in 0..IN_FLIGHT.saturating_sub(waiting).min(BATCH / 2) {
                 self.connect()?;
             }
-            if let Ok(length @ 16..) = self.socket.recv(&mut buffer) {
-                self.handle_reply(&buffer[..length], &mut seen)?;
+            if self.handle_replies(0, &mut seen)? > 0 {
                 last_reply = Instant::now();
             } else if last_reply.elapsed() > GRACE_PERIOD {
                 lost += waiting;
@@ -143,41 +147,49 @@ impl Clients {
         let mut next_arrival = Instant::now();
         let end = next_arrival + length;
         let first_client = self.sent.len();
-        let mut buffer = [0; 2048];
         while Instant::now() < end + GRACE_PERIOD {
-            if next_arrival < end && next_arrival <= Instant::now() {
+            // Even if the clients fall behind, they go on reading their replies.
+            for _ in 0..BATCH / 2 {
+                if next_arrival >= end.min(Instant::now()) {
+                    break;
+                }
                 self.connect()?;
                 seen.clients += 1;
                 let gap = -(1.0 - self.random.random::<f64>()).ln() / f64::from(rate);
                 next_arrival += Duration::from_secs_f64(gap);
             }
-            match self.socket.recv(&mut buffer) {
-                Ok(length @ 16..) if be32(&buffer[4..]) as usize >= first_client => {
-                    self.handle_reply(&buffer[..length], &mut seen)?;
-                }
+            if self.handle_replies(first_client, &mut seen)? == 0 {
                 // Sleeping would bunch the arrivals.
-                _ => std::thread::yield_now(),
+                std::thread::yield_now();
             }
         }
         Ok(seen)
     }
 
-    fn handle_reply(&mut self, reply: &[u8], seen: &mut Seen) -> Result<()> {
-        let client = be32(&reply[4..]);
-        let sent = self.sent.get_mut(client as usize).context("a reply has an unknown transaction ID")?;
-        match be32(reply) {
-            CONNECT => {
-                *sent = Instant::now();
-                let connection_id = u64::from_be_bytes(reply[8..16].try_into()?);
-                self.send(client, &self.crowd.announce(client).bytes(connection_id, client))?;
+    /// Reads a batch of replies, and returns its size. The clients before `first_client` have given up.
+    fn handle_replies(&mut self, first_client: usize, seen: &mut Seen) -> Result<usize> {
+        let count = self.receiver.receive(self.socket.as_fd()).unwrap_or(0);
+        for at in 0..count {
+            let (reply, _) = self.receiver.datagram(at);
+            if reply.len() < 16 || (be32(&reply[4..]) as usize) < first_client {
+                continue;
             }
-            ANNOUNCE => {
-                seen.latencies.push(sent.elapsed());
-                seen.peers += reply.len().saturating_sub(20) as u64 / 6;
+            let client = be32(&reply[4..]);
+            let sent = self.sent.get_mut(client as usize).context("a reply has an unknown transaction ID")?;
+            match be32(reply) {
+                CONNECT => {
+                    *sent = Instant::now();
+                    let connection_id = u64::from_be_bytes(reply[8..16].try_into()?);
+                    self.send(client, &self.crowd.announce(client).bytes(connection_id, client))?;
+                }
+                ANNOUNCE => {
+                    seen.latencies.push(sent.elapsed());
+                    seen.peers += reply.len().saturating_sub(20) as u64 / 6;
+                }
+                _ => {}
             }
-            _ => {}
         }
-        Ok(())
+        Ok(count)
     }
 
     fn send(&self, client: u32, request: &[u8]) -> Result<()> {
