@@ -118,6 +118,10 @@ pub fn read_exact(path: &Path) -> io::Result<String> {
 /// Escapes control characters, which could otherwise command the terminal, and those that reverse the text. The escapes
 /// are those of JSON, so a string in a JSON document keeps its value.
 pub fn printable(text: &str) -> String {
+    // A long listing passes through here twice, and is nearly all plain ASCII.
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return text.to_owned();
+    }
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {

@@ -28,9 +28,9 @@ impl Format {
         let text = match self {
             Self::Table | Self::DailyTable if torrents.is_empty() => String::new(),
             Self::Table => table_text(&TorrentReport::table(torrents, Medium::Terminal)),
-            Self::DailyTable => table_text(&daily_table(&days(torrents), Medium::Terminal)),
+            Self::DailyTable => table_text(&daily_table(&days(torrents))),
             Self::Csv => csv(&TorrentReport::table(torrents, Medium::Csv)),
-            Self::DailyCsv => csv(&daily_table(&days(torrents), Medium::Csv)),
+            Self::DailyCsv => daily_csv(torrents),
             Self::Json => {
                 let array = serde_json::to_string_pretty(torrents).context("cannot serialize the output as JSON")?;
                 array.trim_end_matches([']', '\n']).to_owned()
@@ -51,14 +51,23 @@ fn days(torrents: &[TorrentReport]) -> Vec<TorrentDay<'_>> {
     torrents.iter().flat_map(|torrent| torrent.days.iter().flatten().map(move |day| (torrent, day))).collect()
 }
 
-fn daily_table<'a>(days: &'a [TorrentDay<'a>], medium: Medium) -> ReportTable<'a, TorrentDay<'a>> {
-    let is_csv = medium == Medium::Csv;
+fn daily_table<'a>(days: &'a [TorrentDay<'a>]) -> ReportTable<'a, TorrentDay<'a>> {
     ReportTable::of(days)
-        .column_if(!is_csv, "Torrent", |(it, _)| Datum::Name(it.name.as_ref().unwrap_or(&it.info_hash).clone()))
-        .column_if(is_csv, "Name", |(it, _)| it.name.clone())
-        .column_if(is_csv, "Info hash", |(it, _)| Datum::Code(it.info_hash.clone()))
+        .column("Torrent", |(it, _)| Datum::Name(it.name.as_ref().unwrap_or(&it.info_hash).clone()))
         .column("Date", |(_, day)| Datum::Code(day.date.clone()))
         .column("Downloads", |(_, day)| u64::from(day.downloads))
+}
+
+/// A torrent has up to 400 rows, so its name is quoted once for all of them.
+fn daily_csv(torrents: &[TorrentReport]) -> String {
+    let mut out = "name,info_hash,date,downloads\n".to_owned();
+    for torrent in torrents {
+        let name = torrent.name.as_deref().map(quoted).unwrap_or_default();
+        for DailyDownloads { date, downloads } in torrent.days.iter().flatten() {
+            out.extend([name.as_str(), ",", &torrent.info_hash, ",", date, ",", &downloads.to_string(), "\n"]);
+        }
+    }
+    out
 }
 
 fn csv<T>(table: &ReportTable<'_, T>) -> String {

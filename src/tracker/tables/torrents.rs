@@ -157,6 +157,11 @@ impl Torrents {
         rows.get(&ByteArray::new(hybrids.main(info_hash).0)).cloned()
     }
 
+    /// Returns all details, by the v1 hash of their torrents. The copy shares its rows with the table.
+    pub fn all_details(&self) -> RowMap<ByteArray<20>, Arc<Details>> {
+        self.details.snapshot().index().rows.clone()
+    }
+
     /// Stores what is new in the details of `torrents`. Blocks on disk I/O.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
-use itertools::Itertools;
+use itertools::{Either, Itertools};
 use tidings_api::{
     DailyDownloads, EntryChange, KEPT_DAYS, MAX_PAGE_DAYS, MAX_PAGE_TORRENTS, MAX_TORRENTS_LIMIT, NO_REASON,
     TorrentOrder, TorrentReport, TorrentState, TorrentsPage, TorrentsQuery, is_hash_prefix,
@@ -132,21 +132,25 @@ impl Torrents {
     /// `text` must be [folded](fold).
     fn find_candidates(&self, text: &str, viewer: Viewer) -> BTreeSet<InfoHash> {
         let lists = self.local.access.all_lists();
-        let counted = self.local.tables.downloads.counter.torrents();
-        let all = lists.allowed().chain(registered(&self.extensions)).chain(lists.denied()).chain(counted);
-        let is_prefix = is_hash_prefix(text);
+        let is_visible = |hash: &InfoHash| match state(&self.local, &self.extensions, &lists, *hash) {
+            Some(TorrentState::Denied) => viewer == Viewer::Admin,
+            state => state.is_some(),
+        };
         let mut exact = BTreeSet::new();
+        if is_hash_prefix(text) {
+            let counted = self.local.tables.downloads.counter.torrents();
+            let all = lists.allowed().chain(registered(&self.extensions)).chain(lists.denied()).chain(counted);
+            let found = all.flat_map(|hash| lists.hybrids().both(hash)).filter(|hash| has_prefix(hash, text));
+            exact.extend(found.filter(is_visible).unique().take(MAX_CANDIDATES + 1));
+        }
         let mut similar = BTreeSet::new();
-        for hash in all.filter(|hash| viewer == Viewer::Admin || !lists.denies(hash)) {
-            exact.extend(lists.hybrids().both(hash).filter(|hash| is_prefix && has_prefix(hash, text)));
-            let name = self.name(hash).map(|name| fold(&name)).unwrap_or_default();
-            if name == text {
-                exact.insert(lists.hybrids().main(hash));
-            } else if similar.len() <= MAX_CANDIDATES && has_all_words(&name, text) {
-                similar.insert(lists.hybrids().main(hash));
-            }
-            if exact.len() > MAX_CANDIDATES {
-                break;
+        // Reading the names in their order is far faster than looking up that of each listed torrent.
+        for (hash, details) in self.local.tables.torrents.all_details().iter() {
+            let name = fold(details.name.as_deref().unwrap_or_default());
+            let found = if name == text { &mut exact } else { &mut similar };
+            let hash = InfoHash(**hash);
+            if found.len() <= MAX_CANDIDATES && has_all_words(&name, text) && is_visible(&hash) {
+                found.insert(lists.hybrids().main(hash));
             }
         }
         if exact.is_empty() { similar } else { exact }
@@ -224,16 +228,14 @@ impl Listing {
     fn matches(&self) -> Result<Vec<Entry>, MetadataError> {
         let Self { local, extensions, lists, query, viewer, .. } = self;
         let hybrids = lists.hybrids();
-        let listed = listed(extensions, lists);
-        let denied = lists.denied().filter(|_| *viewer == Viewer::Admin);
-        let others = local.tables.downloads.counter.torrents().into_iter().chain(denied).map(|hash| hybrids.main(hash));
-        let mut entries = Vec::with_capacity(listed.len());
-        let all = listed.into_iter().map(|hash| (hash, TorrentState::Listed));
-        let all = all.merge(others.sorted_unstable().map(|hash| (hash, TorrentState::Removed)));
         let search = query.search.trim();
         let only = Torrent::parse(search).map(|torrent| hybrids.main(torrent.info_hash));
-        for (hash, state) in all.dedup_by(|a, b| a.0 == b.0).filter(|(hash, _)| only.is_none_or(|only| only == *hash)) {
-            let state = if lists.denies(&hash) { TorrentState::Denied } else { state };
+        let candidates = match only {
+            Some(hash) => Either::Left(state(local, extensions, lists, hash).map(|state| (hash, state)).into_iter()),
+            None => Either::Right(self.all_torrents()),
+        };
+        let mut entries = Vec::new();
+        for (hash, state) in candidates {
             let is_visible = state != TorrentState::Denied || *viewer == Viewer::Admin;
             let is_wanted =
                 query.state.is_none_or(|it| it == state) && (!query.unseeded || state == TorrentState::Listed);
@@ -250,6 +252,16 @@ impl Listing {
             entries.retain(|entry| entry.mentions(&text, hybrids));
         }
         Ok(entries)
+    }
+
+    /// Returns each torrent that has a [`state`], in the order of their hashes.
+    fn all_torrents(&self) -> impl Iterator<Item = (InfoHash, TorrentState)> {
+        let Self { local, extensions, lists, .. } = self;
+        let listed = listed(extensions, lists).into_iter().map(|hash| (hash, TorrentState::Listed));
+        let others = local.tables.downloads.counter.torrents().into_iter().chain(lists.denied());
+        let others = others.map(|hash| (lists.hybrids().main(hash), TorrentState::Removed)).sorted_unstable();
+        let all = listed.merge(others).dedup_by(|a, b| a.0 == b.0);
+        all.map(|(hash, state)| (hash, if lists.denies(&hash) { TorrentState::Denied } else { state }))
     }
 
     fn add_changes(&self, entries: &mut [Entry]) -> Result<(), MetadataError> {
@@ -421,6 +433,17 @@ fn fold(text: &str) -> String {
     if text.is_ascii() { text.to_ascii_lowercase() } else { text.to_lowercase().nfd().collect() }
 }
 
+/// Returns `None` for a torrent that is on no list, is not registered, and has no count.
+fn state(local: &LocalMember, extensions: &Extensions, lists: &AccessLists, hash: InfoHash) -> Option<TorrentState> {
+    if lists.denies(&hash) {
+        Some(TorrentState::Denied)
+    } else if lists.hybrids().both(hash).any(|hash| lists.allows(&hash) || extensions.is_registered(&hash)) {
+        Some(TorrentState::Listed)
+    } else {
+        local.tables.downloads.counter.get(&hash).map(|_| TorrentState::Removed)
+    }
+}
+
 /// Returns the torrents that are on an allow list or registered, sorted. A hybrid torrent has its v1 hash.
 fn listed(extensions: &Extensions, lists: &AccessLists) -> Vec<InfoHash> {
     let hashes = lists.allowed().chain(registered(extensions));
@@ -456,7 +479,9 @@ pub fn today(local: &LocalMember) -> Day {
 /// Formats a day as `2027-01-31`.
 pub fn date(day: Day) -> String {
     let midnight = UNIX_EPOCH + Duration::from_secs(u64::from(day) * DAY_SECONDS);
-    humantime::format_rfc3339_seconds(midnight).to_string().replace("T00:00:00Z", "")
+    let mut text = humantime::format_rfc3339_seconds(midnight).to_string();
+    text.truncate("YYYY-MM-DD".len());
+    text
 }
 
 /// Returns the first day of a period that is given by a date or by its length. `7d` is today and the six days before.
