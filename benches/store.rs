@@ -79,15 +79,8 @@ impl Tracker {
         black_box(outcome.counts);
     }
 
-    fn prefetch_peers(&self, announce: &Announce) {
-        let hash = self.hash.info_hash(&announce.info_hash);
-        if let Some(key) = V4::key(announce.peer) {
-            self.store.prefetch_peers(hash, &announce.info_hash, key);
-        }
-    }
-
-    fn prefetch(&self, announce: &Announce) {
-        self.store.prefetch_swarm(self.hash.info_hash(&announce.info_hash), &announce.info_hash);
+    fn prefetch(&self, batch: &[Announce]) {
+        self.store.prefetch(batch.iter().map(|it| (self.hash.info_hash(&it.info_hash), V4::key(it.peer))));
     }
 }
 
@@ -143,12 +136,7 @@ fn known_peers(criterion: &mut Criterion) {
                 bencher.iter(|| {
                     let Some(batch) = batches.next() else { return };
                     if prefetch {
-                        for announce in batch.iter() {
-                            tracker.prefetch(announce);
-                        }
-                        for announce in batch.iter() {
-                            tracker.prefetch_peers(announce);
-                        }
+                        tracker.prefetch(batch);
                     }
                     for announce in batch {
                         tracker.announce(announce, random.next(), &mut out);

@@ -95,26 +95,32 @@ impl LocalNetworks {
     }
 
     /// Whether `ip` is in a local network.
-    #[inline]
+    #[inline(always)]
     pub fn contains(&self, ip: IpAddr) -> bool {
         is_private(ip) || self.names(ip)
     }
 
     /// Whether `ip` is in a network that the operator has added, and so knows about.
-    #[inline]
+    #[inline(always)]
     pub fn names(&self, ip: IpAddr) -> bool {
+        !self.added.is_empty() && self.search_added(ip)
+    }
+
+    #[inline(never)]
+    fn search_added(&self, ip: IpAddr) -> bool {
         self.added.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
     /// Returns the host that `ip` belongs to.
-    #[inline]
+    // Forced, so that a caller that knows the address family compiles only that half.
+    #[inline(always)]
     pub fn host(&self, ip: IpAddr) -> Host {
         if self.contains(ip) { Host::local(ip) } else { Host::remote(ip) }
     }
 }
 
 impl Host {
-    #[inline]
+    #[inline(always)]
     fn remote(ip: IpAddr) -> Self {
         match ip.to_canonical() {
             // No IPv6 host is in ::/32, so the families cannot collide.

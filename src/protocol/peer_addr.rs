@@ -57,6 +57,7 @@ pub struct PeerAddr {
 
 impl PeerAddr {
     /// Creates a peer address, converting an IPv4-mapped IPv6 address to IPv4.
+    #[inline]
     pub fn new(ip: IpAddr, port: u16) -> Self {
         Self { ip: ip.to_canonical(), port }
     }
@@ -102,7 +103,7 @@ impl fmt::Debug for PeerAddr {
 }
 
 /// Whether `ip` is a loopback, private (RFC 1918), shared (RFC 6598), unique local or link-local address.
-#[inline]
+#[inline(always)]
 pub fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {

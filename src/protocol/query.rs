@@ -262,8 +262,10 @@ pub(crate) fn parse_20_bytes(value: &[u8]) -> Option<[u8; 20]> {
 }
 
 /// Percent-decodes a key or a value. It allocates only for the rare client that escapes letters or digits.
+#[inline]
 fn decoded(text: &[u8]) -> Cow<'_, [u8]> {
-    percent_decode(text).into()
+    // Hardly any key has an escape, and the library's own check costs a call.
+    if text.iter().all(|byte| *byte != b'%') { text.into() } else { percent_decode(text).into() }
 }
 
 fn parse_event(value: &[u8]) -> Event {

@@ -1,6 +1,5 @@
 //! The layout of large swarms.
 
-use std::hint::black_box;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -10,6 +9,7 @@ use super::index::Index;
 use super::record::{AddressFamily, Record, Second};
 use super::reply::SHARES;
 use super::stamp::Role;
+use crate::cache;
 use crate::partition::KeyedHash;
 use crate::quota::SwarmHosts;
 
@@ -30,6 +30,8 @@ pub(crate) struct LargeSwarm<F: AddressFamily> {
 
 /// Up to this size, a host's records are counted by a linear scan.
 const HOST_SKETCH_THRESHOLD: usize = 256;
+/// Up to this size, an announce loads all records in advance.
+const MAX_PREFETCHED: usize = 64;
 /// The position of the last section.
 const TOMBSTONES: usize = Role::Stopped as usize;
 
@@ -80,9 +82,19 @@ impl<F: AddressFamily> LargeSwarm<F> {
         records
     }
 
-    /// Loads the peer's record into the cache.
-    pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash) {
-        black_box(self.find(key, hash).map(|at| self.records[at].stamp));
+    /// Begins to load the index entry of a key, and all records if a reply will read most of their cache lines anyway.
+    #[inline]
+    pub(crate) fn prefetch(&self, key_hash: u64) {
+        self.index.prefetch(key_hash);
+        if self.records.len() <= MAX_PREFETCHED {
+            cache::load(self.records.as_slice());
+        }
+    }
+
+    /// Returns the record that probably has a key, without reading it.
+    #[inline]
+    pub(crate) fn guess(&self, key_hash: u64) -> Option<&Record<F>> {
+        self.records.get(self.index.guess(key_hash)?)
     }
 
     /// Inserts or replaces a record.

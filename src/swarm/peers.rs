@@ -2,7 +2,6 @@
 //! [`Peers::Inline`] is stored in the swarm's slot, [`Peers::Small`] is a scanned array, and [`Peers::Large`] is
 //! indexed. All keep their records sorted by role.
 
-use std::hint::black_box;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -198,17 +197,6 @@ impl<F: AddressFamily> Peers<F> {
     pub(crate) fn remove_last(&mut self, count: usize, hash: &KeyedHash, on_remove: impl FnMut(&Record<F>)) {
         if let Self::Large(large) = self {
             large.remove_last(count, hash, on_remove);
-        }
-    }
-
-    /// Warms the cache for an announce by `key`.
-    pub(crate) fn prefetch(&self, key: F::Key, hash: &KeyedHash) {
-        match self {
-            Self::Large(large) => large.prefetch(key, hash),
-            _ => {
-                let records = self.records();
-                black_box((records.first().copied(), records.last().copied()));
-            }
         }
     }
 

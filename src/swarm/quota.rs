@@ -19,6 +19,7 @@ use zerocopy::FromZeros;
 use super::index::MAX_POSITIONS;
 use super::record::{AddressFamily, Record};
 use super::stamp::Role;
+use crate::cache;
 use crate::partition::mix;
 
 /// Storage limits and usage, shared by all stores of a node.
@@ -64,6 +65,17 @@ impl Quota {
     pub fn is_full(&self) -> bool {
         let is_reached = |used: &AtomicUsize, limit: usize| used.load(Relaxed) >= limit - limit / 100;
         is_reached(&self.swarms, self.max_swarms) || is_reached(&self.records, self.max_records)
+    }
+
+    /// Begins to load the counters that a new record would be charged to.
+    #[inline]
+    pub(super) fn prefetch<F: AddressFamily>(&self, key: &F::Key) {
+        let Some(hosts) = &self.hosts else { return };
+        for quota_key in QuotaKey::all::<F>(key, &self.local_networks) {
+            for counter in hosts.slots(quota_key) {
+                cache::load(counter);
+            }
+        }
     }
 
     /// Charges a new record to the quota.
@@ -196,12 +208,13 @@ impl QuotaKey {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn host<F: AddressFamily>(key: &F::Key, local: &LocalNetworks) -> Host {
     local.host(F::peer(*key).ip())
 }
 
 /// Returns a quota key's counter index in each row. `columns` is a power of two. A secret seed prevents targeted collisions.
+#[inline]
 fn counters(id: u64, seed: u64, columns: usize) -> [usize; 2] {
     // SipHash would dominate the cost of an update.
     let hash = mix(id ^ seed);
@@ -249,6 +262,7 @@ impl NodeHosts {
         self.counters[..NODE_COLUMNS].iter().map(|counter| counter.load(Relaxed) as usize).sum()
     }
 
+    #[inline]
     fn slots(&self, quota_key: QuotaKey) -> impl Iterator<Item = &AtomicU32> {
         // A prefix may have the same number as one of its hosts.
         let seed = mix(self.seed.wrapping_add(quota_key.scope as u64));

@@ -4,6 +4,8 @@ mod scan;
 
 pub use scan::scan_order;
 
+use crate::cache;
+
 /// Maps hashes to positions, using open addressing with linear probing. An entry packs the position and a hash tag into
 /// 2 or 4 bytes. Keys are not stored: the caller compares them, and rehashes them when entries move.
 ///
@@ -37,6 +39,7 @@ const FAN_OUT: usize = 16;
 const MAX_LEVEL: u32 = 4;
 
 /// The part of a split to which a hash belongs.
+#[inline]
 fn part(hash: u64, level: u32) -> usize {
     (hash >> (32 + 4 * level)) as usize % FAN_OUT
 }
@@ -56,6 +59,27 @@ impl Index {
             match node {
                 Self::Narrow(table) => return table.find(hash, matches),
                 Self::Table(table) => return table.find(hash, matches),
+                Self::Split(split) => node = &split.parts[part(hash, level)],
+            }
+            level += 1;
+        }
+    }
+
+    /// Returns the first position whose tag matches, which is nearly always the one that [`Index::find`] would return.
+    #[inline]
+    pub(crate) fn guess(&self, hash: u64) -> Option<usize> {
+        self.find(hash, |_| true)
+    }
+
+    /// Begins to load the slot at which a search for this hash starts.
+    #[inline]
+    pub(crate) fn prefetch(&self, hash: u64) {
+        let mut node = self;
+        let mut level = 0;
+        loop {
+            match node {
+                Self::Narrow(table) => return table.prefetch(hash),
+                Self::Table(table) => return table.prefetch(hash),
                 Self::Split(split) => node = &split.parts[part(hash, level)],
             }
             level += 1;
@@ -216,6 +240,7 @@ pub(crate) struct ProbingTable<E> {
 
 /// Returns the home slot by fast range reduction of the upper half of the hash. Tables are small, so the low bits of
 /// that half barely affect the slot and are free to select the part of a split.
+#[inline]
 pub(crate) fn home(hash: u64, capacity: usize) -> usize {
     (((hash >> 32) * capacity as u64) >> 32) as usize
 }
@@ -247,6 +272,12 @@ impl<E: IndexEntry> ProbingTable<E> {
 
     pub(crate) fn find(&self, hash: u64, matches: impl FnMut(usize) -> bool) -> Option<usize> {
         self.probe(hash, matches).map(|at| self.entries[at].position())
+    }
+
+    fn prefetch(&self, hash: u64) {
+        if let Some(entry) = self.entries.get(home(hash, self.entries.len())) {
+            cache::load(entry);
+        }
     }
 
     pub(crate) fn insert(&mut self, hash: u64, position: usize, hash_of: impl Fn(usize) -> u64) {

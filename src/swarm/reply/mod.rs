@@ -30,6 +30,7 @@ use std::net::IpAddr;
 use self::requester::Places;
 use self::shares::Shares;
 use self::shuffle::Shuffle;
+use crate::cache;
 use crate::partition::mix;
 use crate::peers::Peers;
 use crate::record::{AddressFamily, Record};
@@ -291,12 +292,12 @@ impl<F: AddressFamily> Draft<'_, F> {
         let Selector { shuffles, waiting, .. } = self.selector;
         let positions = shuffles[class as usize].draw(count);
         let has_drawn = positions.len() > 0;
-        // The cache misses of a large swarm overlap only in a loop this short.
+        let records = self.classes[class as usize];
         for position in positions.clone() {
-            std::hint::black_box(self.classes[class as usize][position].stamp);
+            cache::load(&records[position].stamp);
         }
         for position in positions {
-            let record = &self.classes[class as usize][position];
+            let record = &records[position];
             let liveness = if self.view.is_overdue(record) { Liveness::Overdue } else { Liveness::Live };
             let group = Group(liveness, class);
             match self.view.address(record) {

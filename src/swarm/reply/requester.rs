@@ -211,7 +211,8 @@ impl<'a, F: AddressFamily> Viewpoint<'a, F> {
     ///
     /// # Errors
     /// The reason why the peer is of no use to this client. An expired one is merely long overdue.
-    #[inline]
+    // Forced, because a key that is returned through memory stalls the loop that draws peers.
+    #[inline(always)]
     pub(crate) fn address(&self, record: &Record<F>) -> Result<F::Key, Withheld> {
         let compact = F::compact(&record.key);
         if compact == F::compact(&self.own_key) {
@@ -227,6 +228,7 @@ impl<'a, F: AddressFamily> Viewpoint<'a, F> {
         }
     }
 
+    #[cold]
     fn translate(&self, key: &F::Key) -> Option<F::Key> {
         F::key_of(PeerAddr::new(self.external?, F::peer(*key).port()), F::client(key))
     }

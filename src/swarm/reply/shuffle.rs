@@ -1,5 +1,7 @@
 //! Draws positions at random and without repetition, at a cost that depends only on how many are drawn.
 
+use std::hint::select_unpredictable;
+
 use crate::partition::{GOLDEN, mix};
 
 /// The most positions that one shuffle yields, which bounds the work of an announce. It is four times what one prefix
@@ -25,10 +27,9 @@ impl Shuffle {
     /// Starts to shuffle the positions `0..len`. The order depends only on `len` and `seed`.
     pub(super) fn start(&mut self, len: usize, seed: u64) {
         for at in 0..self.drawn {
-            let origin = std::mem::replace(&mut self.slots[at], at as u16);
-            if usize::from(origin) >= self.drawn {
-                self.slots[usize::from(origin)] = origin;
-            }
+            let origin = usize::from(std::mem::replace(&mut self.slots[at], at as u16));
+            let swapped = select_unpredictable(origin >= self.drawn, origin, at);
+            self.slots[swapped] = swapped as u16;
         }
         self.slots.extend(self.slots.len() as u16..len.min(MAX_DRAWN) as u16);
         self.drawn = 0;

@@ -6,11 +6,11 @@ mod downloads;
 mod expiry;
 mod filter;
 mod partitions;
+mod prefetch;
 mod replicated;
 mod replies;
 mod search;
 
-use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -186,19 +186,6 @@ impl<F: AddressFamily> Store<F> {
 
     pub fn totals(&self) -> Totals {
         Totals { swarms: self.swarms.len(), ..self.totals }
-    }
-
-    /// Loads a swarm into the CPU cache. Call it for a whole batch first, so that the cache misses overlap.
-    pub fn prefetch_swarm(&self, hash: u64, info_hash: &InfoHash) {
-        black_box(self.find(hash, info_hash).map(|at| self.swarms[at].peers.is_small()));
-    }
-
-    /// Loads the record that [`Store::announce`] will read into the CPU cache. Call it for a whole batch after
-    /// [`Store::prefetch_swarm`].
-    pub fn prefetch_peers(&self, hash: u64, info_hash: &InfoHash, key: F::Key) {
-        if let Some(at) = self.find(hash, info_hash) {
-            self.swarms[at].peers.prefetch(key, &self.hash);
-        }
     }
 
     /// Applies an announce of this family. `hash` is the keyed hash of its info hash, `time` a clock reading.

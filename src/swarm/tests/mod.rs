@@ -126,8 +126,7 @@ impl<F: AddressFamily> Tracker<F> {
         let swarm = keyed_hash().swarm_key(announce.info_hash);
         let now = self.now();
         self.last = self.clock.tick(self.now * 1000);
-        self.store.prefetch_swarm(swarm.hash, &swarm.info_hash);
-        self.store.prefetch_peers(swarm.hash, &swarm.info_hash, key);
+        self.store.prefetch([(swarm.hash, Some(key))].into_iter());
         let outcome = self.store.announce(swarm.hash, announce, key, now, self.last);
         self.change = outcome.change;
         self.random = random(self.random);

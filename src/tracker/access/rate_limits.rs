@@ -20,6 +20,7 @@ use foldhash::quality::SeedableRandomState;
 use tidings_common::clock::Uptime;
 use tidings_config::LiveRateLimit;
 use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
+use tidings_swarm::cache;
 use zerocopy::FromZeros;
 
 use super::Refusal;
@@ -221,6 +222,33 @@ impl RateLimits {
         }
     }
 
+    /// Begins to load the budgets of a request that is no stop. Each is in a random place, and would miss the cache.
+    #[inline]
+    pub(super) fn prefetch(&self, host: Host, payer: Payer, torrent: Option<InfoHash>) {
+        let is_stop = false;
+        let table = self.table(payer);
+        cache::load(table.bucket(self.account_hash(Account::Host, host.id, is_stop)));
+        cache::load(table.bucket(self.account_hash(Account::Prefix, host.prefix, is_stop)));
+        if let Some(info_hash) = torrent {
+            cache::load(self.torrents.bucket(self.torrent_hash(&info_hash, is_stop)));
+        }
+    }
+
+    #[inline]
+    fn table(&self, payer: Payer) -> &Table {
+        if payer == Payer::Unverified { &self.unverified } else { &self.verified }
+    }
+
+    #[inline]
+    fn account_hash(&self, account: Account, id: u64, is_stop: bool) -> u64 {
+        self.hasher.hash_one((id, account as u8, is_stop))
+    }
+
+    #[inline]
+    fn torrent_hash(&self, info_hash: &InfoHash, is_stop: bool) -> u64 {
+        self.hasher.hash_one((info_hash.0, is_stop))
+    }
+
     /// Charges a request to its host, its prefix and its user, if any. The rates are divided by `divisor`. A refused
     /// request costs nothing, so one host cannot use up its prefix.
     #[inline]
@@ -240,11 +268,9 @@ impl RateLimits {
         let quota = quota.times(requests * divisor);
         let prefix_quota = prefix_quota.times(requests * divisor);
         let now = ticks(uptime);
-        let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
+        let table = self.table(payer);
         let is_stop = cost == Cost::Stop;
-        let balance = |account: Account, id: u64, quota| {
-            table.balance(self.hasher.hash_one((id, account as u8, is_stop)), quota, now)
-        };
+        let balance = |account, id, quota| table.balance(self.account_hash(account, id, is_stop), quota, now);
         let mut halvings = self.pressure.halvings(uptime);
         if is_stop {
             halvings = halvings.min(MAX_STOP_HALVINGS);
@@ -287,7 +313,7 @@ impl RateLimits {
     pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Uptime) -> bool {
         let Some(quota) = self.torrent.get() else { return true };
         let now = ticks(uptime);
-        let balance = self.torrents.balance(self.hasher.hash_one((info_hash.0, is_stop)), quota, now);
+        let balance = self.torrents.balance(self.torrent_hash(info_hash, is_stop), quota, now);
         let fits = balance.fits(0);
         if fits {
             balance.pay(now);
@@ -338,11 +364,16 @@ impl Table {
         Balance { slot, fingerprint: hash & !TIME_MASK, debt: used - now + quota.cost, quota }
     }
 
+    #[inline]
+    fn bucket(&self, hash: u64) -> &[AtomicU64] {
+        let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
+        &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET]
+    }
+
     /// Returns the slot of a key, or the one to evict for it, and the time up to which its quota is used.
     #[inline]
     fn find(&self, hash: u64, now: u64) -> (&AtomicU64, u64) {
-        let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
-        let slots = &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET];
+        let slots = self.bucket(hash);
         let fingerprint = hash & !TIME_MASK;
         let mut least_used = &slots[0];
         let mut earliest = u64::MAX;

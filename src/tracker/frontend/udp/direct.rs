@@ -245,6 +245,11 @@ impl UdpFrontend {
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.serves_all() { Queue::Udp } else { Queue::ForwardedUdp });
         let handler = Handler::new(&context, now, waited, context.reply_bytes);
+        for at in datagrams.clone().skip(1) {
+            if let Some(sender) = self.receiver.sender(at) {
+                handler.prefetch(self.receiver.payload(at), sender.ip());
+            }
+        }
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();
@@ -255,15 +260,14 @@ impl UdpFrontend {
         for (position, at) in datagrams.enumerate() {
             let action = self.handle_datagram(at, &handler, &snapshot, &mut writer, &mut connects);
             if is_backlog && action == Action::Announce {
-                let sender = self.receiver.datagram(at).1.remote().map(|remote| remote.ip());
+                let sender = self.receiver.sender(at).map(|sender| sender.ip());
                 backlog.announces += 1;
                 backlog.senders += u64::from(std::mem::replace(&mut last_sender, sender) != sender);
             }
-            if sample.next_if_eq(&position).is_some() {
-                let (data, from) = self.receiver.datagram(at);
-                if let Some(remote) = from.remote() {
-                    handler.count_client(data, remote.ip(), action);
-                }
+            if sample.next_if_eq(&position).is_some()
+                && let Some(sender) = self.receiver.sender(at)
+            {
+                handler.count_client(self.receiver.payload(at), sender.ip(), action);
             }
         }
         if is_backlog {
@@ -293,7 +297,7 @@ impl UdpFrontend {
         let (data, from) = self.receiver.datagram(at);
         let is_oversized =
             self.receiver.is_truncated(at) && !matches!(udp::parse_request(data), Ok(udp::Request::Scrape { .. }));
-        let Some(remote) = from.remote() else {
+        let Some(remote) = self.receiver.sender(at) else {
             self.context.count(self.family, Action::Other, Reason::Discarded, 1);
             return Action::Other;
         };

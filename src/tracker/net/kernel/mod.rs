@@ -49,15 +49,20 @@ enum Local {
 impl Endpoint {
     /// The remote IP address in canonical form, and the remote port. `None` for an address of neither IP family.
     pub fn remote(&self) -> Option<SocketAddr> {
-        let name = &self.name[..usize::from(self.name_len)];
-        let port = u16::from_be_bytes(name.get(2..4)?.try_into().ok()?);
-        let ip: IpAddr = match c_int::from(u16::from_ne_bytes(name.get(..2)?.try_into().ok()?)) {
-            libc::AF_INET => Ipv4Addr::from(<[u8; 4]>::try_from(name.get(4..8)?).ok()?).into(),
-            libc::AF_INET6 => Ipv6Addr::from(<[u8; 16]>::try_from(name.get(8..24)?).ok()?).into(),
-            _ => return None,
-        };
-        Some(SocketAddr::new(ip.to_canonical(), port))
+        socket_address(&self.name[..usize::from(self.name_len)])
     }
+}
+
+/// Converts a `sockaddr_in` or `sockaddr_in6`, and makes its IP address canonical.
+#[inline(always)]
+fn socket_address(name: &[u8]) -> Option<SocketAddr> {
+    let port = u16::from_be_bytes(name.get(2..4)?.try_into().ok()?);
+    let ip: IpAddr = match c_int::from(u16::from_ne_bytes(name.get(..2)?.try_into().ok()?)) {
+        libc::AF_INET => Ipv4Addr::from(<[u8; 4]>::try_from(name.get(4..8)?).ok()?).into(),
+        libc::AF_INET6 => Ipv6Addr::from(<[u8; 16]>::try_from(name.get(8..24)?).ok()?).to_canonical(),
+        _ => return None,
+    };
+    Some(SocketAddr::new(ip, port))
 }
 
 /// Makes the kernel report the destination address of each datagram.
@@ -308,12 +313,29 @@ impl BatchReceiver {
     ///
     /// # Panics
     /// Panics if `at` is not less than the `count` of [`BatchReceiver::new`].
+    // Forced, because an endpoint that is returned through memory stalls the instructions that copy it.
+    #[inline(always)]
     pub fn datagram(&self, at: usize) -> (&[u8], Endpoint) {
-        let header = &self.headers[at];
-        let start = at * self.datagram_len;
-        let len = (header.msg_len as usize).min(self.datagram_len);
-        let name_len = (header.msg_hdr.msg_namelen as usize).min(NAME_LEN) as u8;
-        (&self.data[start..start + len], Endpoint { name: self.names[at], name_len, local: self.local(at) })
+        let name_len = self.name(at).len() as u8;
+        (self.payload(at), Endpoint { name: self.names[at], name_len, local: self.local(at) })
+    }
+
+    /// Returns only the bytes of a [datagram](Self::datagram).
+    #[inline]
+    pub(crate) fn payload(&self, at: usize) -> &[u8] {
+        let len = (self.headers[at].msg_len as usize).min(self.datagram_len);
+        &self.data[at * self.datagram_len..][..len]
+    }
+
+    /// Returns only the [remote address](Endpoint::remote) of a datagram.
+    #[inline(always)]
+    pub(crate) fn sender(&self, at: usize) -> Option<SocketAddr> {
+        socket_address(self.name(at))
+    }
+
+    #[inline]
+    fn name(&self, at: usize) -> &[u8] {
+        &self.names[at][..(self.headers[at].msg_hdr.msg_namelen as usize).min(NAME_LEN)]
     }
 
     /// Whether a datagram from the last [`BatchReceiver::receive`] was longer than its buffer.
@@ -331,6 +353,7 @@ impl BatchReceiver {
     }
 
     /// Returns the destination address, which only wildcard sockets report.
+    #[inline(always)]
     fn local(&self, at: usize) -> Option<Local> {
         // SAFETY: an `in_pktinfo` consists of integers.
         if let Some(info) = unsafe { self.control::<libc::in_pktinfo>(at, libc::IPPROTO_IP, libc::IP_PKTINFO) } {

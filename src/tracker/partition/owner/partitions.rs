@@ -1,6 +1,5 @@
 //! The partitions that one owner holds, in one store for each [`Layout`].
 
-use std::hint::black_box;
 use std::sync::Arc;
 
 use tidings_common::clock::{Now, Uptime};
@@ -95,27 +94,16 @@ impl Partitions {
         if requests.len() == 1 {
             return;
         }
-        for request in requests {
-            let AnnounceRequest { announce, hash, .. } = request;
-            with_layout!(request.layout(), F => F::store(self).prefetch_swarm(*hash, &announce.info_hash));
-            black_box(self.has_other_family(request.layout(), &request.key()));
-        }
-        for request in requests {
-            with_layout!(request.layout(), F => if let Some(key) = request.peer_key::<F>() {
-                F::store(self).prefetch_peers(request.hash, &request.announce.info_hash, key);
-            });
-        }
+        // A reply also counts the swarm of the other family, so each store prepares for all announces.
+        map_stores!(self, |store| prefetch_announces(store, requests));
     }
 
-    /// Likewise for the IPv4 swarms of a scrape.
+    /// Likewise for the swarms of a scrape.
     pub(super) fn prefetch_scrape(&self, keys: &[SwarmKey]) {
         if keys.len() == 1 {
             return;
         }
-        for SwarmKey { hash, info_hash } in keys {
-            self.v4.prefetch_swarm(*hash, info_hash);
-            self.user_v4.prefetch_swarm(*hash, info_hash);
-        }
+        map_stores!(self, |store| store.prefetch(keys.iter().map(|key| (key.hash, None))));
     }
 
     /// Fills an empty `reply` for `requester`, from one address family or from `both_families`.
@@ -221,6 +209,10 @@ impl Partitions {
     pub(super) fn has_other_family(&self, layout: Layout, key: &SwarmKey) -> bool {
         with_layout!(layout.other_family(), F => F::store(self).contains(key))
     }
+}
+
+fn prefetch_announces<F: StoredFamily>(store: &Store<F>, requests: &[AnnounceRequest]) {
+    store.prefetch(requests.iter().map(|request| (request.hash, request.peer_key::<F>())));
 }
 
 /// Returns the time by which the stores measure the age of a record.

@@ -256,15 +256,8 @@ impl<F: StoredFamily> Entries<F> {
     fn merge(&self, partitions: &mut Partitions, now: Now) -> MergeCounts {
         let mut counts = MergeCounts::default();
         for entries in self.entries.chunks(PREFETCHED_SWARMS) {
-            let store = F::store(partitions);
-            for Entry { key, .. } in entries {
-                store.prefetch_swarm(key.hash, &key.info_hash);
-            }
-            for Entry { key, records, .. } in entries {
-                if let [record] = &self.records[records.clone()] {
-                    store.prefetch_peers(key.hash, &key.info_hash, record.key);
-                }
-            }
+            let first_peer = |entry: &Entry| self.records[entry.records.clone()].first().map(|record| record.key);
+            F::store(partitions).prefetch(entries.iter().map(|entry| (entry.key.hash, first_peer(entry))));
             let mut merger = Merger::new(partitions, now, 0);
             for Entry { key, completed, records } in entries {
                 merger.replay(&key.info_hash, *completed, &self.records[records.clone()]);
