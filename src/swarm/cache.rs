@@ -8,7 +8,7 @@ const ALL_LEVELS: i32 = 0;
 
 /// Begins to load all of a value into the cache. Unlike a read, this does not hold up the instructions after it.
 #[inline(always)]
-pub fn load<T: ?Sized>(value: &T) {
+pub(crate) fn load<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
     let end = start.wrapping_add(size_of_val(value));
     let mut line = start.wrapping_sub(start.addr() % LINE_BYTES);

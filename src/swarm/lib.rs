@@ -3,7 +3,7 @@
 #![warn(unreachable_pub)]
 
 mod busiest;
-pub mod cache;
+mod cache;
 mod digest;
 mod index;
 mod large_swarm;

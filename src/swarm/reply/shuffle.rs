@@ -28,6 +28,7 @@ impl Shuffle {
     pub(super) fn start(&mut self, len: usize, seed: u64) {
         for at in 0..self.drawn {
             let origin = usize::from(std::mem::replace(&mut self.slots[at], at as u16));
+            // Also resets an origin that was not drawn, without a branch that would be mispredicted.
             let swapped = select_unpredictable(origin >= self.drawn, origin, at);
             self.slots[swapped] = swapped as u16;
         }

@@ -107,12 +107,6 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Begins to load what admitting a request from the canonical address `ip` will read.
-    #[inline]
-    pub(crate) fn prefetch(&self, ip: IpAddr, payer: Payer, torrent: Option<InfoHash>) {
-        self.access.rates.prefetch(self.access.host(ip), payer, torrent);
-    }
-
     /// Charges a request from the canonical address `ip`. Exempt clients pay nothing.
     ///
     /// # Errors

@@ -6,11 +6,13 @@
 //! slots. A full bucket evicts the client with the least usage. Eviction only favours that client, and clients over
 //! their limit stay tracked.
 //!
-//! Datagrams without a valid connection ID may be spoofed, so they have a separate budget, which applies only under
-//! load. `stopped` announces also have their own, because clients do not repeat them.
+//! A random bucket of a large table misses the CPU's caches, and every request needs two. Most keys have only one request
+//! at a time, so each table begins with a small *front* for those, which stays cached. A key moves behind it with its
+//! second request, because so few buckets would let a stranger with the same fingerprint inherit a large debt too often.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::hash::BuildHasher;
+use std::hint::select_unpredictable;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -20,14 +22,15 @@ use foldhash::quality::SeedableRandomState;
 use tidings_common::clock::Uptime;
 use tidings_config::LiveRateLimit;
 use tidings_protocol::{Event, HOSTS_PER_PREFIX, Host, InfoHash};
-use tidings_swarm::cache;
 use zerocopy::FromZeros;
 
 use super::Refusal;
 use super::share::Pressure;
 
-/// Maximum number of keys that a table tracks at a time.
+/// Maximum number of keys that a table tracks at a time behind its front.
 const SLOTS: usize = 65_536;
+/// They take 16 KiB, and hold the occasional clients of 100,000 requests a second.
+const FRONT_BUCKETS: usize = 256;
 /// A bucket fills one cache line.
 const SLOTS_PER_BUCKET: usize = 8;
 /// A tick is 2^12 ns, about 4 µs.
@@ -136,10 +139,22 @@ struct Table {
 /// A budget, as one request finds it.
 struct Balance<'a> {
     slot: &'a AtomicU64,
+    /// Set if the slot is behind the front. It is the time until which searches from its front bucket must go on there.
+    overflow: Option<&'a AtomicU64>,
     fingerprint: u64,
     /// The ticks that would be consumed in advance after the request.
     debt: u64,
     quota: Quota,
+}
+
+/// The best slot for a key in one bucket.
+#[derive(Clone, Copy)]
+enum Found<'a> {
+    /// The key's own, whose quota is used up to this time.
+    Own(&'a AtomicU64, u64),
+    Free(&'a AtomicU64),
+    /// That of the key with the least usage.
+    Taken(&'a AtomicU64),
 }
 
 impl Quota {
@@ -180,6 +195,9 @@ impl Balance<'_> {
     #[inline]
     fn pay(&self, now: u64) {
         self.slot.store(self.fingerprint | (now + self.debt), Relaxed);
+        if let Some(overflow) = self.overflow {
+            overflow.fetch_max(now + self.debt, Relaxed);
+        }
     }
 
     /// Pays for a request that is served anyway. The debt stays within the burst, so that it ends in time.
@@ -222,33 +240,6 @@ impl RateLimits {
         }
     }
 
-    /// Begins to load the budgets of a request that is no stop. Each is in a random place, and would miss the cache.
-    #[inline]
-    pub(super) fn prefetch(&self, host: Host, payer: Payer, torrent: Option<InfoHash>) {
-        let is_stop = false;
-        let table = self.table(payer);
-        cache::load(table.bucket(self.account_hash(Account::Host, host.id, is_stop)));
-        cache::load(table.bucket(self.account_hash(Account::Prefix, host.prefix, is_stop)));
-        if let Some(info_hash) = torrent {
-            cache::load(self.torrents.bucket(self.torrent_hash(&info_hash, is_stop)));
-        }
-    }
-
-    #[inline]
-    fn table(&self, payer: Payer) -> &Table {
-        if payer == Payer::Unverified { &self.unverified } else { &self.verified }
-    }
-
-    #[inline]
-    fn account_hash(&self, account: Account, id: u64, is_stop: bool) -> u64 {
-        self.hasher.hash_one((id, account as u8, is_stop))
-    }
-
-    #[inline]
-    fn torrent_hash(&self, info_hash: &InfoHash, is_stop: bool) -> u64 {
-        self.hasher.hash_one((info_hash.0, is_stop))
-    }
-
     /// Charges a request to its host, its prefix and its user, if any. The rates are divided by `divisor`. A refused
     /// request costs nothing, so one host cannot use up its prefix.
     #[inline]
@@ -268,9 +259,11 @@ impl RateLimits {
         let quota = quota.times(requests * divisor);
         let prefix_quota = prefix_quota.times(requests * divisor);
         let now = ticks(uptime);
-        let table = self.table(payer);
+        let table = if payer == Payer::Unverified { &self.unverified } else { &self.verified };
         let is_stop = cost == Cost::Stop;
-        let balance = |account, id, quota| table.balance(self.account_hash(account, id, is_stop), quota, now);
+        let balance = |account: Account, id: u64, quota| {
+            table.balance(self.hasher.hash_one((id, account as u8, is_stop)), quota, now)
+        };
         let mut halvings = self.pressure.halvings(uptime);
         if is_stop {
             halvings = halvings.min(MAX_STOP_HALVINGS);
@@ -290,20 +283,21 @@ impl RateLimits {
             user.pay(now);
         }
         let of_host = balance(Account::Host, host.id, quota);
-        let of_prefix = balance(Account::Prefix, host.prefix, prefix_quota);
+        // Two new keys can find the same free slot, so the prefix must look for its own after the host has paid.
+        let of_prefix = || balance(Account::Prefix, host.prefix, prefix_quota);
         if user.is_some() || (payer == Payer::Unverified && halvings == 0) {
             of_host.pay_at_most_the_burst(now);
-            of_prefix.pay_at_most_the_burst(now);
+            of_prefix().pay_at_most_the_burst(now);
             return Ok(());
         }
         if !of_host.fits(halvings) {
             return Err(Refusal::ClientRateLimit);
         }
-        if !of_prefix.fits(halvings.min(MAX_PREFIX_HALVINGS)) {
+        if !of_prefix().fits(halvings.min(MAX_PREFIX_HALVINGS)) {
             return Err(Refusal::PrefixRateLimit);
         }
         of_host.pay(now);
-        of_prefix.pay(now);
+        of_prefix().pay(now);
         Ok(())
     }
 
@@ -313,7 +307,7 @@ impl RateLimits {
     pub(crate) fn allow_torrent(&self, info_hash: &InfoHash, is_stop: bool, uptime: Uptime) -> bool {
         let Some(quota) = self.torrent.get() else { return true };
         let now = ticks(uptime);
-        let balance = self.torrents.balance(self.torrent_hash(info_hash, is_stop), quota, now);
+        let balance = self.torrents.balance(self.hasher.hash_one((info_hash.0, is_stop)), quota, now);
         let fits = balance.fits(0);
         if fits {
             balance.pay(now);
@@ -345,7 +339,7 @@ fn ticks(uptime: Uptime) -> u64 {
 impl Table {
     /// Aligns by hand: an over-aligned allocation would be zeroed eagerly, while untouched pages use no memory.
     fn new() -> Self {
-        const LENGTH: usize = SLOTS + SLOTS_PER_BUCKET;
+        const LENGTH: usize = SLOTS + (FRONT_BUCKETS + 1) * SLOTS_PER_BUCKET;
         let slots = <[AtomicU64]>::new_box_zeroed_with_elems(LENGTH)
             .unwrap_or_else(|_| handle_alloc_error(Layout::new::<[AtomicU64; LENGTH]>()));
         let first = slots.as_ptr().align_offset(SLOTS_PER_BUCKET * size_of::<AtomicU64>()).min(SLOTS_PER_BUCKET);
@@ -360,36 +354,38 @@ impl Table {
 
     #[inline]
     fn balance(&self, hash: u64, quota: Quota, now: u64) -> Balance<'_> {
-        let (slot, used) = self.find(hash, now);
-        Balance { slot, fingerprint: hash & !TIME_MASK, debt: used - now + quota.cost, quota }
-    }
-
-    #[inline]
-    fn bucket(&self, hash: u64) -> &[AtomicU64] {
-        let bucket = hash as usize % (SLOTS / SLOTS_PER_BUCKET);
-        &self.slots[self.first + bucket * SLOTS_PER_BUCKET..][..SLOTS_PER_BUCKET]
-    }
-
-    /// Returns the slot of a key, or the one to evict for it, and the time up to which its quota is used.
-    #[inline]
-    fn find(&self, hash: u64, now: u64) -> (&AtomicU64, u64) {
-        let slots = self.bucket(hash);
         let fingerprint = hash & !TIME_MASK;
-        let mut least_used = &slots[0];
-        let mut earliest = u64::MAX;
-        for slot in slots {
-            let value = slot.load(Relaxed);
-            let until = value & TIME_MASK;
-            if value & !TIME_MASK == fingerprint && until > now {
-                return (slot, until);
-            }
-            if until < earliest {
-                least_used = slot;
-                earliest = until;
-            }
-        }
-        (least_used, now)
+        let (buckets, _) = self.slots[self.first..].as_chunks::<SLOTS_PER_BUCKET>();
+        let [front @ .., overflow] = &buckets[hash as usize % FRONT_BUCKETS];
+        let behind = &buckets[FRONT_BUCKETS + hash as usize % (SLOTS / SLOTS_PER_BUCKET)];
+        let (slot, used, overflow) = match search(front, fingerprint, now) {
+            Found::Free(slot) if overflow.load(Relaxed) <= now => (slot, now, None),
+            in_front => match (in_front, search(behind, fingerprint, now)) {
+                (_, Found::Own(slot, used)) | (Found::Own(_, used), Found::Free(slot) | Found::Taken(slot)) => {
+                    (slot, used, Some(overflow))
+                }
+                (Found::Free(slot), _) => (slot, now, None),
+                (Found::Taken(_), Found::Free(slot) | Found::Taken(slot)) => (slot, now, Some(overflow)),
+            },
+        };
+        Balance { slot, overflow, fingerprint, debt: used - now + quota.cost, quota }
     }
+}
+
+#[inline]
+fn search(bucket: &[AtomicU64], fingerprint: u64, now: u64) -> Found<'_> {
+    let mut least_used = &bucket[0];
+    let mut earliest = u64::MAX;
+    for slot in bucket {
+        let value = slot.load(Relaxed);
+        let until = value & TIME_MASK;
+        if value & !TIME_MASK == fingerprint && until > now {
+            return Found::Own(slot, until);
+        }
+        least_used = select_unpredictable(until < earliest, slot, least_used);
+        earliest = earliest.min(until);
+    }
+    if earliest <= now { Found::Free(least_used) } else { Found::Taken(least_used) }
 }
 
 #[cfg(test)]
@@ -459,6 +455,26 @@ mod tests {
         let refusal = |host| limits.charge(host, Payer::Host, Cost::Request, NOW, 1).err();
         let refusals = [host(1, 0), host(1, 99), host(2, 0)].map(refusal);
         assert_eq!(refusals, [Some(Refusal::ClientRateLimit), Some(Refusal::PrefixRateLimit), None]);
+    }
+
+    #[test]
+    fn host_that_shares_a_bucket_with_its_prefix_is_limited() {
+        let second = Duration::from_secs(1);
+        let limits = limits(LiveRateLimit { requests_per_second: 1, burst: second, ..LiveRateLimit::default() });
+        for prefix in 1..100_000 {
+            let start = Uptime::from_secs(2 * prefix);
+            assert!(limits.allow(host(prefix, 1), start));
+            assert!(!limits.allow(host(prefix, 1), start + second / 2), "{prefix}");
+        }
+    }
+
+    #[test]
+    fn debt_behind_the_front_outlasts_the_crowd_in_it() {
+        let limits = small();
+        assert!((2..10_000).all(|prefix| limits.allow(host(prefix, 1), NOW)));
+        assert_eq!(limits.burst(host(1, 1), Payer::Host, Cost::Request), 100);
+        let later = NOW + Duration::from_millis(500);
+        assert_eq!((0..100).filter(|_| limits.allow(host(1, 1), later)).count(), 50);
     }
 
     #[test]

@@ -245,11 +245,6 @@ impl UdpFrontend {
         let snapshot = context.router.snapshot();
         self.coalescing.set_queue(if snapshot.serves_all() { Queue::Udp } else { Queue::ForwardedUdp });
         let handler = Handler::new(&context, now, waited, context.reply_bytes);
-        for at in datagrams.clone().skip(1) {
-            if let Some(sender) = self.receiver.sender(at) {
-                handler.prefetch(self.receiver.payload(at), sender.ip());
-            }
-        }
         let outbox = self.outbox.clone();
         let mut writer = outbox.writer();
         let mut sample = self.sampler.sample(datagrams.len()).peekable();

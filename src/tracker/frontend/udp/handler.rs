@@ -101,15 +101,6 @@ impl<'a> Handler<'a> {
         }
     }
 
-    /// Begins to load the rate limits of a datagram. Call it for a whole batch first, so that the cache misses overlap.
-    #[inline]
-    pub(super) fn prefetch(&self, datagram: &[u8], ip: IpAddr) {
-        // Only a connect is too short to name a torrent.
-        let torrent = udp::announced_hash(datagram);
-        let payer = if torrent.is_some() { Payer::Host } else { Payer::Unverified };
-        self.gate.admission().prefetch(ip, payer, torrent);
-    }
-
     /// Parses, authenticates and admits a datagram from the canonical address `ip`.
     ///
     /// A frontend that routes announces in batches passes the `countdown` to its next sampled trace. Without one, each
