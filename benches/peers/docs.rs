@@ -57,7 +57,7 @@ fn best_peer(report: &Report, workload: Workload, metric: Metric) -> Subject {
     peers.into_iter().min_by(|a, b| value(a).total_cmp(&value(b))).unwrap_or(Subject::Opentracker)
 }
 
-/// Renders the README's figures, each beside that of the best other tracker.
+/// Renders the README's figures.
 pub fn summary(report: &Report) -> String {
     let both =
         |peer, workload, metric| [Subject::Tidings, peer].map(|it| median(report.figure(workload, it, metric), metric));

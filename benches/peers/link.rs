@@ -20,7 +20,7 @@ use tidings_testkit::process::Run;
 use tidings_testkit::traffic::SetOnDrop;
 
 use crate::paced;
-use crate::paced_client::{Clients, Crowd, PUBLIC_NETWORK};
+use crate::paced_client::{Clients, Crowd, PUBLIC_NETWORK, PUBLIC_SWARMS, info_hash};
 use crate::servers::{Server, Setup, Site, Sources, Transport};
 use crate::subject::Subject;
 use crate::tools::Tools;
@@ -28,6 +28,7 @@ use crate::workload::Sample;
 
 /// Lets the snapshots and the replicas catch up with the filling.
 const WARM_UP: Duration = Duration::from_secs(4);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 const WINDOW: Duration = Duration::from_secs(6);
 /// Reading the clock takes far less than this, and any interrupt more.
 const MIN_GAP: Duration = Duration::from_nanos(500);
@@ -38,9 +39,14 @@ pub const GATEWAY: Site = Site { ip: Ipv4Addr::new(10, 79, 0, 1), listen: Ipv4Ad
 
 /// `rate` is in clients per second.
 pub fn measure(tools: &Tools, subject: Subject, bare_peers: usize, rate: u32) -> Result<Sample> {
+    if subject == Subject::Opentracker {
+        tools.write_whitelist((0..PUBLIC_SWARMS).map(info_hash))?;
+    }
     let link = Link::create()?;
     let setup = Setup { transport: Transport::Udp, sources: Sources::Public, link: Some(&link), bare_peers };
     let mut server = Server::start(tools, subject, setup)?;
+    // opentracker answers before it has read its whitelist.
+    std::thread::sleep(SETTLE_TIME);
     link.enter(GATEWAY)?;
     let mut clients = Clients::new(&[server.address()], Crowd::Public)?;
     if !subject.is_bare() {

@@ -24,6 +24,8 @@ pub const SWARMS: u32 = 50_000;
 const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 32, 0, 0);
 /// The /8 of [`Crowd::Public`]. Unlike a private network, it is subject to the default rate limits.
 pub const PUBLIC_NETWORK: Ipv4Addr = Ipv4Addr::new(11, 0, 0, 0);
+/// The torrents from which [`Crowd::Public`] draws.
+pub const PUBLIC_SWARMS: u32 = PEERS / 2;
 /// The clients that wait for a reply while a tracker is being filled.
 const IN_FLIGHT: usize = 1000;
 /// The replies that one system call reads.
@@ -60,7 +62,7 @@ impl Crowd {
         let peer = self.peer(client);
         let swarm = match self {
             Self::Newcomers => ((scatter(peer) as f64 / u64::MAX as f64).powi(3) * f64::from(SWARMS)) as u32,
-            Self::Public => population::torrent(peer.into(), PEERS / 2),
+            Self::Public => population::torrent(peer.into(), PUBLIC_SWARMS),
         };
         let mut announce = Announce { info_hash: info_hash(swarm), num_want: PEERS_WANTED as i32, ..leecher(6881) };
         announce.peer_id[16..].copy_from_slice(&peer.to_be_bytes());

@@ -75,7 +75,7 @@ impl Workload {
                 Bare,
                 BarePausing,
             ],
-            Self::Link => &[Tidings, Previous, TidingsRegions, Aquatic, AquaticUring, BarePausing],
+            Self::Link => &[Tidings, Previous, TidingsRegions, Aquatic, AquaticUring, Opentracker, BarePausing],
             Self::Saturated => &[Tidings, Previous, Aquatic, AquaticUring, Bare],
             Self::Http => &[Tidings, Previous, Opentracker, Bare],
             Self::Memory => &[Tidings, Previous, Aquatic, Opentracker],

@@ -118,7 +118,7 @@ pub fn read_exact(path: &Path) -> io::Result<String> {
 /// Escapes control characters, which could otherwise command the terminal, and those that reverse the text. The escapes
 /// are those of JSON, so a string in a JSON document keeps its value.
 pub fn printable(text: &str) -> String {
-    // A long listing passes through here twice, and is nearly all plain ASCII.
+    // Plain ASCII, the usual case, needs no escapes.
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return text.to_owned();
     }

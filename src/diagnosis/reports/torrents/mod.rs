@@ -149,8 +149,10 @@ impl Torrents {
             let name = fold(details.name.as_deref().unwrap_or_default());
             let found = if name == text { &mut exact } else { &mut similar };
             let hash = InfoHash(**hash);
-            if found.len() <= MAX_CANDIDATES && has_all_words(&name, text) && is_visible(&hash) {
-                found.insert(lists.hybrids().main(hash));
+            // A link with only the second hash of a hybrid torrent may have left a row of its own.
+            let is_current = || lists.hybrids().main(hash) == hash && is_visible(&hash);
+            if found.len() <= MAX_CANDIDATES && has_all_words(&name, text) && is_current() {
+                found.insert(hash);
             }
         }
         if exact.is_empty() { similar } else { exact }
