@@ -108,10 +108,14 @@ impl Storage {
             self.alive.get_or_init(|| file);
         }
         let rows = table.snapshot().index().clone();
+        let is_own = |row: &Row| matches!(row, Row::Shift(shift) if shift.node == timeline.node);
+        let last_shift = rows.iter().rfind(|(_, row)| is_own(row)).map(|(key, _)| key);
         for (key, row) in rows.iter() {
             match (key, row) {
                 (_, Row::Shift(shift)) if shift.node == timeline.node && !shift.has_ended => {
-                    self.note_crash(Shift::clone(shift), u64::from_le_bytes(alive_at));
+                    // After a lost disk, the open shift comes back from other nodes, and the file is of a later run.
+                    let alive_at = (Some(key) == last_shift).then_some(u64::from_le_bytes(alive_at));
+                    self.note_crash(Shift::clone(shift), alive_at);
                 }
                 ((Part::Entries(EntryKind::Condition), Some((_, id))), Row::Entry(entry))
                     if entry.nodes == [&*timeline.node] && entry.end() + super::FLAP_MILLIS > self.now() =>
@@ -126,8 +130,8 @@ impl Storage {
     }
 
     /// Ends the shift that the last run has left open.
-    fn note_crash(&self, mut shift: Shift, alive_at: u64) {
-        if alive_at < shift.until.saturating_add(STALE_MILLIS) {
+    fn note_crash(&self, mut shift: Shift, alive_at: Option<u64>) {
+        if let Some(alive_at) = alive_at.filter(|at| *at < shift.until.saturating_add(STALE_MILLIS)) {
             shift.extend(alive_at);
         }
         let text = format!("node {} ended without recording a stop, as in a crash or a loss of power", shift.node);

@@ -100,6 +100,21 @@ fn crash_is_dated_by_the_last_sign_of_life_and_a_stop_is_none() {
 }
 
 #[test]
+fn crash_with_a_lost_disk_is_not_dated_by_a_later_run() {
+    let dir = TempDir::new().unwrap();
+    let clock = WallClock::at(START + 20_000);
+    let run = Run::start(&dir, &clock);
+    // As another node returns it.
+    run.timeline.put_shift(run.timeline.new_shift(START));
+    run.timeline.put_shift(Shift { has_ended: true, ..run.timeline.new_shift(START + 20_000) });
+    clock.advance(30_000);
+    run.storage.write().unwrap();
+    drop(run);
+    let entries = Run::start(&dir, &clock).timeline.entries();
+    assert_eq!(entries.iter().map(|it| (&*it.name, it.time_unix_millis)).collect_vec(), [("node_crashed", START)]);
+}
+
+#[test]
 fn conditions_go_before_events_and_changes_go_last() {
     let dir = TempDir::new().unwrap();
     let clock = WallClock::at(START);
