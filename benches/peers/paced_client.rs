@@ -168,7 +168,7 @@ impl Clients {
         Ok(seen)
     }
 
-    /// Reads a batch of replies, and returns its size. The clients before `first_client` have given up.
+    /// Reads a batch of replies, and returns its size. Replies to clients before `first_client` are ignored.
     fn handle_replies(&mut self, first_client: usize, seen: &mut Seen) -> Result<usize> {
         let count = self.receiver.receive(self.socket.as_fd()).unwrap_or(0);
         for at in 0..count {

@@ -29,7 +29,7 @@ use super::share::Pressure;
 
 /// Maximum number of keys that a table tracks at a time behind its front.
 const SLOTS: usize = 65_536;
-/// They take 16 KiB, and hold the occasional clients of 100,000 requests a second.
+/// The buckets of a front, which take 16 KiB. The last slot of each holds no key, but its `Balance::overflow`.
 const FRONT_BUCKETS: usize = 256;
 /// A bucket fills one cache line.
 const SLOTS_PER_BUCKET: usize = 8;
