@@ -68,9 +68,9 @@ pub(super) async fn get_backup(_: Authorized, state: SharedState, query: MaybeQu
     let span = tracing::info_span!(
         target: names::TARGET,
         names::span::BACKUP,
-        tidings.records = field::Empty,
-        tidings.accounts = field::Empty,
-        tidings.bytes = field::Empty,
+        { names::key::RECORDS } = field::Empty,
+        { names::key::ACCOUNTS } = field::Empty,
+        { names::key::BYTES } = field::Empty,
         otel.status_code = field::Empty,
         "error.type" = field::Empty,
     );
@@ -81,14 +81,14 @@ pub(super) async fn get_backup(_: Authorized, state: SharedState, query: MaybeQu
         };
         let part = read(&state, cursor).await?;
         match &part.contents {
-            Contents::Table(table) => span.record("tidings.records", table.change_count() as i64),
-            Contents::Accounts(page) => span.record("tidings.accounts", page.accounts.len() as i64),
+            Contents::Table(table) => span.record(names::key::RECORDS, table.change_count() as i64),
+            Contents::Accounts(page) => span.record(names::key::ACCOUNTS, page.accounts.len() as i64),
         };
         Ok::<_, ApiError>(rmp_serde::to_vec_named(&part).map_err(|_| MetadataError::Malformed)?)
     };
     match part.instrument(span.clone()).await {
         Ok(bytes) => {
-            span.record("tidings.bytes", bytes.len() as i64);
+            span.record(names::key::BYTES, bytes.len() as i64);
             uncached(StatusCode::OK, MESSAGE_PACK, bytes)
         }
         Err(error) => {

@@ -170,8 +170,6 @@ pub mod key {
     pub const RECORDS: &str = "tidings.records";
     /// Whether a batch is sent to another region.
     pub const CROSS_REGION: &str = "tidings.cross_region";
-
-    // The spans of rare operations spell these keys out, as the field names of `tracing`'s macros.
     /// Size of a pull, or of a part of a backup.
     pub const BYTES: &str = "tidings.bytes";
     /// Number of accounts in a checkpoint, or in a part of a backup.

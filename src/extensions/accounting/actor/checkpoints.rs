@@ -190,8 +190,8 @@ impl Ledger {
             let result = write(&shared, order).instrument(span.clone()).await;
             match &result {
                 Ok(settled) => {
-                    span.record("tidings.announces", *settled as i64);
-                    span.record("tidings.accounts", shared.summary.borrow().len as i64);
+                    span.record(names::key::ANNOUNCES, *settled as i64);
+                    span.record(names::key::ACCOUNTS, shared.summary.borrow().len as i64);
                 }
                 Err(_) => span.fail("storage"),
             }
@@ -234,8 +234,8 @@ fn span() -> Span {
     tracing::info_span!(
         target: names::TARGET,
         names::span::CHECKPOINT,
-        tidings.announces = field::Empty,
-        tidings.accounts = field::Empty,
+        { names::key::ANNOUNCES } = field::Empty,
+        { names::key::ACCOUNTS } = field::Empty,
         otel.status_code = field::Empty,
         "error.type" = field::Empty,
     )

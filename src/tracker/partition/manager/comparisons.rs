@@ -366,7 +366,12 @@ pub(crate) fn log_failovers(before: &RoutingTable, after: &RoutingTable, partiti
             partitions,
             "node is down; its partitions failed over to this node"
         );
-        tracing::info_span!(target: names::TARGET, names::span::FAILOVER, tidings.node = %node, tidings.partitions = partitions);
+        tracing::info_span!(
+            target: names::TARGET,
+            names::span::FAILOVER,
+            { names::key::NODE } = %node,
+            { names::key::PARTITIONS } = partitions,
+        );
     }
     failed_over.values().sum()
 }

@@ -244,9 +244,9 @@ fn trace_changes(me: &NodeId, before: &Members, after: &Members) -> Span {
         let span = tracing::info_span!(
             target: names::TARGET,
             names::span::MEMBERSHIP,
-            tidings.members = alive,
-            tidings.changed = %change.member().id,
-            tidings.change = change.into_str(),
+            { names::key::MEMBERS } = alive,
+            { names::key::CHANGED } = %change.member().id,
+            { names::key::CHANGE } = change.into_str(),
             otel.status_code = Empty,
             error.type = Empty,
         );

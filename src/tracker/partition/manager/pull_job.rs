@@ -61,8 +61,8 @@ impl PullJob {
         let pulled = tokio::time::timeout(PULL_TIMEOUT, pull).await.unwrap_or(Err(PullError::TimedOut));
         match &pulled {
             Ok(PullReport { is_ahead, digest_rebuilt, merged, bytes, .. }) => {
-                span.record("tidings.records", merged.kept as i64);
-                span.record("tidings.bytes", *bytes as i64);
+                span.record(names::key::RECORDS, merged.kept as i64);
+                span.record(names::key::BYTES, *bytes as i64);
                 self.local.owners.merged.add(merged);
                 if *digest_rebuilt {
                     tracing::warn!(event = "digest_rebuilt", %partition, "digest did not match its records; rebuilt");
@@ -87,10 +87,10 @@ impl PullJob {
         tracing::info_span!(
             target: names::TARGET,
             names::span::HANDOFF,
-            tidings.partition = i64::from(self.local.partition.0),
+            { names::key::PARTITION } = i64::from(self.local.partition.0),
             "server.address" = %self.link.target().id,
-            tidings.records = field::Empty,
-            tidings.bytes = field::Empty,
+            { names::key::RECORDS } = field::Empty,
+            { names::key::BYTES } = field::Empty,
             { names::key::REFUSAL } = field::Empty,
             otel.status_code = field::Empty,
             "error.type" = field::Empty,

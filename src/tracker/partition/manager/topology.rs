@@ -311,7 +311,12 @@ impl Topology {
         let alive = members.0.iter().filter(|member| member.alive).count();
         let fingerprint = format!("{:016x}", self.placement.fingerprint());
         tracing::info!(event = "placement_changed", members = alive, fingerprint, "placement has changed");
-        tracing::info_span!(target: names::TARGET, names::span::PLACEMENT, tidings.members = alive, tidings.fingerprint = fingerprint);
+        tracing::info_span!(
+            target: names::TARGET,
+            names::span::PLACEMENT,
+            { names::key::MEMBERS } = alive,
+            { names::key::FINGERPRINT } = fingerprint,
+        );
         true
     }
 

@@ -230,14 +230,14 @@ impl<R: RemoteCopy, L: LocalCopy> Pull<'_, R, L> {
         let span = tracing::info_span!(
             target: names::TARGET,
             names::span::REPAIR,
-            tidings.partition = i64::from(partition.0),
-            tidings.records = field::Empty,
+            { names::key::PARTITION } = i64::from(partition.0),
+            { names::key::RECORDS } = field::Empty,
             { names::key::REFUSAL } = field::Empty,
             otel.status_code = field::Empty,
             "error.type" = field::Empty,
         );
         let result = self.transfer(comparison, self.settled).instrument(span.clone()).await;
-        span.record("tidings.records", self.report.merged.kept as i64);
+        span.record(names::key::RECORDS, self.report.merged.kept as i64);
         result.inspect_err(|error| error.record(&span))?;
         drop(span);
 
