@@ -195,6 +195,7 @@ impl Drop for Nodes {
 
 /// Generates a node's settings file:
 ///
+/// - a UDP listener at the advertised address, where the other nodes probe it;
 /// - a short rebalance delay, so that rebalancing can be watched;
 /// - replies large enough for the largest swarm, so that the census is exact;
 /// - tracing of local probes, for `tidings trace announce`;
@@ -211,7 +212,8 @@ fn settings(node: &NodeSpec, all: &[NodeSpec], keys: &Path, data_dir: Option<&Pa
     let keys = toml::Value::from(keys.join(id).to_string_lossy().into_owned());
     format!(
         "[node]\nid = {id:?}\nregion = {region:?}\ndata_dir = {data_dir}\n\n[private]\nenabled = {private}\n\n\
-         [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\nhttp_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
+         [announce]\nudp_listen = [\"{ip}:{ANNOUNCE_PORT}\", \"{advertised}:{ANNOUNCE_PORT}\"]\n\
+         http_listen = [\"{ip}:{ANNOUNCE_PORT}\"]\n\
          threads = 1\nmax_numwant = 600\nwebtorrent = {webtorrent}\n\n\
          [admin]\nlisten = \"{ip}:{ADMIN_PORT}\"\ntrusted_readers = [\"127.0.0.0/8\"]\n\n\
          [limits]\nmax_udp_reply_size = \"4000B\"\n\n\
