@@ -4,7 +4,7 @@
 //! nftables rules that do.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,6 +38,11 @@ const ATTACK_FACTOR: f64 = 10.0;
 const SPOOFED_FACTOR: f64 = 0.5;
 /// Time for the rules to identify the attackers and for the receive buffer to drain.
 const DETECTION_TIME: Duration = Duration::from_secs(2);
+/// Time for which the rules drop the excess of any source, according to docs/guide/host.md.
+const ONSET: Duration = Duration::from_secs(3);
+/// 127.1.0.1 and 127.128.0.1.
+const FIRST_CLIENT: u32 = 0x7f01_0001;
+const FIRST_ATTACKER: u32 = 0x7f80_0001;
 
 #[test]
 #[ignore = "needs root, ip, nft"]
@@ -71,6 +76,49 @@ fn flood() {
     figures.timing("availability including detection", percent(overall), "≥ 99 %", overall >= 0.99);
     figures.assert_passed();
     assert!(overall > control, "the rules did not improve availability");
+}
+
+/// On a busy public tracker, some client with many torrents is always being listed. That must not cap the node at the
+/// rules' rate, which can be half of what it serves.
+#[test]
+#[ignore = "needs root, ip, nft"]
+fn unlisted_sources_lose_nothing_after_the_onset() {
+    Namespace::with_loopback().enter(|| {
+        let node = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let target = node.local_addr().unwrap();
+        install_rules(target, 100.0, 1);
+        let socket = raw_socket();
+        let send = |source: u32, payload: &[u8]| {
+            socket.send_to(&packet(source.into(), target, payload), &target.into()).unwrap();
+        };
+        let mut heavy_sources = FIRST_ATTACKER..;
+        let mut send_burst = || {
+            let source = heavy_sources.next().unwrap();
+            for _ in 0..50 {
+                send(source, b"");
+            }
+        };
+
+        wait_for("a source is listed", || {
+            send_burst();
+            (blocked_attackers() > 0).then_some(())
+        });
+        let onset = Instant::now();
+        while onset.elapsed() < ONSET + Duration::from_millis(500) {
+            send_burst();
+            sleep(Duration::from_millis(50));
+        }
+        let mut buffer = [0; 1];
+        node.set_nonblocking(true).unwrap();
+        while node.recv(&mut buffer).is_ok() {}
+        node.set_nonblocking(false).unwrap();
+        node.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        for number in 0..1000 {
+            send_burst();
+            send(FIRST_CLIENT + number, b"x");
+            while node.recv(&mut buffer).expect("a client's datagram was dropped") == 0 {}
+        }
+    });
 }
 
 /// Loads the shipped rules, with their rates scaled to the throttled node.
@@ -117,7 +165,7 @@ struct Attacker {
 
 impl Attacker {
     fn new(target: SocketAddr, number: u32) -> Self {
-        let address = Ipv4Addr::from(0x7f80_0001 + number);
+        let address = Ipv4Addr::from(FIRST_ATTACKER + number);
         let client = Client::from_address(target, address);
         Self { address, id: client.id }
     }
@@ -142,7 +190,7 @@ fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u6
     let sent = &AtomicU64::new(0);
     let done = &AtomicBool::new(false);
     wait_for("the previous flood has drained", || Client::over(Route::to(target).timeout(TIMEOUT)));
-    let routes = (0..CLIENTS).map(|number| Route::to(target).source(Ipv4Addr::from(0x7f01_0001 + number)));
+    let routes = (0..CLIENTS).map(|number| Route::to(target).source(Ipv4Addr::from(FIRST_CLIENT + number)));
     let clients = Announcer::start(routes, CLIENTS, |_| leecher(7000));
     let start = clients.now();
     scope(|scope| {
