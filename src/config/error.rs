@@ -113,7 +113,7 @@ pub enum Problem {
     ListWithoutMode,
     #[error(
         "{0} belongs to a host or is read only at the start, so it cannot be stored for the cluster: change it in the \
-         settings file or the variables of each node, and restart the nodes as the upgrade guide describes"
+         settings file or the variables of each node, and restart the nodes one at a time"
     )]
     NotStorable(String),
     #[error(
