@@ -91,9 +91,17 @@ pub enum ApiError {
     Feature(StatusCode, Box<dyn std::error::Error + Send + Sync>),
 }
 
+/// Marks a response whose status only tells the client to ask again about work that goes on as it should.
+#[derive(Clone, Copy)]
+pub(crate) struct InProgress;
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        problem(self.status(), &self.to_string())
+        let mut response = problem(self.status(), &self.to_string());
+        if matches!(self, Self::LeavePending) {
+            response.extensions_mut().insert(InProgress);
+        }
+        response
     }
 }
 

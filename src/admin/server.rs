@@ -25,6 +25,7 @@ use tidings_tracker::workers::Workers;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, field};
 
+use super::error::InProgress;
 use super::extract::{Authorized, MaybeQuery};
 use super::response::{self, json, text, uncached};
 use super::state::{AdminState, SharedState};
@@ -188,7 +189,7 @@ async fn trace(state: SharedState, route: MatchedPath, request: Request, next: N
     let response = next.run(request).instrument(span.clone()).await;
     let status = response.status();
     span.record("http.response.status_code", i64::from(status.as_u16()));
-    if status.is_server_error() {
+    if status.is_server_error() && response.extensions().get::<InProgress>().is_none() {
         span.fail(status.as_str());
     }
     response
