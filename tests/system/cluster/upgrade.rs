@@ -241,8 +241,14 @@ fn half_upgraded_cluster_raises_no_alarm_about_its_urls() {
     for node in ["eu-1", "eu-1", "us-1", "ap-1"] {
         cluster.relaunch(node, &[]);
         sleep(Duration::from_secs(45));
-        wait_until_healthy(&cluster, "eu-1");
+        wait_for_ok("eu-1 shows only that the versions differ", || {
+            let status = cluster.json("eu-1", "status");
+            let is_about_versions =
+                |it: &Value| it["name"] == "config_drift" && it["cause"].to_string().contains("the version is");
+            if elements(&status["conditions"]).all(is_about_versions) { Ok(()) } else { Err(format!("{status:#}")) }
+        });
     }
+    wait_until_healthy(&cluster, "eu-1");
     let report = cluster.json("eu-1", "report");
     assert!(!elements(&report["timeline"]).any(|it| it["name"].to_string().contains("url_")), "{report:#}");
     assert!(!elements(&report["incidents"]).any(|it| it["subject"] == "cluster"), "{report:#}");
