@@ -52,12 +52,16 @@ fn nftables_rules_keep_clients_served() {
 
 fn flood() {
     let tracker = TrackerProcess::start(&["announce.threads=1".to_owned()]);
-    let _throttle = throttle(tracker.pid(), choose(0.2, 0.075));
+    let _throttle = throttle(tracker.pid(), choose(0.2, 0.1));
     let target = tracker.udp[0];
-    let capacity = capacity(target);
     let sources: u32 = choose(1000, 10_000);
     let attackers: Vec<_> = (0..sources).map(|number| Attacker::new(target, number)).collect();
-    println!("capacity: {capacity:.0} announces per second; {sources} attackers");
+    let when_idle = capacity(target);
+    // The senders share the machine with the node, and make each of its requests dearer. Rates that were scaled to its
+    // capacity on an idle machine would overload it with the spoofed datagrams alone, which no rule can stop.
+    let decoy = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let (capacity, _) = beside_flood(decoy.local_addr().unwrap(), &attackers, when_idle, || capacity(target));
+    println!("capacity: {capacity:.0} announces per second beside {sources} attackers, and {when_idle:.0} without");
 
     let unprotected = attack(target, &attackers, capacity, choose(3, 10));
     install_rules(target, capacity, sources);
@@ -187,24 +191,30 @@ impl FloodReport {
 }
 
 fn attack(target: SocketAddr, attackers: &[Attacker], capacity: f64, seconds: u64) -> FloodReport {
-    let sent = &AtomicU64::new(0);
-    let done = &AtomicBool::new(false);
     wait_for("the previous flood has drained", || Client::over(Route::to(target).timeout(TIMEOUT)));
     let routes = (0..CLIENTS).map(|number| Route::to(target).source(Ipv4Addr::from(FIRST_CLIENT + number)));
     let clients = Announcer::start(routes, CLIENTS, |_| leecher(7000));
     let start = clients.now();
-    scope(|scope| {
+    let ((), sent) = beside_flood(target, attackers, capacity, || sleep(Duration::from_secs(seconds)));
+    let datagrams_per_second = sent as f64 / (clients.now() - start).as_secs_f64();
+    let samples = clients.samples_since(start, TIMEOUT);
+    assert_eq!(clients.refusals(), 0, "honest clients got errors");
+    FloodReport { start, datagrams_per_second, samples }
+}
+
+/// Floods `target` while `work` runs. Returns its result and the number of datagrams sent.
+fn beside_flood<T>(target: SocketAddr, attackers: &[Attacker], capacity: f64, work: impl FnOnce() -> T) -> (T, u64) {
+    let sent = &AtomicU64::new(0);
+    let done = &AtomicBool::new(false);
+    let result = scope(|scope| {
         let _guard = SetOnDrop(done);
         // One thread may not reach the rate.
         for seed in [1, 2] {
             scope.spawn(move || send(target, attackers, capacity, seed, sent, done));
         }
-        sleep(Duration::from_secs(seconds));
+        work()
     });
-    let datagrams_per_second = sent.load(Relaxed) as f64 / (clients.now() - start).as_secs_f64();
-    let samples = clients.samples_since(start, TIMEOUT);
-    assert_eq!(clients.refusals(), 0, "honest clients got errors");
-    FloodReport { start, datagrams_per_second, samples }
+    (result, sent.load(Relaxed))
 }
 
 /// Floods from attacker and spoofed addresses. Packets are prebuilt to leave CPU time for the node and its clients.
