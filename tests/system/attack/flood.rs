@@ -40,9 +40,8 @@ const SPOOFED_FACTOR: f64 = 0.5;
 const DETECTION_TIME: Duration = Duration::from_secs(2);
 /// Time for which the rules drop the excess of any source, according to docs/guide/host.md.
 const ONSET: Duration = Duration::from_secs(3);
-/// 127.1.0.1 and 127.128.0.1.
-const FIRST_CLIENT: u32 = 0x7f01_0001;
-const FIRST_ATTACKER: u32 = 0x7f80_0001;
+const FIRST_CLIENT: u32 = Ipv4Addr::new(127, 1, 0, 1).to_bits();
+const FIRST_ATTACKER: u32 = Ipv4Addr::new(127, 128, 0, 1).to_bits();
 
 #[test]
 #[ignore = "needs root, ip, nft"]
@@ -57,8 +56,8 @@ fn flood() {
     let sources: u32 = choose(1000, 10_000);
     let attackers: Vec<_> = (0..sources).map(|number| Attacker::new(target, number)).collect();
     let when_idle = capacity(target);
-    // The senders share the machine with the node, and make each of its requests dearer. Rates that were scaled to its
-    // capacity on an idle machine would overload it with the spoofed datagrams alone, which no rule can stop.
+    // The senders share the machine with the node, and slow it down. If the rates were scaled to its capacity on an idle
+    // machine, the clients and the spoofed datagrams, which no rule can stop, could overload it by themselves.
     let decoy = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (capacity, _) = beside_flood(decoy.local_addr().unwrap(), &attackers, when_idle, || capacity(target));
     println!("capacity: {capacity:.0} announces per second beside {sources} attackers, and {when_idle:.0} without");
