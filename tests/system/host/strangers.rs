@@ -50,7 +50,9 @@ fn heaviest_sender_can_be_found_and_blocked() {
     }
     let busiest = cluster.json("eu-1", "status --clients");
     assert_eq!(elements(&busiest).next().unwrap()["network"], "127.9.9.9/32");
-    assert!(!cluster.get("eu-1", "/api/v1/clients/addresses").unwrap().contains("127.9.9.9"), "without the token");
+    let without_token = http::get(cluster.admin("eu-1"), "/api/v1/clients/addresses");
+    assert_eq!(without_token.status, 401);
+    assert!(!without_token.text().contains("127.9.9.9"));
     cluster.try_run("eu-1", "acl add blocked-networks 127.9.9.9/32", "").unwrap();
     wait_until("it is blocked", || !announce(heavy).is_served());
     assert!(
