@@ -16,7 +16,7 @@ mod testing;
 mod unconfirmed;
 
 pub use announce_clock::AnnounceClock;
-pub(crate) use announce_clock::backdate;
+pub(crate) use announce_clock::{TOLERATED_WAIT, backdate};
 pub use manager::{
     ClusterState, KnownMember, Liveness, MANAGER_TICK_INTERVAL, ManagerArguments, ManagerMessage, PartitionManager,
     Remainder, SharedStatus,

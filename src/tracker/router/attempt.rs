@@ -20,7 +20,7 @@ use tidings_protocol::{Event, Source};
 use tidings_swarm::HlcTime;
 
 use super::budget::Budget;
-use crate::partition::AnnounceClock;
+use crate::partition::{AnnounceClock, TOLERATED_WAIT};
 
 /// How often an announce gets a later time. More conflicts mean that its client announces concurrently.
 const MAX_REWRITES: u8 = 2;
@@ -56,7 +56,8 @@ struct Attempt {
     tried: Vec<NodeId>,
     rewrites: u8,
     budget: Budget,
-    /// Uptime from which later announces from this node may have overtaken these. Zero after the first holder.
+    /// Uptime from which later announces from this node may have overtaken these. Zero after the first holder, and for
+    /// announces that have waited on this node.
     overdue_at: Uptime,
     /// Indexed by position in the request; `None` once the holder has replied.
     entries: Vec<Option<Entry>>,
@@ -164,7 +165,10 @@ impl Attempts {
                 _ if attempt.entries.is_empty() => continue,
                 (Some(Path::Local), _) => None,
                 (Some(Path::Link { allowance, hedge_delay }), Some(base)) => {
-                    if attempt.kind == Kind::First {
+                    // The client of an announce that has waited here may have gone on to another node. The hedge delay
+                    // cannot tell us that, because it is long on a distant link, and unknown on a new one.
+                    let has_waited = now.duration_since(self.received) > TOLERATED_WAIT;
+                    if attempt.kind == Kind::First && !has_waited {
                         attempt.overdue_at = self.received.saturating_add(hedge_delay);
                     }
                     Some(attempt.budget.attempt(base, allowance))
@@ -416,6 +420,21 @@ mod tests {
             id = again.id;
         }
         assert_eq!(reply(&mut attempts, id, 0, Write::Superseded(HlcTime::from_millis(WALL_MILLIS + 3000))), ANSWER);
+    }
+
+    #[test]
+    fn stop_that_has_waited_stays_behind_a_later_announce_whatever_the_hedge_delay() {
+        let now = Now { uptime: Uptime::from_millis(800), wall_millis: WALL_MILLIS + 800 };
+        let later = Write::Superseded(HlcTime::from_millis(WALL_MILLIS + 500));
+        for hedge_delay in [Duration::from_millis(10), Duration::from_secs(1), Duration::MAX] {
+            let stop = [(Event::Stopped, HlcTime::from_millis(WALL_MILLIS), Source::Primary)];
+            let budget = Budget::new(TIMEOUT, now.uptime);
+            let mut attempts = Attempts::new("a".into(), stop.into_iter(), budget, Uptime::ZERO);
+            let link = Path::Link { allowance: Duration::ZERO, hedge_delay };
+            let first = attempts.poll_transmit(now.uptime, |_| Some(link)).unwrap();
+            let reply = attempts.handle_reply(first.id, 0, later, &AnnounceClock::default(), now);
+            assert_eq!(reply.map(|(_, verdict)| verdict), ANSWER, "{hedge_delay:?}");
+        }
     }
 
     #[test]

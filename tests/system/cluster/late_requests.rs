@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpStream};
 use std::thread::sleep;
 use std::time::Duration;
 
-use tidings_testkit::cluster::Cluster;
+use tidings_testkit::cluster::{Cluster, SIX_NODES};
 use tidings_testkit::http;
 use tidings_testkit::route::Route;
 use tidings_testkit::udp_client::{Announce, COMPLETED, CONNECT, CONNECT_MAGIC, Client, Reply, STOPPED, head, leecher};
@@ -66,21 +66,25 @@ fn late_udp_announce_cannot_override_newer() {
     }
 }
 
+/// Restarts a node, and pauses it while its sockets are bound but not read yet.
+fn pause_during_restart(cluster: &mut Cluster, node: &str) {
+    cluster.stop(node);
+    // The admin port is bound last, and well before the node has joined.
+    cluster.start_node(node);
+    let admin = cluster.admin(node);
+    while TcpStream::connect(admin).is_err() {
+        assert!(cluster.is_alive(node), "{}", cluster.log(node));
+        sleep(Duration::from_millis(1));
+    }
+    cluster.pause(node);
+}
+
 #[test]
 #[ignore = "slow"]
 fn udp_announce_queued_during_startup_cannot_override_newer() {
     let mut cluster = Cluster::start(&["eu-1", "eu-2"], &[]);
     let [starting, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
-    cluster.stop("eu-1");
-
-    // The admin port is bound last, and well before the node has joined.
-    cluster.start_node("eu-1");
-    let admin = cluster.admin("eu-1");
-    while TcpStream::connect(admin).is_err() {
-        assert!(cluster.is_alive("eu-1"), "{}", cluster.log("eu-1"));
-        sleep(Duration::from_millis(1));
-    }
-    cluster.pause("eu-1");
+    pause_during_restart(&mut cluster, "eu-1");
     send(&starting, &leecher(1_000));
     sleep(PAUSE_DURATION);
     other.announce(&Announce { event: STOPPED, ..leecher(1_000) });
@@ -90,6 +94,32 @@ fn udp_announce_queued_during_startup_cannot_override_newer() {
 
     for client in [starting, other] {
         assert_eq!(client.announce(&leecher(2_000)).peers, []);
+    }
+}
+
+/// With several regions, a node often reads its sockets before it has measured its links.
+#[test]
+#[ignore = "slow"]
+fn stop_queued_during_startup_cannot_remove_a_later_start() {
+    let mut cluster = Cluster::start(&SIX_NODES, &[]);
+    let [starting, other] = ["eu-1", "eu-2"].map(|node| client(&cluster, node));
+    let peer = |swarm: u8| Announce { info_hash: [swarm; 20], ..leecher(1_000) };
+    pause_during_restart(&mut cluster, "eu-1");
+    for swarm in 0..SWARMS {
+        send(&starting, &Announce { event: STOPPED, ..peer(swarm) });
+    }
+    sleep(PAUSE_DURATION);
+    for swarm in 0..SWARMS {
+        other.announce(&peer(swarm));
+    }
+    cluster.resume("eu-1");
+    for _ in 0..SWARMS {
+        assert_answered(&starting);
+    }
+    cluster.wait_ready();
+
+    for swarm in 0..SWARMS {
+        assert_eq!(other.announce(&Announce { port: 2_000, ..peer(swarm) }).peers.len(), 1, "swarm {swarm}");
     }
 }
 
