@@ -59,9 +59,10 @@ fn most(world: &World, swarm: u32) -> Option<u32> {
     Some(world.oracle.lock().peers(swarm).filter(|ops| has_completed(ops)).count() as u32)
 }
 
-/// A leecher also completes by announcing as a seeder, with any event.
+/// A `completed` can be a peer's first announce, if its region had no node until then. A leecher also completes by
+/// announcing as a seeder, with any event.
 fn has_completed(ops: &[Op]) -> bool {
-    !ops[0].seeder && ops.iter().any(|op| op.seeder)
+    ops[0].completed || (!ops[0].seeder && ops.iter().any(|op| op.seeder))
 }
 
 /// Whether every delta has reached every copy, ahead of any repair.
