@@ -17,13 +17,14 @@ helm3() { operator "$TOOLS/helm3/bin/helm" "$@"; }
 tidings() { kubectl exec "tidings-$(($1 - 1))" -c tidings -- tidings "${@:2}" </dev/null; }
 client() { ip netns exec "$CLIENTS" env --chdir "$WORK" "$@"; }
 
-# Shows the pods and the ends of their logs, because the cluster is gone after a failure.
+# Shows the pods, the ends of their logs and their failed requests, because the cluster is gone after a failure.
 explain_failure() {
     local namespace pod
     kubectl get pod --all-namespaces --output wide
     kubectl get pod --all-namespaces --no-headers | while read -r namespace pod _; do
         kubectl --namespace "$namespace" logs "$pod" --all-containers --prefix --tail 15
         kubectl --namespace "$namespace" logs "$pod" --previous --prefix --tail 15 2>/dev/null
+        kubectl --namespace "$namespace" exec "$pod" -c tidings -- tidings trace --failed --since 5m </dev/null
     done
 }
 trap '(($? == 0)) || explain_failure || true; clean_up' EXIT
