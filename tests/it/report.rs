@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use serde_json::Value;
+use tidings_testkit::clock::now_millis;
 use tidings_testkit::cluster::elements;
 use tidings_testkit::http;
 use tidings_testkit::process::Run;
@@ -37,10 +38,12 @@ fn each_command_is_one_entry_that_outlasts_a_stop_and_a_crash() {
     operator.succeed("config set announce.interval=20m rate_limit.exempt_networks=[\"198.51.100.7/32\"]");
     operator.succeed("cluster emergency start --for 10m --reason flood");
     assert!(node.terminate().success());
+    let stopped_at = now_millis();
     let node = operator.start(&[]);
-    let log = operator.path("tidings/timeline/0000000000.log");
-    let starts = || String::from_utf8_lossy(&std::fs::read(&log).unwrap()).matches("node_started").count();
-    assert_converges("stored starts", 2, starts);
+    // The log shows a row before its write is complete. The node puts the time into this file only afterwards.
+    let alive = operator.path("tidings/timeline/alive");
+    let alive_at = || u64::from_le_bytes(std::fs::read(&alive).unwrap().try_into().unwrap());
+    wait_until("the start is stored", || alive_at() > stopped_at);
     node.kill();
     let node = operator.start(&[]);
 
