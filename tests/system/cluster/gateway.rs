@@ -160,6 +160,8 @@ fn holder_catches_up_after_long_outage() {
     wait_until("the holder has all peers", || count_leechers(&cluster, 40, "eu-2") == 40);
 }
 
+/// At full scale, the 62 nodes can saturate two cores without any client. The join then takes from 8 s to over a minute,
+/// so a machine with two cores misses the bound in some runs.
 #[test]
 #[ignore = "slow"]
 fn many_gateways_join_quickly() {
